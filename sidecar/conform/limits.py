@@ -36,6 +36,7 @@ def caps(at: Stand) -> None:
         work = at.takes(timed, worker=owner)
         pause(1.2)
         if owner == "first":
+            work.note_spend(0.01)  # what is noted of money must not erase the time
             work.release()
     at.refuses("a result after 2.4 s of work, of 2 s", work.complete, {"late": True})
 

@@ -17,25 +17,18 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from bridge.budget import CAPS
 from bridge.gist import TELLING, Gist, folded
 from bridge.handoff import Handoff
-from bridge.journal import TERMINAL, Draft, Entry, Fence, Kind, chain
+from bridge.journal import Draft, Entry, Fence, Kind, chain
 from bridge.jsontext import parse_stored, write
 from bridge.quorum import Append, Refusal, Refused
 from bridge.work import PRINCIPAL, Work
-from sidecar.errors import BudgetExhausted, Ended, Fenced, SidecarError
+from sidecar.errors import Fenced, SidecarError
 from sidecar.records import TaskView
-from sidecar.worker.moment import passed
+from sidecar.worker.meter import Meter, ended, used_up
 from sidecar.worker.voter import Voter
 
 Json = dict[str, Any]
-
-NOTED_AT_LEAST_S: Final = 1.0
-NOTED_PARTS: Final = 20
-"""Where working time is capped it is noted every twentieth of the cap: so much may be lost with an owner."""
-
-DEADLINE: Final = "deadline"
 
 _LEFT: Final = frozenset({Kind.ORPHANED, Kind.SUSPENDED, Kind.REVIEW})
 """What an owner writes last, whoever may go on then."""
@@ -72,7 +65,7 @@ class Hold:
         self._handle: weakref.ref[Any] | None = None
         self._voter, self.work, self._stall_s = voter, work, stall_s
         self._fence = work.handoff.fence
-        self._active_at = self._noted_at = time.monotonic()
+        self._active_at, self._meter = time.monotonic(), Meter(work)
         self._unsure: _Unsure | None = None
 
     @property
@@ -129,13 +122,16 @@ class Hold:
         """
         draft = Draft(kind, write(body) if text is None else text)
         with self.lock:
-            if self._settle() == [draft]:
+            if self._settle()[-1:] == [draft]:
                 return self.work.handoff.tip.seq
             self.check()
             cap = self.work.after(noted) if noted else ""
             if cap:
                 self._end_by(cap, [draft])
-            self.append([draft], [body])
+            if kind is Kind.REVIEW or self._meter.due():  # ``look`` may never find the lock of a busy worker free
+                self.append([self._worked(), draft], [None, body])
+            else:
+                self.append([draft], [body])
             self.active()
             return self.work.handoff.tip.seq
 
@@ -150,7 +146,7 @@ class Hold:
             raise Fenced(f"handoff {self._name}: this worker owns it no more: {self.over}", "claim it again")
         if self.work.handoff.terminal is not None:
             raise ended(self.work)
-        if cap := self._time_is_over():
+        if cap := self._meter.passed():
             self._end_by(cap, [])
 
     def leave(self, kind: Kind, reason: str, detail: str = "") -> None:
@@ -176,7 +172,7 @@ class Hold:
             if self.over or self.work.handoff.terminal is not None:
                 return
             said = {"reason": reason, "by": self.work.handoff.owner, **({"detail": detail} if detail else {})}
-            self.append([Draft(kind, write({**said, "ms": self._ms()}))])
+            self.append([Draft(kind, write({**said, "ms": self._meter.ms()}))])
 
     def look(self) -> None:
         """What has to be done for it although its worker says nothing; called now and then.
@@ -187,15 +183,14 @@ class Hold:
         if not self.lock.acquire(blocking=False):
             return  # somebody is writing: it is in good hands
         try:
-            now, cap_ms = time.monotonic(), self.work.budget.wallclock_ms
             if self._forgotten():
                 self.let_go(Kind.ORPHANED, "dropped", "its worker forgot it")
-            elif self._stall_s is not None and now - self._active_at > self._stall_s:
+            elif self._stall_s is not None and time.monotonic() - self._active_at > self._stall_s:
                 self.let_go(Kind.ORPHANED, "stalled", f"nothing was noted for {self._stall_s:g} s")
             elif not self.over and self.work.handoff.terminal is None:
                 self.check()
-                if cap_ms and now - self._noted_at > max(NOTED_AT_LEAST_S, cap_ms / 1000 / NOTED_PARTS):
-                    self.append([Draft(Kind.SPEND, write({"ms": self._ms()}))])
+                if self._meter.due():
+                    self.append([self._worked()])
         finally:
             self.lock.release()
 
@@ -217,7 +212,7 @@ class Hold:
 
     def end(self, kind: Kind, body: Json) -> None:
         """Write the last entry; the caller holds the lock and has checked."""
-        self.append([Draft(kind, write({**body, "ms": self._ms()}))])
+        self.append([Draft(kind, write({**body, "ms": self._meter.ms()}))])
 
     def _settle(self) -> list[Draft]:
         """Have the store answer what it was asked last; what was written by that."""
@@ -235,8 +230,6 @@ class Hold:
             raise Fenced(f"handoff {self._name}: {self.over}", "what was written before that stands")
         for entry, body in zip(append.entries, bodies, strict=True):
             self.work.apply(entry, body, trusted=True)
-        if any(draft.kind is Kind.SPEND or draft.kind in TERMINAL for draft in drafts):
-            self._noted_at = time.monotonic()
         if drafts[-1].kind in _LEFT:
             self.over = parse_stored(drafts[-1].body)["reason"]
         elif self.work.handoff.terminal is not None:
@@ -247,36 +240,16 @@ class Hold:
         """Nobody works on it any more: what its worker had of it is gone."""
         return self._handle is not None and self._handle() is None
 
-    def _ms(self) -> int:
-        """Working time that no entry has noted yet."""
-        return int((time.monotonic() - self._noted_at) * 1000)
-
-    def _time_is_over(self) -> str:
-        if passed(self.work.intent["contract"]["deadline"]):
-            return DEADLINE
-        return self.work.after({"ms": self._ms()}) if self.work.budget.wallclock_ms else ""
+    def _worked(self) -> Draft:
+        return Draft(Kind.SPEND, write({"ms": self._meter.ms()}))
 
     def _end_by(self, cap: str, first: Sequence[Draft]) -> None:
-        self.append([*first, Draft(Kind.FAILED, write({**used_up(cap), "ms": self._ms()}))])
+        self.append([*first, Draft(Kind.FAILED, write({**used_up(cap), "ms": self._meter.ms()}))])
         raise ended(self.work)
 
     @property
     def _name(self) -> str:
         return self.work.handoff.handoff_id[:12]
-
-
-def used_up(cap: str) -> Json:
-    """What the last entry of a handoff says that has passed a cap."""
-    return {"reason": cap, "detail": "The deadline has passed." if cap == DEADLINE else f"{cap} is used up."}
-
-
-def ended(work: Work) -> Ended | BudgetExhausted:
-    """What is told to who wants something new of a handoff that has ended."""
-    name, end = work.handoff.handoff_id[:12], work.end
-    if end.get("reason") in (*CAPS, DEADLINE):
-        told = f"handoff {name} was given up: {end.get('detail') or end['reason']}"
-        return BudgetExhausted(end["reason"], told, "it is kept whole as a dead letter")
-    return Ended(f"handoff {name} is {work.handoff.state}", "dispatch it with another key= to have it done again")
 
 
 def row_after(handoff: Handoff, entries: Sequence[Entry]) -> TaskView | None:

@@ -20,7 +20,8 @@ from sidecar.errors import Held, NotNow, WorkError
 from sidecar.failpoints import reach
 from sidecar.worker import given
 from sidecar.worker.context import TaskContext
-from sidecar.worker.hold import DEADLINE, Hold, ended, row_after, used_up
+from sidecar.worker.hold import Hold, row_after
+from sidecar.worker.meter import DEADLINE, ended, used_up
 from sidecar.worker.moment import passed
 from sidecar.worker.standing import unknown
 from sidecar.worker.store import Store, check_store
