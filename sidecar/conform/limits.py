@@ -26,6 +26,9 @@ def caps(at: Stand) -> None:
     at.killed([once])
     if at.does(at.lib.recover, at.store, once, "w", wait_s=20):
         raise Broken("a handoff with one attempt was begun twice")
+    once = at.fresh("conform", {}, None, {"max_attempts": 1})
+    at.lib.claim(at.store, once, "w").release()
+    at.refuses("a second attempt, of one, by resuming what was not suspended", at.lib.resume, at.store, once, "w")
     work = at.lib.claim(at.store, at.fresh("conform", {}, None, {"max_spend_usd": 1.0}), "w")
     for usd in (-1.0, math.nan, math.inf):
         at.refuses(f"a spend of {usd}", work.note_spend, usd)

@@ -75,7 +75,7 @@ def receive(store: Store, exported: bytes) -> str:
 
 
 def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float | None = None) -> TaskContext:
-    """Go on with a handoff that was suspended, at any store.
+    """Go on with a handoff that was suspended, at any store. Of any other this is a ``claim``, and an attempt.
 
     Args:
         store: where it is to go on.
@@ -90,7 +90,7 @@ def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float
         BadInput, NotNow, Held, Ended, BudgetExhausted, UnknownHandoff, StoreError: see ``receive`` and ``claim``.
     """
     known = receive(store, handoff) if isinstance(handoff, bytes) else handoff
-    return claimed(store, known, worker_id, stall_s, resuming=True)
+    return claimed(store, known, worker_id, stall_s, resuming=State.SUSPENDED)
 
 
 def _read(exported: object) -> tuple[str, list[Entry], Work]:

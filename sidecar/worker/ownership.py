@@ -51,9 +51,9 @@ def claim(store: Store, handoff: str, worker_id: str, *, stall_s: float | None =
 
 
 def claimed(
-    store: Store, handoff: str, worker_id: str, stall_s: float | None, *, resuming: bool = False
+    store: Store, handoff: str, worker_id: str, stall_s: float | None, *, resuming: State | None = None
 ) -> TaskContext:
-    """``claim``, or with ``resuming`` the same of a handoff that was suspended."""
+    """``claim``; where the handoff is in the state ``resuming``, its last run goes on and no attempt begins."""
     check_store(store)
     task = task_of_work(given.identity(handoff))
     given.name("worker_id", worker_id)
@@ -98,10 +98,10 @@ def recover(
 
 def _again(store: Store, handoff: str, worker_id: str, stall_s: float | None) -> TaskContext:
     """Own again what this worker has set aside to wait for an answer: the same run goes on."""
-    return claimed(store, handoff, worker_id, stall_s, resuming=True)
+    return claimed(store, handoff, worker_id, stall_s, resuming=State.ORPHANED)
 
 
-def _claimed(store: Store, handoff: str, worker_id: str, *, resuming: bool) -> Work:
+def _claimed(store: Store, handoff: str, worker_id: str, *, resuming: State | None) -> Work:
     """The fold of a journal with a claim of this process's at its end."""
     task = task_of_work(handoff)
     work, fresh, n = store.take(task, fresh=False), False, 0
@@ -110,10 +110,11 @@ def _claimed(store: Store, handoff: str, worker_id: str, *, resuming: bool) -> W
         if not fresh and folded.state is not State.DISPATCHED:
             store.catch_up(work)  # a new one is claimed unread: the store refuses if there is more
             fresh = True
-        reason = _may_claim(store, handoff, work, resuming=resuming)
+        goes_on = folded.state is resuming
+        reason = _may_claim(store, handoff, work, resuming=goes_on)
         fence = Fence(max(folded.fence.n + 1, n), store.voter.session)
         entries = chain(
-            folded.tip, fence, time.time_ns() // 1_000_000, _beginning(work, worker_id, reason, resuming=resuming)
+            folded.tip, fence, time.time_ns() // 1_000_000, _beginning(work, worker_id, reason, resuming=goes_on)
         )
         append = Append(task, fence, folded.tip.seq, folded.tip.hash, entries, folded.tip.seq)
         reach("claim.before_commit")

@@ -9,8 +9,11 @@ import pytest
 
 from sidecar.worker import (
     ApprovalDenied,
+    BudgetExhausted,
     Store,
     TaskContext,
+    dispatch,
+    resume,
     status,
 )
 
@@ -26,3 +29,13 @@ def test_no_call_erases_working_time(store: Store, work: TaskContext, call: Call
     call(work)
     work.complete(1)
     assert status(store, work.handoff)["worked_s"] >= 0.19
+
+
+def test_only_a_run_that_was_suspended_goes_on_without_an_attempt(store: Store) -> None:
+    handoff = dispatch(store, "do", budget={"max_attempts": 2})
+    for attempt in (1, 2):
+        resume(store, handoff, "w").suspend()
+        with resume(store, handoff, "w") as work:
+            assert work.attempt == attempt
+    with pytest.raises(BudgetExhausted, match="max_attempts"):
+        resume(store, handoff, "w")
