@@ -194,10 +194,7 @@ class TaskContext:
         Raises:
             BadInput: no text. Fenced, Ended, BudgetExhausted, StoreError: see them.
         """
-        detail = given.text("reason", reason)
-        with self.hold.lock:
-            self.hold.check()
-            self.hold.end(Kind.FAILED, {"reason": "worker", "detail": detail, "by": self.worker_id})
+        self.hold.leave(Kind.FAILED, "worker", given.text("reason", reason))
 
     def release(self, reason: str = "") -> None:
         """Give the handoff up, so that another worker goes on from the last checkpoint.
@@ -280,9 +277,9 @@ class TaskContext:
 
     def _reject(self, wrong: str) -> None:
         hold, name = self.hold, self.handoff[:12]
-        if hold.work.over:
+        again = {"endpoint": self.worker_id, "task": "", "context": "", "fresh": True, "refused": wrong}
+        if hold.work.over and Draft(Kind.BOUND, write(again)) not in hold.unheard:
             hold.end(Kind.FAILED, {"reason": "max_attempts", "detail": f"The last result was refused: {wrong}"})
             raise ResultRejected(f"handoff {name}: {wrong}", "no attempt is left: it is a dead letter", final=True)
-        again = {"endpoint": self.worker_id, "task": "", "context": "", "fresh": True, "refused": wrong}
-        hold.append([Draft(Kind.BOUND, write(again))])
+        hold.write(Kind.BOUND, again)
         raise ResultRejected(f"handoff {name}: {wrong}", "complete it with another result")

@@ -54,6 +54,7 @@ class Hold:
     Attributes:
         lock: held while something is decided and written.
         effects: steps that are being done at this moment.
+        unheard: what callers wanted written who were told that nobody knows; each may come once more.
         tell: called when there is something for ``look`` to see.
     """
 
@@ -61,6 +62,7 @@ class Hold:
         self.lock = threading.RLock()
         self._over = ""
         self.effects: set[str] = set()
+        self.unheard: list[Draft] = []
         self.tell: Callable[[], None] = lambda: None
         self._handle: weakref.ref[Any] | None = None
         self._voter, self.work, self._stall_s = voter, work, stall_s
@@ -122,16 +124,18 @@ class Hold:
         """
         draft = Draft(kind, write(body) if text is None else text)
         with self.lock:
-            if self._settle()[-1:] == [draft]:
-                return self.work.handoff.tip.seq
             self.check()
+            if self.unheard and self._repeats(draft):
+                return self.work.handoff.tip.seq
             cap = self.work.after(noted) if noted else ""
             if cap:
                 self._end_by(cap, [draft])
+            self.unheard.append(draft)
             if kind is Kind.REVIEW or self._meter.due():  # ``look`` may never find the lock of a busy worker free
                 self.append([self._worked(), draft], [None, body])
             else:
                 self.append([draft], [body])
+            self.unheard.pop()
             self.active()
             return self.work.handoff.tip.seq
 
@@ -156,12 +160,15 @@ class Hold:
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         with self.lock:
-            if [draft.kind for draft in self._settle()] != [kind]:
+            self._settle()
+            if not self._repeats(word := Draft(kind, b"")):
                 self.check()
+                self.unheard.append(word)
                 self.let_go(kind, reason, detail)
+                self.unheard.pop()
 
     def let_go(self, kind: Kind, reason: str, detail: str = "") -> None:
-        """Give it up: whoever comes next may claim it (``orphaned``), or once it is resumed (``suspended``).
+        """Give it up: to whoever comes next (``orphaned``), until it is resumed (``suspended``), or ``failed``.
 
         Raises:
             StoreError: nobody knows whether that was written; it will be tried again.
@@ -214,10 +221,10 @@ class Hold:
         """Write the last entry; the caller holds the lock and has checked."""
         self.append([Draft(kind, write({**body, "ms": self._meter.ms()}))])
 
-    def _settle(self) -> list[Draft]:
-        """Have the store answer what it was asked last; what was written by that."""
+    def _settle(self) -> None:
+        """Have the store answer what it was asked last."""
         if self._unsure is None:
-            return []
+            return
         drafts, bodies, append, view = self._unsure
         try:
             answer = self._voter.append(append, view)
@@ -226,6 +233,7 @@ class Hold:
             raise
         self._unsure = None
         if isinstance(answer, Refused):
+            self.unheard.clear()
             self.over = "it was purged" if answer.reason is Refusal.PURGED else "somebody else has claimed it"
             raise Fenced(f"handoff {self._name}: {self.over}", "what was written before that stands")
         for entry, body in zip(append.entries, bodies, strict=True):
@@ -234,7 +242,14 @@ class Hold:
             self.over = parse_stored(drafts[-1].body)["reason"]
         elif self.work.handoff.terminal is not None:
             self.tell()
-        return drafts
+
+    def _repeats(self, draft: Draft) -> bool:
+        """Whether a call was carried out already. Sums have no order; all else is overtaken by the next word."""
+        if draft in self.unheard:
+            self.unheard.remove(draft)
+            return True
+        self.unheard = [each for each in self.unheard if each.kind is Kind.SPEND]
+        return False
 
     def _forgotten(self) -> bool:
         """Nobody works on it any more: what its worker had of it is gone."""
