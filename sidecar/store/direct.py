@@ -115,9 +115,9 @@ class DirectVoter:
         """
         return self._run(_Claiming(claim, append, view, self._files.blocks))
 
-    def seize(self, claim: Claim, append: Append, view: TaskView | None = None) -> Appended | Refused:
-        """``claim``, although the owner lives: an operator says so, and the fence stops that one."""
-        return self._run(_Claiming(claim, append, view, lambda _: False))
+    def seize(self, made: Callable[[], tuple[Claim, Append, TaskView | None]]) -> Appended | Refused:
+        """``claim``, although the owner lives: an operator says so. It is ``made`` while nobody can write."""
+        return self._run(_Late(lambda: _Claiming(*made(), lambda _: False)))
 
     def erase(self, stone: Tombstone) -> None:
         """Take the content out of a finished handoff; see ``erasure``."""
@@ -259,6 +259,16 @@ class _Purging:
 
     def run(self, rows: Rows) -> None:
         retention.delete(rows, self._task)
+
+
+class _Late:
+    __slots__ = ("_made",)
+
+    def __init__(self, made: Callable[[], Runnable]) -> None:
+        self._made = made
+
+    def run(self, rows: Rows) -> object:
+        return self._made().run(rows)
 
 
 class _Claiming:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from bridge.deadletter import given_up, settled_by
 from bridge.erasure import word
 from bridge.errors import Unsettled
-from bridge.journal import Draft, Fence, Kind, chain
+from bridge.journal import Draft, Entry, Fence, Kind, chain
 from bridge.jsontext import write
 from bridge.quorum import Append, Claim, Refused
 from bridge.review import resolution
@@ -23,7 +23,7 @@ from bridge.states import FINAL, State
 from bridge.tombstone import Tombstone
 from bridge.work import GROUP, Work, task_of_work
 from sidecar.errors import BadInput, OrderRefused
-from sidecar.records import TaskOrder
+from sidecar.records import TaskOrder, TaskView
 from sidecar.worker.hold import row_after
 from sidecar.worker.moment import moment
 from sidecar.worker.store import Store
@@ -148,12 +148,20 @@ def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
     fence = Fence(folded.fence.n + 1, store.voter.session)
     claimed = {"owner": folded.owner or OPERATOR, "attempt": folded.attempts, "reason": OPERATOR}
     drafts = [Draft(Kind.CLAIMED, write(claimed)), Draft(kind, write(body))]
-    entries = chain(folded.tip, fence, time.time_ns() // 1_000_000, drafts)
-    append = Append(folded.task_id, fence, folded.tip.seq, folded.tip.hash, entries, folded.tip.seq)
-    seize = getattr(store.voter, "seize", store.voter.claim)
-    answer = seize(Claim(folded.task_id, fence, fence.session, folded.fence), append, row_after(folded, entries))
-    if isinstance(answer, Refused):
-        raise _refused("busy", work, "its worker wrote at this moment", "give the order again")
+    judged, entries = (folded.fence, folded.state), list[Entry]()
+    claim, tip = Claim(folded.task_id, fence, fence.session, folded.fence), folded.tip
+
+    def made() -> tuple[Claim, Append, TaskView | None]:
+        """Behind what its worker has written since. If that changes how it stands, the store is left to refuse."""
+        store.catch_up(work)
+        end = folded.tip if (folded.fence, folded.state) == judged else tip
+        entries[:] = chain(end, fence, time.time_ns() // 1_000_000, drafts)
+        return claim, Append(claim.task, fence, end.seq, end.hash, [*entries], end.seq), row_after(folded, entries)
+
+    ready = made()  # most is read before anybody has to wait for it
+    seize = getattr(store.voter, "seize", None)
+    if isinstance(seize(made) if seize else store.voter.claim(*ready), Refused):
+        raise _refused("busy", work, "it changed at this moment", "give the order again")
     for entry in entries:
         work.apply(entry, trusted=True)
     return {}

@@ -1,0 +1,59 @@
+"""What an operator's word means to a worker that is busy, to its process, and to the next worker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bridge.work import task_of_work
+from sidecar.errors import OrderRefused
+from sidecar.records import TaskOrder
+from sidecar.worker import (
+    Fenced,
+    Store,
+    TaskContext,
+    status,
+)
+from sidecar.worker.orders import carry_out
+from tests.contract.worker.conftest import OpenStore
+
+
+@pytest.fixture
+def opened(where: Path) -> Iterator[OpenStore]:
+    with Store(where) as workers, Store(where) as operators:
+        yield [operators, workers].pop
+
+
+def order(store: Store, action: str, handoff: str) -> dict[str, Any]:
+    return carry_out(store, TaskOrder(action, task_of_work(handoff), "ada"))
+
+
+@pytest.mark.parametrize("action", ["cancel", "fail", "release"])
+def test_a_worker_that_always_writes_first_is_stopped(
+    work: TaskContext, opened: OpenStore, monkeypatch: pytest.MonkeyPatch, action: str
+) -> None:
+    desk = opened()
+    before_each_seizure(desk, monkeypatch, lambda: work.checkpoint(1))
+    order(desk, action, work.handoff)
+    with pytest.raises(Fenced):
+        work.checkpoint(2)
+    assert status(desk, work.handoff)["checkpoints"] == 1
+
+
+def test_an_order_does_not_overwrite_an_end_that_came_first(
+    work: TaskContext, opened: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    desk = opened()
+    before_each_seizure(desk, monkeypatch, lambda: work.complete(1))
+    with pytest.raises(OrderRefused):
+        order(desk, "cancel", work.handoff)
+    assert status(desk, work.handoff)["result"] == 1
+
+
+def before_each_seizure(desk: Store, monkeypatch: pytest.MonkeyPatch, call: Callable[[], object]) -> None:
+    voter: Any = desk.voter
+    seize = voter.seize
+    monkeypatch.setattr(voter, "seize", lambda *given: (call(), seize(*given))[1])
