@@ -140,9 +140,7 @@ class TaskContext:
             Fenced, Ended, BudgetExhausted, StoreError: see them.
         """
         with self.hold.lock:
-            self.hold.check()
-            if self._voter.read(self.hold.work.handoff.task_id, self.hold.work.handoff.tip.seq):
-                self.hold.append([Draft(Kind.SPEND, b"{}")])  # refused: somebody has written since
+            self.hold.confirm()
 
     def note_step(self, count: int = 1) -> None:
         """Count steps against ``max_steps``. What a step is, is yours to say.
@@ -238,7 +236,7 @@ class TaskContext:
         """
         request, until = Request(action, details), time.monotonic() + given.seconds("wait_s", wait_s)
         with self.hold.lock:
-            self.hold.check()
+            self.hold.confirm()
             if not needed(self.hold.work, action_class) or request.answered(self.hold.work):
                 return
             if self.hold.effects:
@@ -266,7 +264,7 @@ class TaskContext:
         given.name("domain", domain)
         given.name("resource", resource)
         with self.hold.lock:
-            self.hold.check()
+            self.hold.confirm()
             allowed = self.hold.work.intent["contract"].get("capabilities", {}).get(domain, ())
         if resource not in allowed and "*" not in allowed:
             told = f"handoff {self.handoff[:12]}: {domain} {resource!r} is not among its capabilities"

@@ -139,6 +139,20 @@ class Hold:
             self.active()
             return self.work.handoff.tip.seq
 
+    def refresh(self) -> None:
+        """Ask the store whether somebody else has it by now: who writes nothing is not told otherwise."""
+        handoff = self.work.handoff
+        if not self.over and handoff.terminal is None:
+            last = self._voter.read(handoff.task_id, handoff.tip.seq - 1)
+            if not last or last[-1].fence != self._fence:
+                with self.lock:
+                    self.over = self.over or ("somebody else has claimed it" if last else "it was purged")
+
+    def confirm(self) -> None:
+        """``check``, for a call that may write nothing."""
+        self.refresh()
+        self.check()
+
     def check(self) -> None:
         """Refuse whatever comes once this process owns it no more, it has ended, or its time is over.
 

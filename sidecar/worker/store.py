@@ -85,6 +85,7 @@ class Store:
         Raises:
             Held: one of them owns it, or is claiming it.
         """
+        self.held(task)  # it may have been taken away
         with self._lock:
             if task in self._holds:
                 hold = self._holds[task]
@@ -112,8 +113,11 @@ class Store:
                 self._keeper.start()
 
     def held(self, task: str) -> Hold | None:
-        """What this process owns of a task, or owned last."""
-        return self._holds.get(task)
+        """What this process owns of a task, or owned last; the store is asked which of the two."""
+        hold = self._holds.get(task)
+        if hold is not None:
+            hold.refresh()
+        return hold
 
     def take(self, task: str, *, fresh: bool = True) -> Work:
         """The fold of a journal for the caller alone; ``remember`` it afterwards, unless it is owned then.

@@ -90,7 +90,7 @@ def dispatched(store: Store, intent: Intent) -> str:
     handoff: str = body["handoff"]
     task = body["task"]
     hold = store.held(task)
-    if hold is not None and hold.work.handoff.terminal is None:
+    if hold is not None and not hold.over and hold.work.handoff.terminal is None:
         return handoff  # what has ended may have been purged since
     if passed(deadline) and not store.voter.read(task):
         raise BadInput(f"deadline: {deadline} has passed", "nothing could be accepted any more")

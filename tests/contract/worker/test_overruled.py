@@ -15,6 +15,8 @@ from sidecar.worker import (
     Fenced,
     Store,
     TaskContext,
+    claim,
+    dispatch,
     status,
 )
 from sidecar.worker.orders import carry_out
@@ -57,3 +59,32 @@ def before_each_seizure(desk: Store, monkeypatch: pytest.MonkeyPatch, call: Call
     voter: Any = desk.voter
     seize = voter.seize
     monkeypatch.setattr(voter, "seize", lambda *given: (call(), seize(*given))[1])
+
+
+def test_a_process_that_was_fenced_tells_how_it_stands(store: Store, work: TaskContext, opened: OpenStore) -> None:
+    order(opened(), "cancel", work.handoff)
+    assert status(store, work.handoff)["status"] == "canceled"
+
+
+def test_a_process_that_was_fenced_may_claim_again(store: Store, work: TaskContext, opened: OpenStore) -> None:
+    order(opened(), "release", work.handoff)
+    assert claim(store, work.handoff, "next").attempt == 2
+
+
+@pytest.mark.parametrize("actions", [["cancel"], ["cancel", "erase"]])
+@pytest.mark.parametrize(
+    "ask",
+    [
+        TaskContext.heartbeat,
+        lambda work: work.require_capability("network", "a"),
+        lambda work: work.require_approval("look", action_class="read"),
+    ],
+)
+def test_a_worker_that_was_fenced_is_allowed_nothing(
+    store: Store, opened: OpenStore, actions: list[str], ask: Callable[[TaskContext], None]
+) -> None:
+    work, desk = claim(store, dispatch(store, "do", capabilities={"network": ["a"]}, approvals=[]), "w"), opened()
+    for action in actions:
+        order(desk, action, work.handoff)
+    with pytest.raises(Fenced):
+        ask(work)
