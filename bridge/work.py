@@ -7,7 +7,7 @@ prevents: a budget that begins anew with each owner, a resume point that another
 
 | kind | body |
 |---|---|
-| dispatched | as any; ``group`` is ``GROUP``, so that no sidecar runs it |
+| dispatched | as any; ``group`` is ``GROUP``, so that no sidecar runs it; ``receipts``: of a retried dead letter |
 | claimed | ``owner``: the worker's id, ``attempt``, ``reason`` |
 | bound | a run begins (``fresh``); with ``refused``: the last result broke the contract, and another is due |
 | step | ``state``: a checkpoint, ``receipts``: effect marks; either may stand alone |
@@ -34,6 +34,7 @@ from bridge.errors import BrokenChain
 from bridge.handoff import Handoff
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored
+from bridge.review import DONE, INTENDED
 from bridge.states import State
 
 GROUP: Final = "worker"
@@ -75,8 +76,8 @@ def task_of_work(handoff: str) -> str:
     return task_id(key_of_work(handoff), 0)
 
 
-def dispatched_work(intent: Intent) -> dict[str, Any]:
-    """Body of the ``dispatched`` entry."""
+def dispatched_work(intent: Intent, receipts: Sequence[Mapping[str, Any]] = ()) -> dict[str, Any]:
+    """Body of the ``dispatched`` entry; ``receipts``: see ``Work.handed_on``."""
     handoff = handoff_id(intent)
     return {
         "task": task_of_work(handoff),
@@ -86,6 +87,7 @@ def dispatched_work(intent: Intent) -> dict[str, Any]:
         "voters": ["self"],
         "group": GROUP,
         "context": None,
+        **({"receipts": [*receipts]} if receipts else {}),
     }
 
 
@@ -155,6 +157,16 @@ class Work:
         """The cap that is passed once this is noted as well, "" if none."""
         return exhausted(self.budget, self.used.plus(noted))
 
+    def handed_on(self, by: str) -> list[dict[str, Any]]:
+        """The marks that a retry begins with, so that it does nothing twice; ``by`` is who orders it.
+
+        Answers to approvals were never intended, and stay behind. Receipts say by whom they are, as all do whose
+        checkpoint is still to be made.
+        """
+        begun = {mark["step"] for mark in self.marks if mark["phase"] == INTENDED}
+        kept = [mark for mark in self.marks if mark["step"] in begun]
+        return [{"by": by, **mark} if mark["phase"] == DONE else mark for mark in kept]
+
     def apply(self, entry: Entry, body: dict[str, Any] | None = None, *, trusted: bool = False) -> None:
         """Move on by one entry, or raise and change nothing. Arguments as ``Handoff.apply``."""
         kind, handoff, ended = entry.kind, self.handoff, self.handoff.terminal is not None
@@ -170,6 +182,8 @@ class Work:
             if "state" in body:
                 self.checkpoints += 1
                 self._checkpoint = entry.body
+        elif kind is Kind.DISPATCHED:
+            self.marks += body.get("receipts") or ()
         elif kind in _COUNTED and not ended:
             self.used = self.used.plus(body)
         if kind is Kind.RESOLVED:

@@ -132,7 +132,8 @@ examples:
 The new task names the old one among its references. What its client said later is not sent again: where that
 matters, its agent finds it in the old task.
 
-A worker's handoff is dispatched again, with a budget of its own. Where its deadline has passed it needs a new one:
+A worker's handoff is dispatched again, with a budget of its own and the receipts of the old one: no effect is
+done twice. Where its deadline has passed it needs a new one:
 
   dhp-sidecar dlq retry 0f3a --deadline 2030-01-31T12:00:00Z
 

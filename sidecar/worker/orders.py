@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from bridge.deadletter import given_up, settled_by
+from bridge.envelope import Intent
 from bridge.erasure import word
 from bridge.errors import Unsettled
 from bridge.journal import Draft, Entry, Fence, Kind, chain
@@ -93,7 +94,8 @@ def _retry(store: Store, work: Work, order: TaskOrder) -> Json:
         deadline = moment(order.deadline) if order.deadline else contract["deadline"]
         # Made of the old one's id: an order that is given again after a fault finds what the first one began.
         key = f"retry of {work.handoff.handoff_id}"
-        again = dispatched(store, {**work.intent, "contract": {**contract, "deadline": deadline}, "key": key})
+        intent: Intent = {**work.intent, "contract": {**contract, "deadline": deadline}, "key": key}
+        again = dispatched(store, intent, work.handed_on(order.by))
     except BadInput as error:
         hint = "give the new one a deadline of its own: --deadline 2030-01-31T12:00:00Z"
         raise _refused("no_retry", work, error.message, hint) from error

@@ -84,9 +84,9 @@ def dispatch(  # noqa: PLR0913 - each is a word about what is wanted
     return dispatched(store, intent)
 
 
-def dispatched(store: Store, intent: Intent) -> str:
+def dispatched(store: Store, intent: Intent, receipts: Sequence[Mapping[str, Any]] = ()) -> str:
     """Begin what is wanted, unless that was begun before; its id. Errors as ``dispatch``."""
-    body, deadline = dispatched_work(intent), intent["contract"]["deadline"]
+    body, deadline = dispatched_work(intent, receipts), intent["contract"]["deadline"]
     handoff: str = body["handoff"]
     task = body["task"]
     hold = store.held(task)

@@ -137,3 +137,11 @@ def test_a_budget_that_is_none_is_not_folded() -> None:
     body = dispatched_work(intent_of_work("count", {}, contract))
     with pytest.raises(BadBudget):
         Work.fold(body["task"], chain(genesis(body["task"]), NO_FENCE, 0, [Draft(Kind.DISPATCHED, write(body))]))
+
+
+def test_a_retry_begins_with_the_effects_and_without_the_approvals() -> None:
+    begun, done = {"step": "pay", "phase": "intended"}, {"step": "pay", "phase": "done", "result": 1}
+    marks = [{"step": "approval: pay", "phase": "done", "by": "bob"}, begun, done]
+    old = Work.fold(TASK, journal(*claimed(ONE), (ONE, Kind.STEP, {"receipts": marks})))
+    new = Work.fold(TASK, journal(body=dispatched_work(INTENT, old.handed_on("ada"))))
+    assert new.marks == [begun, {**done, "by": "ada"}]

@@ -8,10 +8,12 @@ from typing import Any
 
 import pytest
 
-from bridge.work import task_of_work
+from bridge.work import Work, task_of_work
 from sidecar.errors import OrderRefused
 from sidecar.records import TaskOrder
 from sidecar.worker import (
+    NOT_DONE,
+    BudgetExhausted,
     Fenced,
     Store,
     TaskContext,
@@ -88,3 +90,24 @@ def test_a_worker_that_was_fenced_is_allowed_nothing(
         order(desk, action, work.handoff)
     with pytest.raises(Fenced):
         ask(work)
+
+
+def test_a_dead_letter_that_is_retried_does_no_effect_again(store: Store) -> None:
+    handoff, paid, mailed = dispatch(store, "do", budget={"max_steps": 0}), list[str](), list[str]()
+    first = handoff
+
+    def fails(key: str) -> None:
+        mailed.append(key)
+        raise TimeoutError
+
+    for _ in range(3):
+        with claim(store, handoff, "w") as work:
+            work.effect("pay", paid.append, checkpoint=lambda _: "paid")
+            assert work.last_checkpoint == "paid"
+            with pytest.raises(TimeoutError):
+                work.effect("mail", fails, reconcile=lambda _: NOT_DONE)
+            with pytest.raises(BudgetExhausted):
+                work.note_step()
+        task = order(store, "retry", handoff)["retried"]
+        handoff = Work.fold(task, store.voter.read(task)).handoff.handoff_id
+    assert (paid, mailed) == ([f"{first}/pay"], [f"{first}/mail"] * 3)
