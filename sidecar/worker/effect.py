@@ -146,4 +146,7 @@ class Effect:
         text = write(body)
         if checkpoint is not None:
             text, body = b'{"state":' + checkpoint + b"," + text[1:], {"state": None, **body}
-        self._hold.write(Kind.STEP, body, text)
+        if phase == INTENDED:
+            self._hold.write(Kind.STEP, body, text)
+        else:
+            self._hold.receipt(self._step, body, text)

@@ -93,8 +93,8 @@ class Hold:
 
     @property
     def wants(self) -> bool:
-        """Whether ``look`` has something to do now: it was forgotten, or the store has not answered."""
-        return self._forgotten() or self._unsure is not None
+        """Whether ``look`` has something to do now: it was forgotten, the store has not answered, its end is due."""
+        return self._forgotten() or self._unsure is not None or bool(self._meter.cap)
 
     def worked_on(self, handle: object) -> None:
         """This is what the worker has of it from now on."""
@@ -139,6 +139,16 @@ class Hold:
             self.active()
             return self.work.handoff.tip.seq
 
+    def receipt(self, step: str, body: Json, text: bytes) -> None:
+        """``write`` what came of an effect. It has happened: a cap that was passed meanwhile comes behind it."""
+        with self.lock:
+            self._check_owner()
+            self._repeats(draft := Draft(Kind.STEP, text))  # it overtakes an unheard checkpoint
+            if cap := self._meter.passed():
+                self._end_by(cap, [draft], step)
+            self.append([draft], [body])
+            self.active()
+
     def refresh(self) -> None:
         """Ask the store whether somebody else has it by now: who writes nothing is not told otherwise."""
         handoff = self.work.handoff
@@ -159,11 +169,7 @@ class Hold:
         Raises:
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        self._settle()
-        if self.over:
-            raise Fenced(f"handoff {self._name}: this worker owns it no more: {self.over}", "claim it again")
-        if self.work.handoff.terminal is not None:
-            raise ended(self.work)
+        self._check_owner()
         if cap := self._meter.passed():
             self._end_by(cap, [])
 
@@ -193,7 +199,9 @@ class Hold:
             if self.over or self.work.handoff.terminal is not None:
                 return
             said = {"reason": reason, "by": self.work.handoff.owner, **({"detail": detail} if detail else {})}
-            self.append([Draft(kind, write({**said, "ms": self._meter.ms()}))])
+            if self._meter.cap:
+                kind, said = Kind.FAILED, used_up(self._meter.cap)
+            self.end(kind, said)
 
     def look(self) -> None:
         """What has to be done for it although its worker says nothing; called now and then.
@@ -206,6 +214,8 @@ class Hold:
         try:
             if self._forgotten():
                 self.let_go(Kind.ORPHANED, "dropped", "its worker forgot it")
+            elif self.effects and self._meter.patient():
+                self._settle()
             elif self._stall_s is not None and time.monotonic() - self._active_at > self._stall_s:
                 self.let_go(Kind.ORPHANED, "stalled", f"nothing was noted for {self._stall_s:g} s")
             elif not self.over and self.work.handoff.terminal is None:
@@ -272,9 +282,21 @@ class Hold:
     def _worked(self) -> Draft:
         return Draft(Kind.SPEND, write({"ms": self._meter.ms()}))
 
-    def _end_by(self, cap: str, first: Sequence[Draft]) -> None:
-        self.append([*first, Draft(Kind.FAILED, write({**used_up(cap), "ms": self._meter.ms()}))])
-        raise ended(self.work)
+    def _check_owner(self) -> None:
+        self._settle()
+        if self.over:
+            raise Fenced(f"handoff {self._name}: this worker owns it no more: {self.over}", "claim it again")
+        if self.work.handoff.terminal is not None:
+            raise ended(self.work)
+
+    def _end_by(self, cap: str, first: Sequence[Draft], settled: str = "") -> None:
+        self._meter.stop(cap)
+        self.tell()
+        if self.effects <= {settled} or not self._meter.patient():
+            self.append([*first, Draft(Kind.FAILED, write({**used_up(cap), "ms": self._meter.ms()}))])
+        elif first:
+            self.append(first)
+        raise ended(self.work, cap)
 
     @property
     def _name(self) -> str:

@@ -20,6 +20,9 @@ NOTED_AT_LEAST_S: Final = 1.0
 NOTED_PARTS: Final = 20
 """Where working time is capped it is noted every twentieth of the cap: so much may be lost with an owner."""
 
+RECEIPT_WAIT_S: Final = 60.0
+"""So long the end of a handoff that has passed a cap waits for effects under way: twice an HTTP effect's timeout."""
+
 DEADLINE: Final = "deadline"
 
 
@@ -28,10 +31,23 @@ class Meter:
 
     Args:
         work: its fold, which the owner keeps up to date.
+
+    Attributes:
+        cap: at which it was stopped, "" before.
     """
 
     def __init__(self, work: Work) -> None:
         self._work, self._before_ms, self._since = work, work.used.ms, time.monotonic()
+        self.cap, self._stopped_at = "", 0.0
+
+    def stop(self, cap: str) -> None:
+        """A cap is passed, and stays so."""
+        if not self.cap:
+            self.cap, self._stopped_at = cap, time.monotonic()
+
+    def patient(self) -> bool:
+        """Whether it was stopped, and receipts are still waited for."""
+        return bool(self.cap) and time.monotonic() - self._stopped_at < RECEIPT_WAIT_S
 
     def ms(self) -> int:
         """Working time that no entry has noted yet."""
@@ -44,6 +60,8 @@ class Meter:
 
     def passed(self) -> str:
         """The cap that is passed by now, "" if none."""
+        if self.cap:
+            return self.cap
         if passed(self._work.intent["contract"]["deadline"]):
             return DEADLINE
         return self._work.after({"ms": self.ms()}) if self._work.budget.wallclock_ms else ""
@@ -54,9 +72,9 @@ def used_up(cap: str) -> Json:
     return {"reason": cap, "detail": "The deadline has passed." if cap == DEADLINE else f"{cap} is used up."}
 
 
-def ended(work: Work) -> Ended | BudgetExhausted:
-    """What is told to who wants something new of a handoff that has ended."""
-    name, end = work.handoff.handoff_id[:12], work.end
+def ended(work: Work, cap: str = "") -> Ended | BudgetExhausted:
+    """What is told to who wants something new of a handoff that has ended, or is about to end by a ``cap``."""
+    name, end = work.handoff.handoff_id[:12], used_up(cap) if cap else work.end
     if end.get("reason") in (*CAPS, DEADLINE):
         told = f"handoff {name} was given up: {end.get('detail') or end['reason']}"
         return BudgetExhausted(end["reason"], told, "it is kept whole as a dead letter")
