@@ -157,6 +157,11 @@ class Work:
         """The cap that is passed once this is noted as well, "" if none."""
         return exhausted(self.budget, self.used.plus(noted))
 
+    def left_open(self, count: int) -> list[str]:
+        """Steps that were begun within the first ``count`` marks, and of which nothing was said since."""
+        last = {mark["step"]: place for place, mark in enumerate(self.marks)}
+        return [step for step, place in last.items() if place < count and self.marks[place]["phase"] == INTENDED]
+
     def handed_on(self, by: str) -> list[dict[str, Any]]:
         """The marks that a retry begins with, so that it does nothing twice; ``by`` is who orders it.
 

@@ -19,7 +19,7 @@ from sidecar.errors import CapabilityDenied, Ended, NotNow, ResultRejected
 from sidecar.worker import given
 from sidecar.worker.approval import Request, needed, wait
 from sidecar.worker.contract import problem
-from sidecar.worker.effect import Effect, check
+from sidecar.worker.effect import Effect, check, check_settled
 from sidecar.worker.hold import Hold
 from sidecar.worker.ledger import NOT_DONE
 from sidecar.worker.store import Store
@@ -41,7 +41,7 @@ class TaskContext:
 
     def __init__(self, store: Store, hold: Hold, again: Callable[[], TaskContext]) -> None:
         self._store, self._voter, self.hold, self._again = store, store.voter, hold, again
-        folded = hold.work.handoff
+        folded, self._inherited = hold.work.handoff, len(hold.work.marks)
         self.handoff, self.worker_id, self.fence = folded.handoff_id, folded.owner, hold.fence.n
 
     def __enter__(self) -> Self:
@@ -170,6 +170,7 @@ class TaskContext:
 
         Raises:
             ResultRejected: it does not; as long as attempts are left, another result may follow.
+            NotNow: an effect is under way. UnknownOutcome: an earlier attempt began one, and nobody has asked for it.
             BadInput: it is not JSON, or larger than 16 MiB. Fenced, Ended, BudgetExhausted, StoreError: see them.
         """
         text = given.json("result", result)
@@ -182,6 +183,7 @@ class TaskContext:
                 if "result" in hold.work.end and write(hold.work.end["result"]) == write(plain):
                     return
                 raise
+            check_settled(hold, self._inherited)
             if wrong:
                 self._reject(wrong)
             hold.end(Kind.COMPLETED, {"result": plain})

@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn, Self
 
 from bridge.journal import Kind
 from bridge.jsontext import parse, write
-from sidecar.errors import BadInput
+from sidecar.errors import BadInput, NotNow
 from sidecar.worker import given
 from sidecar.worker.hold import Hold
 from sidecar.worker.ledger import DONE, INTENDED, NOT_DONE, REVOKED, NoReceipt, Receipts, UnknownOutcome
@@ -45,6 +45,23 @@ def check(call: object, reconcile: object, state: object, *, awaited: bool = Fal
         given.function("reconcile", reconcile, awaited=awaited)
     if state is not None:
         given.function("checkpoint", state)
+
+
+def check_settled(hold: Hold, inherited: int) -> None:
+    """Refuse a result whose worker cannot know what came of an effect; the caller holds the lock.
+
+    Args:
+        hold: the handoff.
+        inherited: how many of its marks are of earlier runs.
+
+    Raises:
+        NotNow: one is under way. UnknownOutcome: an earlier run left one open; the handoff waits for an operator.
+    """
+    if step := min(hold.effects, default=""):
+        raise NotNow(f"effect {step!r} is under way", "wait for it: behind the end no receipt can be written")
+    if steps := hold.work.left_open(inherited):
+        with Effect(hold, steps[0], None) as effect:
+            effect.review()
 
 
 class Effect:

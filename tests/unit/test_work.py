@@ -145,3 +145,9 @@ def test_a_retry_begins_with_the_effects_and_without_the_approvals() -> None:
     old = Work.fold(TASK, journal(*claimed(ONE), (ONE, Kind.STEP, {"receipts": marks})))
     new = Work.fold(TASK, journal(body=dispatched_work(INTENT, old.handed_on("ada"))))
     assert new.marks == [begun, {**done, "by": "ada"}]
+
+
+def test_an_intent_is_left_open_until_more_is_said_of_it() -> None:
+    marks = [*({"step": step, "phase": "intended"} for step in "abcb"), {"step": "c", "phase": "done"}]
+    work = Work.fold(TASK, journal(*claimed(ONE), (ONE, Kind.STEP, {"receipts": marks})))
+    assert [work.left_open(count) for count in (0, 3, 5)] == [[], ["a"], ["a", "b"]]

@@ -7,14 +7,20 @@ from contextlib import suppress
 
 import pytest
 
+from bridge.work import task_of_work
+from sidecar.records import TaskOrder
 from sidecar.worker import (
     BudgetExhausted,
+    NotNow,
     Store,
+    TaskContext,
+    UnknownOutcome,
     claim,
     dispatch,
     export,
     status,
 )
+from sidecar.worker.orders import carry_out
 
 
 @pytest.mark.parametrize("noticed", [False, True])
@@ -75,3 +81,19 @@ def test_an_effect_that_hangs_is_not_waited_for_for_ever(store: Store, monkeypat
 
     with pytest.raises(BudgetExhausted):
         work.effect("pay", hangs)
+
+
+def test_a_result_does_not_pass_over_what_an_earlier_attempt_began(store: Store) -> None:
+    handoff = dispatch(store, "do")
+    with pytest.raises(ZeroDivisionError), claim(store, handoff, "w1") as work:
+        work.effect("pay", lambda _: 1 / 0)
+    with pytest.raises(UnknownOutcome, match="pay"):
+        claim(store, handoff, "w2").complete(1)
+    carry_out(store, TaskOrder("resolve", task_of_work(handoff), "ada", not_done=("pay",)))
+    claim(store, handoff, "w3").complete(1)
+
+
+def test_a_result_waits_for_an_effect_and_not_for_one_that_its_worker_saw_fail(work: TaskContext) -> None:
+    with pytest.raises(NotNow, match="under way"):
+        work.effect("pay", work.complete)
+    work.complete("not paid")
