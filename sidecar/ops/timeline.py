@@ -225,10 +225,10 @@ def _terminal(body: Body) -> str:
 
 
 def _step(body: Body) -> str:
-    receipts = len(body.get("receipts") or ())
-    if "state" not in body:
-        return f"{receipts} receipts"
-    return f"checkpoint {visible(str(body.get('state')))}" + (f", {receipts} receipts" if receipts else "")
+    said = [f"checkpoint {visible(str(body['state']))}"] if "state" in body else []
+    for mark in body.get("receipts") or ():
+        said.append(f"effect {visible(str(mark.get('step')), 40)}: {visible(str(mark.get('phase')), 40)}")
+    return ", ".join(said)
 
 
 def _push(body: Body) -> str:

@@ -110,6 +110,16 @@ def test_an_effect_in_question_is_settled_and_not_done_again(store: Store, desk:
     assert desk.order("review", "list") == (0, [])
 
 
+def test_an_intent_is_not_shown_as_a_receipt(
+    store: Store, where: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(ZeroDivisionError), claim(store, dispatch(store, "do"), "w") as work:
+        work.effect("pay", lambda _: 1 / 0)
+    main(["show", status(store, work.handoff)["task"], "--store", f"sqlite:///{where / FILE}"])
+    shown = capsys.readouterr().out
+    assert ("effect pay: intended" in shown, "receipt" in shown) == (True, False)
+
+
 def test_a_person_approves_by_the_command_line(store: Store, desk: Desk) -> None:
     handoff = dispatch(store, "clean", approvals=["destructive"])
     task = status(store, handoff)["task"]
