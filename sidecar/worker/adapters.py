@@ -16,7 +16,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
-from urllib.request import Request, urlopen
+from urllib.request import HTTPRedirectHandler, Request, build_opener
 
 from bridge.errors import MalformedJson
 from bridge.jsontext import parse
@@ -62,10 +62,10 @@ class HttpEffect:
         self._timeout_s = given.seconds("timeout_s", timeout_s)
 
     def __call__(self, key: str) -> Any:
-        """Send it; ``{"status", "body"}``. An answer from 400 on is raised as ``urllib.error.HTTPError``."""
+        """Send it; ``{"status", "body"}``. An answer from 300 on is raised as ``urllib.error.HTTPError``."""
         headers = {**self._headers, "Idempotency-Key": key}
         request = Request(self._url, self._body, headers, method=self._method)  # noqa: S310 - the scheme is checked
-        with urlopen(request, timeout=self._timeout_s) as answer:  # noqa: S310
+        with build_opener(_NoRedirect).open(request, timeout=self._timeout_s) as answer:
             text = answer.read()
             try:
                 body = parse(text)
@@ -78,8 +78,15 @@ class HttpEffect:
         return NOT_DONE
 
 
+class _NoRedirect(HTTPRedirectHandler):
+    """Whoever answers elsewhere would get the credentials, and a login page would be taken for the receipt."""
+
+    def redirect_request(self, *_: object, **__: object) -> None:
+        return None
+
+
 def _address(url: object) -> str:
-    """What ``urlopen`` would refuse, only when it is called, is refused at once."""
+    """What ``urllib`` would refuse, only when it is called, is refused at once."""
     with suppress(ValueError):  # a port or an address that is none
         if isinstance(url, str) and url.isascii() and url.isprintable() and " " not in url:
             parts = urlsplit(url)

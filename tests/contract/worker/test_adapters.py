@@ -1,0 +1,47 @@
+"""The adapters where the other side is odd: redirects, statements that begin no transaction, modes of files."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.error import HTTPError
+
+import pytest
+
+from sidecar.worker import (
+    HttpEffect,
+)
+
+Service = tuple[str, list[str]]
+
+
+@pytest.fixture
+def service() -> Iterator[Service]:
+    """Answers with the status that the path names; the keys that it was sent."""
+    keys: list[str] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            keys.append(self.headers["Idempotency-Key"])
+            self.send_response(int(self.path[1:]))
+            self.send_header("Location", "/200")
+            self.end_headers()
+
+        def do_GET(self) -> None:
+            self.do_POST()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}", keys
+        server.shutdown()
+
+
+@pytest.mark.parametrize("code", [301, 302, 303, 307, 308])
+def test_a_redirect_is_not_followed_and_is_no_receipt(service: Service, code: int) -> None:
+    url, keys = service
+    with pytest.raises(HTTPError) as found:
+        HttpEffect(f"{url}/{code}")("k")
+    found.value.close()
+    assert (found.value.code, keys) == (code, ["k"])
