@@ -140,6 +140,8 @@ class SqlEffect:
         try:
             cursor = self._connection.cursor()
             cursor.execute(self._create)
+            if hasattr(self._connection, "total_changes") and not self._connection.in_transaction:
+                cursor.execute("BEGIN IMMEDIATE")  # sqlite3, which begins by itself before some statements only
             result = self._change(cursor)
             cursor.execute(self._keep, (key, given.json("result", result).decode()))
             self._connection.commit()

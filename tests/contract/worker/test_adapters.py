@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sqlite3
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from urllib.error import HTTPError
 
@@ -11,6 +13,7 @@ import pytest
 
 from sidecar.worker import (
     HttpEffect,
+    SqlEffect,
 )
 
 Service = tuple[str, list[str]]
@@ -45,3 +48,12 @@ def test_a_redirect_is_not_followed_and_is_no_receipt(service: Service, code: in
         HttpEffect(f"{url}/{code}")("k")
     found.value.close()
     assert (found.value.code, keys) == (code, ["k"])
+
+
+@pytest.mark.parametrize("first", ["WITH a AS (SELECT 1) INSERT INTO t SELECT * FROM a", "DROP TABLE t"])
+def test_no_statement_stands_without_its_receipt(first: str) -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("CREATE TABLE t (x)")
+        with pytest.raises(ZeroDivisionError):
+            SqlEffect(database, lambda cursor: (cursor.execute(first), 1 / 0))("k")
+        assert database.execute("SELECT * FROM t").fetchall() == []
