@@ -187,7 +187,7 @@ class FileEffect:
     """A file with this content: it appears whole or not at all, and writing it again changes nothing.
 
     Args:
-        path: where; an existing file is replaced.
+        path: where; an existing file is replaced and keeps its permissions, a new one is its owner's alone.
         content: of it.
     """
 
@@ -200,6 +200,8 @@ class FileEffect:
         descriptor, name = tempfile.mkstemp(prefix=f".{self._path.name}.", dir=self._path.parent)
         try:
             with os.fdopen(descriptor, "wb") as file:
+                with suppress(FileNotFoundError):
+                    os.fchmod(descriptor, self._path.stat().st_mode & 0o777)
                 file.write(self._content)
                 file.flush()
                 os.fsync(file.fileno())

@@ -7,11 +7,13 @@ import threading
 from collections.abc import Iterator
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 from urllib.error import HTTPError
 
 import pytest
 
 from sidecar.worker import (
+    FileEffect,
     HttpEffect,
     SqlEffect,
 )
@@ -57,3 +59,11 @@ def test_no_statement_stands_without_its_receipt(first: str) -> None:
         with pytest.raises(ZeroDivisionError):
             SqlEffect(database, lambda cursor: (cursor.execute(first), 1 / 0))("k")
         assert database.execute("SELECT * FROM t").fetchall() == []
+
+
+@pytest.mark.parametrize("mode", [0o644, 0o750, 0o400])
+def test_a_file_that_is_replaced_keeps_its_mode(tmp_path: Path, mode: int) -> None:
+    (path := tmp_path / "report").touch()
+    path.chmod(mode)
+    FileEffect(path, "new")("k")
+    assert (path.read_text(), path.stat().st_mode & 0o777) == ("new", mode)
