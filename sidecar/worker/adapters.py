@@ -43,7 +43,8 @@ class Adapter(Protocol):
 class HttpEffect:
     """A request with an ``Idempotency-Key``, to a service that enforces it: the same key is served once.
 
-    A service that ignores the key must not be called so: give ``effect`` a function of your own instead.
+    A service that ignores the key must not be called so: give ``effect`` a function of your own instead. A key
+    that no header can carry is sent as its SHA-256, in hex.
 
     Args:
         url: ``http`` or ``https``.
@@ -63,7 +64,8 @@ class HttpEffect:
 
     def __call__(self, key: str) -> Any:
         """Send it; ``{"status", "body"}``. An answer from 300 on is raised as ``urllib.error.HTTPError``."""
-        headers = {**self._headers, "Idempotency-Key": key}
+        sent = key if _HEADER.fullmatch(f"key:{key}") else sha256(key.encode()).hexdigest()
+        headers = {**self._headers, "Idempotency-Key": sent}
         request = Request(self._url, self._body, headers, method=self._method)  # noqa: S310 - the scheme is checked
         with build_opener(_NoRedirect).open(request, timeout=self._timeout_s) as answer:
             text = answer.read()

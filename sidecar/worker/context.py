@@ -52,7 +52,7 @@ class TaskContext:
             self.hold.let_go(Kind.ORPHANED, "released", "its worker left it unfinished")
             return
         try:
-            self.hold.let_go(Kind.ORPHANED, "worker_failed", f"{kind.__name__}: {value}"[: given.REASON_MAX])
+            self.hold.let_go(Kind.ORPHANED, "worker_failed", given.failure(value))
         except Exception as error:  # noqa: BLE001  (what the worker failed with is what counts)
             if isinstance(value, BaseException):
                 value.add_note(f"the handoff could not be given up: {error}")

@@ -26,7 +26,12 @@ def check_schema(schema: Any) -> None:
     """
     if not isinstance(schema, dict | bool):
         raise BadInput(f"output_schema: {type(schema).__name__} is no schema", "give a JSON Schema, or None")
-    _validator(write(schema))
+    try:
+        _validator(write(schema))
+    except (BadInput, ImportError):
+        raise
+    except Exception as error:  # noqa: BLE001  (patterns and addresses are read by libraries with errors of their own)
+        raise BadInput(f"output_schema: it cannot be used: {error}"[:_SAID_MAX]) from None
 
 
 def problem(schema: Any, result: Any) -> str:

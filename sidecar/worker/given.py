@@ -61,6 +61,22 @@ def seconds(what: str, value: object) -> float:
     return float(value)
 
 
+def claimant(worker_id: object, stall_s: object) -> None:
+    """What a worker says of itself when it claims."""
+    name("worker_id", worker_id)
+    if stall_s is not None:
+        seconds("stall_s", stall_s)
+
+
+def failure(error: object) -> str:
+    """What a worker has failed with, as a reason that can be written whatever it says."""
+    try:
+        said = f"{type(error).__name__}: {error}"
+    except Exception:  # noqa: BLE001  (a class of somebody's own)
+        said = type(error).__name__
+    return said.encode(errors="backslashreplace").decode()[:REASON_MAX]
+
+
 def amount(what: str, value: object, *, whole: bool = False) -> Any:
     """What something has cost."""
     try:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 from bridge.errors import BridgeError
 from bridge.journal import NO_FENCE, Entry, from_line, genesis, to_line
-from bridge.quorum import Append, Claim, Refused
+from bridge.quorum import Append, Claim, Refusal, Refused
 from bridge.states import State
 from bridge.work import Work, task_of_work
 from sidecar.errors import BadInput, Held, NotNow
@@ -53,7 +53,7 @@ def receive(store: Store, exported: bytes) -> str:
 
     Raises:
         BadInput: it is no journal of a worker's, was changed, or contradicts what is known here.
-        NotNow: somebody was working on it when it was exported.
+        NotNow: somebody was working on it when it was exported; or it was purged or erased here.
         Held: it was being written here at this moment; try again.
     """
     check_store(store)
@@ -89,6 +89,7 @@ def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float
     Raises:
         BadInput, NotNow, Held, Ended, BudgetExhausted, UnknownHandoff, StoreError: see ``receive`` and ``claim``.
     """
+    given.claimant(worker_id, stall_s)
     known = receive(store, handoff) if isinstance(handoff, bytes) else handoff
     return claimed(store, known, worker_id, stall_s, resuming=State.SUSPENDED)
 
@@ -119,4 +120,6 @@ def _append(store: Store, task: str, known: Sequence[Entry], entries: Sequence[E
     else:
         answer = store.voter.claim(Claim(task, fence, fence.session, begun.handoff.fence), append, view)
     if isinstance(answer, Refused):
+        if answer.reason is Refusal.PURGED:
+            raise NotNow(f"task {task} was purged or erased here", "this store never takes it in again")
         raise Held(f"task {task}: it is being written here", "take it in again in a moment")

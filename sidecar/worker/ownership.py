@@ -56,9 +56,7 @@ def claimed(
     """``claim``; where the handoff is in the state ``resuming``, its last run goes on and no attempt begins."""
     check_store(store)
     task = task_of_work(given.identity(handoff))
-    given.name("worker_id", worker_id)
-    if stall_s is not None:
-        given.seconds("stall_s", stall_s)
+    given.claimant(worker_id, stall_s)
     with store.claiming(task):
         hold = Hold(store.voter, _claimed(store, handoff, worker_id, resuming=resuming), stall_s)
         context = TaskContext(store, hold, partial(_again, store, handoff, worker_id, stall_s))

@@ -67,3 +67,11 @@ def test_a_file_that_is_replaced_keeps_its_mode(tmp_path: Path, mode: int) -> No
     path.chmod(mode)
     FileEffect(path, "new")("k")
     assert (path.read_text(), path.stat().st_mode & 0o777) == ("new", mode)
+
+
+def test_any_step_has_a_key_that_a_header_can_carry(service: Service) -> None:
+    url, keys = service
+    for key in ("5 €", "5 €", "5 ₹", "5 £"):
+        HttpEffect(f"{url}/200")(key)
+    assert keys[0] == keys[1] != keys[2]
+    assert keys[3] == "5 £"

@@ -15,10 +15,13 @@ from sidecar.worker import (
     NOT_DONE,
     BudgetExhausted,
     Fenced,
+    NotNow,
     Store,
     TaskContext,
     claim,
     dispatch,
+    export,
+    receive,
     status,
 )
 from sidecar.worker.orders import carry_out
@@ -111,3 +114,11 @@ def test_a_dead_letter_that_is_retried_does_no_effect_again(store: Store) -> Non
         task = order(store, "retry", handoff)["retried"]
         handoff = Work.fold(task, store.voter.read(task)).handoff.handoff_id
     assert (paid, mailed) == ([f"{first}/pay"], [f"{first}/mail"] * 3)
+
+
+def test_what_was_erased_is_not_taken_in_again(store: Store, work: TaskContext) -> None:
+    work.complete(1)
+    exported = export(store, work.handoff)
+    order(store, "erase", work.handoff)
+    with pytest.raises(NotNow, match="erased"):
+        receive(store, exported)
