@@ -137,6 +137,17 @@ class SqlEffect:
         self._find = f"SELECT result FROM {table} WHERE id = {placeholder}"  # noqa: S608 - the name was checked
         self._keep = f"INSERT INTO {table} (id, result) VALUES ({placeholder}, {placeholder})"  # noqa: S608
 
+    def check(self) -> None:
+        """Refuse a connection that this thread cannot use.
+
+        Raises:
+            BadInput: it is closed, or another thread's.
+        """
+        try:
+            self._connection.cursor().close()
+        except Exception as error:  # noqa: BLE001  (every driver has errors of its own)
+            raise BadInput(f"connection: {error}", "for aio, open sqlite3 with check_same_thread=False") from None
+
     def __call__(self, key: str) -> Any:
         """Make the changes; where somebody was faster with this key, theirs stand and none are made."""
         try:

@@ -15,11 +15,14 @@ from __future__ import annotations
 
 from asyncio import to_thread
 from collections.abc import Callable, Generator
+from functools import partial
 from inspect import isawaitable
 from types import TracebackType
 from typing import Any
 
 from sidecar.worker import approval, moving, ownership, standing, wanted
+from sidecar.worker.adapters import SqlEffect
+from sidecar.worker.apart import apart
 from sidecar.worker.context import TaskContext
 from sidecar.worker.effect import Effect, check
 from sidecar.worker.ledger import NOT_DONE
@@ -83,7 +86,7 @@ Call = Callable[[str], Any]
 
 
 async def _called(call: Call, key: str) -> Any:
-    found = await to_thread(call, key)
+    found = await apart(partial(call, key))
     return await found if isawaitable(found) else found
 
 
@@ -147,7 +150,9 @@ class AsyncTaskContext:
     ) -> Any:
         """See ``TaskContext.effect``; coroutine functions are awaited, others called in a thread."""
         check(call, reconcile, checkpoint, awaited=True)
-        with await to_thread(Effect, self.blocking.hold, step, key) as effect:
+        if isinstance(call, SqlEffect):
+            await apart(call.check)
+        with await apart(partial(Effect, self.blocking.hold, step, key), Effect.__exit__) as effect:
             if effect.known:
                 return await to_thread(effect.taken, checkpoint)
             if effect.open:
@@ -167,7 +172,7 @@ class AsyncTaskContext:
     ) -> None:
         """See ``TaskContext.require_approval``."""
         asked = self.blocking.require_approval
-        await to_thread(asked, action, details, action_class=action_class, wait_s=wait_s)
+        await apart(partial(asked, action, details, action_class=action_class, wait_s=wait_s))
 
     async def require_capability(self, domain: str, resource: str) -> None:
         """See ``TaskContext.require_capability``."""
@@ -223,4 +228,6 @@ class Claiming:
         await to_thread(self._work.blocking.__exit__, kind, value, traceback)
 
     async def _made(self) -> AsyncTaskContext:
-        return AsyncTaskContext(await to_thread(self._claim, *self._given, **self._named))
+        return AsyncTaskContext(
+            await apart(partial(self._claim, *self._given, **self._named), ownership.take_back)
+        )

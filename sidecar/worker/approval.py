@@ -21,6 +21,7 @@ from bridge.states import State
 from bridge.work import Work, task_of_work
 from sidecar.errors import ApprovalDenied, BadInput, Held, NotNow
 from sidecar.worker import given
+from sidecar.worker.apart import pause
 from sidecar.worker.hold import Hold, row_after
 from sidecar.worker.ledger import DONE, REVOKED
 from sidecar.worker.standing import unknown
@@ -100,7 +101,7 @@ def wait(store: Store, handoff: str, until: float) -> None:
                 answer(store, handoff, NOBODY, approved=False)
             except (Held, NotNow):
                 continue  # somebody was faster
-        time.sleep(LOOK_S)
+        pause(LOOK_S)
 
 
 def approve(store: Store, handoff: str, approver: str) -> None:

@@ -8,6 +8,7 @@ owner writes afterwards (``hold``). The failures it prevents: two owners, and a 
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -16,9 +17,10 @@ from bridge.jsontext import write
 from bridge.quorum import Append, Claim, Refusal, Refused
 from bridge.states import State
 from bridge.work import Work, task_of_work
-from sidecar.errors import Held, NotNow, WorkError
+from sidecar.errors import Held, NotNow, SidecarError, WorkError
 from sidecar.failpoints import reach
 from sidecar.worker import given
+from sidecar.worker.apart import pause
 from sidecar.worker.context import TaskContext
 from sidecar.worker.hold import Hold, row_after
 from sidecar.worker.meter import DEADLINE, ended, used_up
@@ -91,7 +93,16 @@ def recover(
             left_s = until - time.monotonic()
             if left_s <= 0:
                 raise
-            time.sleep(min(LOOK_S, left_s))
+            pause(min(LOOK_S, left_s))
+
+
+def take_back(context: TaskContext) -> None:
+    """Undo a claim that no worker has heard of: it costs no attempt, and what was suspended is so again."""
+    hold = context.hold
+    with hold.lock, suppress(SidecarError):  # it is lost or over, or the same is offered again in the background
+        hold.check()
+        said = {"reason": "not_wanted", "by": context.worker_id, "unsent": True}
+        hold.end(Kind.ORPHANED if (hold.work.handoff.bound or {}).get("fresh") else Kind.SUSPENDED, said)
 
 
 def _again(store: Store, handoff: str, worker_id: str, stall_s: float | None) -> TaskContext:
