@@ -149,7 +149,7 @@ class Stand:
         Raises:
             NotHere: other processes do not see this store.
         """
-        if play is not actors.sees:
+        if play is not actors.sees and not self.is_place:  # a place that refuses the question has failed
             self._need_processes()
         here, there = _PROCESSES.Pipe()
         process = _PROCESSES.Process(
