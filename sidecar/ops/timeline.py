@@ -226,9 +226,8 @@ def _terminal(body: Body) -> str:
 
 def _step(body: Body) -> str:
     said = [f"checkpoint {visible(str(body['state']))}"] if "state" in body else []
-    for mark in body.get("receipts") or ():
-        said.append(f"effect {visible(str(mark.get('step')), 40)}: {visible(str(mark.get('phase')), 40)}")
-    return ", ".join(said)
+    marks = (f"effect {mark['step']:.40}: {mark['phase']}" for mark in body.get("receipts") or ())
+    return ", ".join([*said, *map(visible, marks)])
 
 
 def _push(body: Body) -> str:

@@ -18,9 +18,9 @@ from bridge.quorum import Append, Claim, Refused
 from bridge.states import State
 from bridge.work import Work
 from sidecar.worker import Store
-from sidecar.worker.hold import row_after
 from sidecar.worker.meter import DEADLINE, used_up
 from sidecar.worker.moment import passed
+from sidecar.worker.row import row_after
 
 Json = dict[str, Any]
 

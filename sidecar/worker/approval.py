@@ -22,8 +22,9 @@ from bridge.work import Work, task_of_work
 from sidecar.errors import ApprovalDenied, BadInput, Held, NotNow
 from sidecar.worker import given
 from sidecar.worker.apart import pause
-from sidecar.worker.hold import Hold, row_after
+from sidecar.worker.hold import Hold
 from sidecar.worker.ledger import DONE, REVOKED
+from sidecar.worker.row import row_after
 from sidecar.worker.standing import unknown
 from sidecar.worker.store import Store, check_store
 

@@ -170,7 +170,7 @@ class TaskContext:
 
         Raises:
             ResultRejected: it does not; as long as attempts are left, another result may follow.
-            NotNow: an effect is under way. UnknownOutcome: an earlier attempt began one, and nobody has asked for it.
+            NotNow: an effect is under way. UnknownOutcome: an earlier attempt has left one open.
             BadInput: it is not JSON, or larger than 16 MiB. Fenced, Ended, BudgetExhausted, StoreError: see them.
         """
         text = given.json("result", result)

@@ -17,15 +17,14 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from bridge.gist import TELLING, Gist, folded
-from bridge.handoff import Handoff
-from bridge.journal import Draft, Entry, Fence, Kind, chain
+from bridge.journal import Draft, Fence, Kind, chain
 from bridge.jsontext import parse_stored, write
 from bridge.quorum import Append, Refusal, Refused
-from bridge.work import PRINCIPAL, Work
+from bridge.work import Work
 from sidecar.errors import Fenced, SidecarError
 from sidecar.records import TaskView
 from sidecar.worker.meter import Meter, ended, used_up
+from sidecar.worker.row import row_after
 from sidecar.worker.voter import Voter
 
 Json = dict[str, Any]
@@ -93,7 +92,7 @@ class Hold:
 
     @property
     def wants(self) -> bool:
-        """Whether ``look`` has something to do now: it was forgotten, the store has not answered, its end is due."""
+        """Whether ``look`` has something to do: it was forgotten, the store is silent, or its end is due."""
         return self._forgotten() or self._unsure is not None or bool(self._meter.cap)
 
     def worked_on(self, handle: object) -> None:
@@ -132,7 +131,7 @@ class Hold:
                 self._end_by(cap, [draft])
             self.unheard.append(draft)
             if kind is Kind.REVIEW or self._meter.due():  # ``look`` may never find the lock of a busy worker free
-                self.append([self._worked(), draft], [None, body])
+                self.append([self._meter.note(), draft], [None, body])
             else:
                 self.append([draft], [body])
             self.unheard.pop()
@@ -156,7 +155,7 @@ class Hold:
             last = self._voter.read(handoff.task_id, handoff.tip.seq - 1)
             if not last or last[-1].fence != self._fence:
                 with self.lock:
-                    self.over = self.over or ("somebody else has claimed it" if last else "it was purged")
+                    self.over = self._over or ("somebody else has claimed it" if last else "it was purged")
 
     def confirm(self) -> None:
         """``check``, for a call that may write nothing."""
@@ -221,7 +220,7 @@ class Hold:
             elif not self.over and self.work.handoff.terminal is None:
                 self.check()
                 if self._meter.due():
-                    self.append([self._worked()])
+                    self.append([self._meter.note()])
         finally:
             self.lock.release()
 
@@ -279,9 +278,6 @@ class Hold:
         """Nobody works on it any more: what its worker had of it is gone."""
         return self._handle is not None and self._handle() is None
 
-    def _worked(self) -> Draft:
-        return Draft(Kind.SPEND, write({"ms": self._meter.ms()}))
-
     def _check_owner(self) -> None:
         self._settle()
         if self.over:
@@ -301,13 +297,3 @@ class Hold:
     @property
     def _name(self) -> str:
         return self.work.handoff.handoff_id[:12]
-
-
-def row_after(handoff: Handoff, entries: Sequence[Entry]) -> TaskView | None:
-    """The row for reads after more entries, None where it stays as it is."""
-    kinds = [entry.kind for entry in entries if entry.kind in TELLING]
-    if not kinds:
-        return None
-    before = Gist(handoff.state, bool(handoff.due), handoff.cancel is not None)
-    state = folded(before, kinds).word
-    return TaskView(handoff.task_id, "", PRINCIPAL, "", state.value, "", entries[-1].at, listed=False)

@@ -10,6 +10,8 @@ import time
 from typing import Any, Final
 
 from bridge.budget import CAPS
+from bridge.journal import Draft, Kind
+from bridge.jsontext import write
 from bridge.work import Work
 from sidecar.errors import BudgetExhausted, Ended
 from sidecar.worker.moment import passed
@@ -21,7 +23,7 @@ NOTED_PARTS: Final = 20
 """Where working time is capped it is noted every twentieth of the cap: so much may be lost with an owner."""
 
 RECEIPT_WAIT_S: Final = 60.0
-"""So long the end of a handoff that has passed a cap waits for effects under way: twice an HTTP effect's timeout."""
+"""So long the end by a cap waits for effects under way: twice an HTTP effect's timeout."""
 
 DEADLINE: Final = "deadline"
 
@@ -52,6 +54,10 @@ class Meter:
     def ms(self) -> int:
         """Working time that no entry has noted yet."""
         return self._before_ms + int((time.monotonic() - self._since) * 1000) - self._work.used.ms
+
+    def note(self) -> Draft:
+        """The entry that notes it."""
+        return Draft(Kind.SPEND, write({"ms": self.ms()}))
 
     def due(self) -> bool:
         """Whether that is more than may be lost with its owner."""

@@ -19,8 +19,8 @@ from bridge.work import Work, task_of_work
 from sidecar.errors import BadInput, Held, NotNow
 from sidecar.worker import given
 from sidecar.worker.context import TaskContext
-from sidecar.worker.hold import row_after
 from sidecar.worker.ownership import claimed
+from sidecar.worker.row import row_after
 from sidecar.worker.standing import unknown
 from sidecar.worker.store import Store, check_store
 

@@ -25,8 +25,8 @@ from bridge.tombstone import Tombstone
 from bridge.work import GROUP, Work, task_of_work
 from sidecar.errors import BadInput, OrderRefused
 from sidecar.records import TaskOrder, TaskView
-from sidecar.worker.hold import row_after
 from sidecar.worker.moment import moment
+from sidecar.worker.row import row_after
 from sidecar.worker.store import Store
 from sidecar.worker.wanted import dispatched
 

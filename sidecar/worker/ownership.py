@@ -22,9 +22,10 @@ from sidecar.failpoints import reach
 from sidecar.worker import given
 from sidecar.worker.apart import pause
 from sidecar.worker.context import TaskContext
-from sidecar.worker.hold import Hold, row_after
+from sidecar.worker.hold import Hold
 from sidecar.worker.meter import DEADLINE, ended, used_up
 from sidecar.worker.moment import passed
+from sidecar.worker.row import row_after
 from sidecar.worker.standing import unknown
 from sidecar.worker.store import Store, check_store
 

@@ -24,8 +24,8 @@ from sidecar.errors import BadInput, NotNow
 from sidecar.failpoints import reach
 from sidecar.worker import given
 from sidecar.worker.contract import check_schema
-from sidecar.worker.hold import row_after
 from sidecar.worker.moment import moment, passed
+from sidecar.worker.row import row_after
 from sidecar.worker.store import Store, check_store
 
 
