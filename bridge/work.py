@@ -13,7 +13,7 @@ prevents: a budget that begins anew with each owner, a resume point that another
 | step | ``state``: a checkpoint, ``receipts``: effect marks; either may stand alone |
 | spend | ``usd``, ``steps``, ``ms``: used since the last such entry |
 | orphaned, suspended | ``reason``, ``by``, ``ms`` |
-| review | ``reason``, ``detail``, ``attempt``, ``effects``: those in question |
+| review | ``reason``, ``detail``, ``attempt``, ``effects`` in question; of an approval ``asked``, ``expires_ms`` |
 | resolved | ``effects``: the same, each with its ``phase``, ``done`` or ``not_done`` |
 | completed | ``result``, ``ms`` |
 | resolved, behind the end | ``by``, and ``retried``; or ``erased`` and ``group`` |
@@ -28,6 +28,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
+from bridge.approval import REASON
 from bridge.budget import Budget, Used, exhausted, read_budget
 from bridge.envelope import INTENT_VERSION, Contract, Intent, MessageKey, handoff_id, task_id, verify_envelope
 from bridge.errors import BrokenChain
@@ -106,6 +107,8 @@ class Work:
         used: of them.
         checkpoints: how many there were.
         marks: of effects, oldest first; those that an operator has settled say ``by`` whom.
+        asker: session that has asked for an approval, until a run goes on; else "".
+        resolved_ms: when the last review was resolved.
     """
 
     def __init__(self, task: str) -> None:
@@ -114,6 +117,7 @@ class Work:
         self.used = Used()
         self.checkpoints = 0
         self.marks: list[dict[str, Any]] = []
+        self.asker, self.resolved_ms = "", 0
         self._checkpoint: bytes | None = None
         self._ended: bytes | None = None
 
@@ -172,7 +176,10 @@ class Work:
                 self._checkpoint = entry.body
         elif kind in _COUNTED and not ended:
             self.used = self.used.plus(body)
+        elif kind in (Kind.REVIEW, Kind.BOUND):
+            self.asker = entry.fence.session if body.get("reason") == REASON else ""
         if kind is Kind.RESOLVED:
+            self.resolved_ms = entry.at
             self.marks += [{**mark, "by": body.get("by", "?")} for mark in body.get("effects") or ()]
         if kind in TERMINAL:
             self._ended = entry.body

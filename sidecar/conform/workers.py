@@ -24,7 +24,6 @@ from sidecar.worker import (
     UnknownOutcome,
     Voter,
     WorkError,
-    approve,
     claim,
     dispatch,
     export,
@@ -34,6 +33,7 @@ from sidecar.worker import (
     resume,
     status,
 )
+from sidecar.worker import approve as approve_request
 from sidecar.worker.store import file_of
 
 __all__ = [
@@ -65,6 +65,11 @@ def opened(where: str, watch: Watch | None = None, *, brief: bool = False) -> St
     """
     voter = _voter(where, brief=brief)
     return Store(voter if watch is None else _watched(voter, watch))
+
+
+def approve(store: Store, handoff: str, approver: str) -> None:
+    """Allow whatever a handoff asks for at this moment."""
+    approve_request(store, handoff, approver, status(store, handoff)["request"])
 
 
 def is_factory(where: str) -> bool:

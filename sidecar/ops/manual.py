@@ -113,7 +113,7 @@ has not is done.
 examples:
   dhp-sidecar review resolve 0f3a --done 'pay={"receipt": 17}'
   dhp-sidecar review resolve 0f3a --not-done pay --done mail
-  dhp-sidecar review resolve 0f3a --done 'approval: set x=1'     a name may have = in it, as review list shows it
+  dhp-sidecar review resolve 0f3a --done 'approval 9c1e07b2d4a6f358: set x=1'      named as review list shows it
   dhp-sidecar fail 0f3a --why "the order was withdrawn"          end it instead
 
 """

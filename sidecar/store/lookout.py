@@ -20,7 +20,7 @@ from sidecar.store.connect import path_of, reading_engine
 from sidecar.store.direct import TTL_MS
 from sidecar.store.faults import translated
 from sidecar.store.hosttime import now_ms
-from sidecar.store.schema import AT_WORK, ORPHANED
+from sidecar.store.schema import AT_WORK, ORPHANED, TO_DO
 from sidecar.store.sessionfile import SessionFile
 from sidecar.store.sessionrow import SessionRow
 
@@ -40,6 +40,11 @@ SELECT handoffs.task, {_DEADLINE} {_OF_WORKERS} JOIN entries ON entries.position
 """
 _AT_WORK = f"{_BEGUN} WHERE {AT_WORK} AND {_DEADLINE} IS NOT NULL"
 _NEW = f"{_BEGUN} WHERE handoffs.id > ? AND handoffs.id <= ? AND {_DEADLINE} IS NOT NULL"
+_ASKING = f"""
+SELECT handoffs.task, json_extract(CAST(entries.body AS TEXT), '$.expires_ms') {_OF_WORKERS}
+JOIN entries ON entries.position = (handoffs.id << 32) + tip_seq
+WHERE {TO_DO} AND handoffs.state = 'review' AND json_valid(CAST(entries.body AS TEXT))
+"""
 
 
 class Left(NamedTuple):
@@ -115,6 +120,15 @@ class Lookout:
         rows = self._read(_AT_WORK, PRINCIPAL) if before is None else self._read(_NEW, PRINCIPAL, before, newest)
         self._newest = newest
         return [Due(*row) for row in rows]
+
+    def requests(self) -> dict[str, int]:
+        """When requests for an approval expire (ms), by task. Read only after a death: the living end their own.
+
+        Raises:
+            StoreError: they could not be read.
+        """
+        rows = self._read(_ASKING, PRINCIPAL) if self._unsettled else []
+        return {task: expires_ms for task, expires_ms in rows if isinstance(expires_ms, int)}
 
     def close(self) -> None:
         """Another one acts from now on."""

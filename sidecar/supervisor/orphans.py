@@ -18,6 +18,7 @@ from bridge.quorum import Append, Claim, Refused
 from bridge.states import State
 from bridge.work import Work
 from sidecar.worker import Store
+from sidecar.worker.approval import awaited, expire
 from sidecar.worker.hold import DEADLINE, row_after, used_up
 from sidecar.worker.moment import passed
 
@@ -66,10 +67,11 @@ def settle(store: Store, task: str, by: str) -> Finding | None:
         StoreError: it could not be read or written.
     """
     work = store.take(task)
+    expire(store, work)
     store.remember(work)
     folded = work.handoff
     gone = store.voter.gone(folded.fence.session) if folded.state in OWNED else ""
-    if folded.state not in _WAITING or (folded.state in OWNED and not gone):
+    if folded.state not in _WAITING or (folded.state in OWNED and not gone) or awaited(store, work):
         return None
     cap = DEADLINE if passed(work.intent["contract"]["deadline"]) else work.over
     if cap:

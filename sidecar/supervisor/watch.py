@@ -18,6 +18,7 @@ from sidecar.store.lookout import Lookout
 from sidecar.supervisor.orphans import ORPHANED, Finding, settle
 from sidecar.supervisor.starter import Starter
 from sidecar.worker import Store
+from sidecar.worker.moment import now_ms
 
 Json = dict[str, Any]
 
@@ -48,6 +49,7 @@ class Watch:
         self._left: dict[str, int] = {}
         self._told: dict[str, Told] = {}
         self._due: list[tuple[float, str]] = []
+        self._requests: dict[str, int] = {}
 
     def look(self) -> Iterator[Json]:
         """One look: does what is to be done, and yields what is to be told.
@@ -62,7 +64,14 @@ class Watch:
             yield {"event": ACTS if acts else STANDS_BY}
         if acts:
             yield from self._overdue()
+            yield from self._unanswered()
             yield from self._orphans()
+
+    def _unanswered(self) -> Iterator[Json]:
+        self._requests |= self._lookout.requests()
+        for task in [task for task, expires_ms in self._requests.items() if expires_ms <= now_ms()]:
+            yield from self._settled(task)
+            del self._requests[task]
 
     def _overdue(self) -> Iterator[Json]:
         for due in self._lookout.deadlines():

@@ -59,14 +59,14 @@ async def receive(store: Store, exported: bytes) -> str:
     return await to_thread(moving.receive, store, exported)
 
 
-async def approve(store: Store, handoff: str, approver: str) -> None:
+async def approve(store: Store, handoff: str, approver: str, request: str) -> None:
     """See ``sidecar.worker.approve``."""
-    await to_thread(approval.approve, store, handoff, approver)
+    await to_thread(approval.approve, store, handoff, approver, request)
 
 
-async def deny(store: Store, handoff: str, approver: str) -> None:
+async def deny(store: Store, handoff: str, approver: str, request: str) -> None:
     """See ``sidecar.worker.deny``."""
-    await to_thread(approval.deny, store, handoff, approver)
+    await to_thread(approval.deny, store, handoff, approver, request)
 
 
 async def last_checkpoint(store: Store, handoff: str) -> Any:

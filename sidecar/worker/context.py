@@ -225,7 +225,7 @@ class TaskContext:
     ) -> None:
         """Have a person allow something before it is done; what was allowed once is not asked again.
 
-        The handoff waits meanwhile, and a worker that is killed then leaves it waiting.
+        The handoff waits meanwhile, and a worker that is killed then leaves it waiting until ``wait_s`` is over.
 
         Args:
             action: what is to be done, in a few words.
@@ -247,7 +247,7 @@ class TaskContext:
             if self.hold.effects:
                 told = f"handoff {self.handoff[:12]}: effect {min(self.hold.effects)!r} is under way"
                 raise NotNow(told, "ask before it begins: while a handoff waits, no receipt can be written")
-            request.put(self.hold)
+            request.put(self.hold, wait_s)
         wait(self._store, self.handoff, until)
         again = self._again()
         again.hold.worked_on(self)  # before ``again`` is forgotten

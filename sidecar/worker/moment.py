@@ -37,3 +37,8 @@ def moment(given: datetime | str | None) -> str | None:
 def passed(deadline: str | None) -> bool:
     """Whether a deadline is over."""
     return deadline is not None and datetime.fromisoformat(deadline).timestamp() < time.time()
+
+
+def now_ms() -> int:
+    """The world's clock, as journals have it."""
+    return time.time_ns() // 1_000_000

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from bridge.approval import question_of
 from bridge.deadletter import given_up, settled_by
 from bridge.erasure import word
 from bridge.errors import Unsettled
@@ -25,7 +26,7 @@ from bridge.work import GROUP, Work, task_of_work
 from sidecar.errors import BadInput, OrderRefused
 from sidecar.records import TaskOrder
 from sidecar.worker.hold import row_after
-from sidecar.worker.moment import moment
+from sidecar.worker.moment import moment, now_ms
 from sidecar.worker.store import Store
 from sidecar.worker.wanted import dispatched
 
@@ -60,6 +61,9 @@ def _resolve(store: Store, work: Work, order: TaskOrder) -> Json:
     except Unsettled as error:
         hint = "say of each effect in question: --done STEP=RESULT or --not-done STEP"
         raise _refused("unsettled", work, str(error), hint) from error
+    question = question_of(work.handoff)  # the order has named it: the request is part of the step's name
+    if question and (why := question.objection(question.request, order.by, now_ms(), approved=bool(order.done))):
+        raise _refused(why.name.lower(), work, why, "a yes is somebody else's, and comes in time")
     return _write(store, work, Kind.RESOLVED, found)
 
 

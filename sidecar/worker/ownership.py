@@ -19,6 +19,7 @@ from bridge.work import Work, task_of_work
 from sidecar.errors import Held, NotNow, WorkError
 from sidecar.failpoints import reach
 from sidecar.worker import given
+from sidecar.worker.approval import awaited, expire
 from sidecar.worker.context import TaskContext
 from sidecar.worker.hold import DEADLINE, Hold, ended, row_after, used_up
 from sidecar.worker.moment import passed
@@ -27,6 +28,10 @@ from sidecar.worker.store import Store, check_store
 
 CLAIM_TRIES: Final = 8
 LOOK_S: Final = 0.05
+
+
+class _Asking(NotNow, Held):
+    """It waits for an approval. That ends by itself, so a standby waits on as it does for a living owner."""
 
 
 def claim(store: Store, handoff: str, worker_id: str, *, stall_s: float | None = None) -> TaskContext:
@@ -75,7 +80,7 @@ def recover(
         store: where it was dispatched.
         handoff: its id.
         worker_id: see ``claim``.
-        wait_s: for how long to wait for a living owner.
+        wait_s: for how long to wait for a living owner, or for the answer to what an owner has asked.
         stall_s: see ``claim``.
 
     Returns:
@@ -97,7 +102,13 @@ def recover(
 
 def _again(store: Store, handoff: str, worker_id: str, stall_s: float | None) -> TaskContext:
     """Own again what this worker has set aside to wait for an answer: the same run goes on."""
-    return claimed(store, handoff, worker_id, stall_s, resuming=True)
+    while True:
+        try:
+            return claimed(store, handoff, worker_id, stall_s, resuming=True)
+        except Held:
+            if not awaited(store, store.take(task_of_work(handoff))):
+                raise
+            time.sleep(LOOK_S / 10)  # a standby of this process was looking at it
 
 
 def _claimed(store: Store, handoff: str, worker_id: str, *, resuming: bool) -> Work:
@@ -109,6 +120,7 @@ def _claimed(store: Store, handoff: str, worker_id: str, *, resuming: bool) -> W
         if not fresh and folded.state is not State.DISPATCHED:
             store.catch_up(work)  # a new one is claimed unread: the store refuses if there is more
             fresh = True
+        expire(store, work)
         reason = _may_claim(store, handoff, work, resuming=resuming)
         fence = Fence(max(folded.fence.n + 1, n), store.voter.session)
         entries = chain(
@@ -142,6 +154,9 @@ def _may_claim(store: Store, handoff: str, work: Work, *, resuming: bool) -> str
     """Why a handoff may be claimed; errors as ``claim``."""
     suspended = resuming and work.handoff.state is State.SUSPENDED
     reason, refused = ("resumed", None) if suspended else _judged(store, handoff, work)
+    if refused is None and not resuming and awaited(store, work):
+        told = f"handoff {handoff[:12]}: worker {work.handoff.owner!r} has its answer and lives"
+        refused = Held(told, "wait for it with recover(…, wait_s=…)")
     if refused is not None:
         store.remember(work)
         raise refused
@@ -162,7 +177,8 @@ def _judged(store: Store, handoff: str, work: Work) -> tuple[str, WorkError | No
             return "released", None
         case State.REVIEW:
             said = (folded.review or {}).get("reason")
-            return "", NotNow(f"{name} waits for an operator: {said}", "`dhp-sidecar show` tells more")
+            refusal = _Asking if work.asker else NotNow
+            return "", refusal(f"{name} waits for an operator: {said}", "`dhp-sidecar show` tells more")
         case State.SUSPENDED:
             return "", NotNow(f"{name} is suspended", "go on with resume(…)")
         case _:

@@ -8,8 +8,10 @@ is not the one its worker recorded.
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 from typing import Any, TypedDict, TypeVar
 
+from bridge.approval import question_of
 from bridge.states import State
 from bridge.work import Work, task_of_work
 from sidecar.errors import UnknownHandoff
@@ -30,6 +32,7 @@ class Status(TypedDict):
         attempts, checkpoints, steps, spend_usd, worked_s: so far.
         result: once it is completed.
         reason, detail: why it is as it is, where there is a reason.
+        request, asked: name and details of the approval that it waits for; else "" and None.
     """
 
     handoff: str
@@ -44,6 +47,8 @@ class Status(TypedDict):
     result: Any
     reason: str
     detail: str
+    request: str
+    asked: Any
 
 
 def last_checkpoint(store: Store, handoff: str) -> Any:
@@ -88,11 +93,13 @@ def _status(store: Store, work: Work) -> Status:
     state, said = folded.state, end or folded.review or {}
     if state in (State.CLAIMED, State.RUNNING) and store.voter.gone(folded.fence.session):
         state = State.ORPHANED
+    question = question_of(folded)
     return Status(
         handoff=folded.handoff_id, task=folded.task_id, status=state.value, owner=folded.owner,
         attempts=folded.attempts, checkpoints=work.checkpoints, steps=used.steps, spend_usd=used.usd,
         worked_s=used.ms / 1000, result=end.get("result"), reason=str(said.get("reason", "")),
-        detail=str(said.get("detail", "")),
+        detail=str(said.get("detail", "")), request=question.request if question else "",
+        asked=deepcopy(said.get("asked")),
     )  # fmt: skip
 
 

@@ -25,11 +25,11 @@ from sidecar.worker import (
 from tests.contract.worker.conftest import OpenStore
 
 
-def when_asked(store: Store, handoff: str, answer: Callable[[], None]) -> None:
+def when_asked(store: Store, handoff: str, answer: Callable[[str], None]) -> None:
     """Answer as soon as there is a question."""
-    while status(store, handoff)["status"] != "review":
+    while not (request := status(store, handoff)["request"]):
         time.sleep(0.01)
-    answer()
+    answer(request)
 
 
 def test_a_worker_waits_for_somebody_elses_word(opened: OpenStore) -> None:
@@ -38,14 +38,14 @@ def test_a_worker_waits_for_somebody_elses_word(opened: OpenStore) -> None:
     with claim(store, handoff, "w1") as work, ThreadPoolExecutor(1) as person:
         work.checkpoint({"n": 1})
 
-        def say_yes() -> None:
+        def say_yes(request: str) -> None:
             asked = status(office, handoff)
             assert (asked["reason"], asked["detail"]) == ("approval", "w1 asks: delete the table")
             with pytest.raises(BadInput, match="who asks"):
-                approve(office, handoff, "w1")
+                approve(office, handoff, "w1", request)
             with pytest.raises(NotNow):
                 claim(office, handoff, "w2")
-            approve(office, handoff, "ada")
+            approve(office, handoff, "ada", request)
 
         said = person.submit(when_asked, office, handoff, say_yes)
         work.require_approval("delete the table", {"table": "t"}, wait_s=60)
@@ -53,7 +53,7 @@ def test_a_worker_waits_for_somebody_elses_word(opened: OpenStore) -> None:
         assert (work.attempt, work.last_checkpoint) == (1, {"n": 1})
         work.require_approval("delete the table", {"table": "t"}, wait_s=0)  # not asked again
 
-        said = person.submit(when_asked, office, handoff, lambda: deny(office, handoff, "eve"))
+        said = person.submit(when_asked, office, handoff, lambda asked: deny(office, handoff, "eve", asked))
         for _ in range(2):
             with pytest.raises(ApprovalDenied, match="eve"):
                 work.require_approval("delete the table", {"table": "u"}, wait_s=60)
@@ -100,7 +100,7 @@ def test_silence_is_a_no(store: Store) -> None:
         with pytest.raises(ApprovalDenied, match="nobody"):
             work.require_approval("pay", wait_s=0.05)
         with pytest.raises(NotNow, match="asks for no approval"):
-            approve(store, work.handoff, "ada")
+            approve(store, work.handoff, "ada", "r")
         work.complete("not paid")
 
 
@@ -111,8 +111,8 @@ def test_an_answer_outlives_the_worker_that_asked(opened: OpenStore) -> None:
     with ThreadPoolExecutor(1) as waiting:
         asking = waiting.submit(work.require_approval, "pay", wait_s=60)
 
-        def yes_and_faster() -> None:
-            approve(second, handoff, "ada")
+        def yes_and_faster(request: str) -> None:
+            approve(second, handoff, "ada", request)
 
         when_asked(second, handoff, yes_and_faster)
         try:
@@ -137,9 +137,11 @@ def test_bad_requests_and_answers(store: Store) -> None:
             work.require_approval("pay", wait_s=-1)
         for say in (approve, deny):
             with pytest.raises(BadInput):
-                say(store, work.handoff, "")
+                say(store, work.handoff, "", "r")
+            with pytest.raises(BadInput):
+                say(store, work.handoff, "ada", "")
             with pytest.raises(UnknownHandoff):
-                say(store, "ab" * 32, "ada")
+                say(store, "ab" * 32, "ada", "r")
         work.complete(1)
 
 
@@ -149,5 +151,5 @@ async def test_approvals_from_an_event_loop(store: Store) -> None:
             await work.require_approval("pay", wait_s=0)
         for say in (aio.approve, aio.deny):
             with pytest.raises(NotNow):
-                await say(store, work.handoff, "ada")
+                await say(store, work.handoff, "ada", "r")
         await work.complete(1)

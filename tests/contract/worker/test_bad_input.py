@@ -205,7 +205,7 @@ def test_what_is_taken_for_a_store(store: Store, wrong: Any) -> None:
     calls: list[Callable[[], Any]] = [
         lambda: dispatch(wrong, "count"), lambda: status(wrong, handoff), lambda: last_checkpoint(wrong, handoff),
         lambda: claim(wrong, handoff, "w"), lambda: recover(wrong, handoff, "w"), lambda: export(wrong, handoff),
-        lambda: receive(wrong, export(store, handoff)), lambda: approve(wrong, handoff, "ada"),
+        lambda: receive(wrong, export(store, handoff)), lambda: approve(wrong, handoff, "ada", "r"),
     ]  # fmt: skip
     for call in calls:
         with pytest.raises(BadInput, match="store"):

@@ -117,8 +117,9 @@ def test_a_person_approves_by_the_command_line(store: Store, desk: Desk) -> None
         asking = waiting.submit(work.require_approval, "drop it", action_class="destructive", wait_s=60)
         while not (waits := desk.order("review", "list")[1]):
             assert not asking.done()
-        assert waits[0]["effects"][0]["step"] == "approval: drop it"
-        assert desk.order("review", "resolve", task, "--done", "approval: drop it")[0] == 0
+        step = f"approval {status(store, handoff)['request']}: drop it"
+        assert waits[0]["effects"][0]["step"] == step
+        assert desk.order("review", "resolve", task, "--done", step)[0] == 0
         asking.result()
         work.complete("dropped")
 

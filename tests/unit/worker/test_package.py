@@ -15,8 +15,8 @@ from bridge.a2a.extension import URI
 from sidecar.worker import declare_durable
 
 SIGNATURES = {
-    "approve": "(store: Store, handoff: str, approver: str) -> None",
-    "deny": "(store: Store, handoff: str, approver: str) -> None",
+    "approve": "(store: Store, handoff: str, approver: str, request: str) -> None",
+    "deny": "(store: Store, handoff: str, approver: str, request: str) -> None",
     "work.require_approval": (
         "(self, action: str, details: Any = None, *, action_class: str | None = None, wait_s: float = 300.0) "
         "-> None"
