@@ -78,5 +78,29 @@ def settled(marks: Sequence[Mark], found: Iterable[Mark]) -> list[Any]:
     return [*kept, *(dict(each) for each in word.values() if each["phase"] == DONE)]
 
 
+def doubt(marks: object, results: Mapping[str, Any]) -> str:
+    """Why the marks of one entry cannot be believed, "" where they can.
+
+    Args:
+        marks: as the entry has them.
+        results: of the effects that had a receipt before it, by step.
+    """
+    if not isinstance(marks, list) or not all(map(_well_formed, marks)):
+        return "its receipts are malformed"
+    known = {mark["step"]: results[mark["step"]] for mark in marks if mark["step"] in results}
+    for mark in marks:
+        step, done = mark["step"], mark["phase"] == DONE
+        if step in known and not (done and mark.get("result") == known[step]):
+            return f"it contradicts the receipt of {step!r}"
+        if done:
+            known[step] = mark.get("result")
+    return ""
+
+
+def _well_formed(mark: object) -> bool:
+    phases = (INTENDED, DONE, UNKNOWN, NOT_DONE)
+    return isinstance(mark, dict) and isinstance(mark.get("step"), str) and mark.get("phase") in phases
+
+
 def _unsure(mark: Mark) -> bool:
     return mark.get("phase") == UNKNOWN

@@ -35,6 +35,7 @@ from bridge.errors import BrokenChain
 from bridge.handoff import Handoff
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored
+from bridge.review import DONE, doubt
 from bridge.states import State
 
 GROUP: Final = "worker"
@@ -119,6 +120,7 @@ class Work:
         self.marks: list[dict[str, Any]] = []
         self.asker, self.resolved_ms = "", 0
         self._checkpoint: bytes | None = None
+        self._results: dict[str, Any] = {}
         self._ended: bytes | None = None
 
     @classmethod
@@ -129,9 +131,15 @@ class Work:
             BridgeError: at the first entry that may not stand where it does, or that was changed.
         """
         work = cls(task)
-        for entry in entries:
-            work.apply(entry)
+        work.read_on(entries)
         return work
+
+    def read_on(self, entries: Iterable[Entry]) -> None:
+        """Verify and fold the rest of the journal; errors as ``fold``."""
+        for entry in entries:
+            self.apply(entry)
+        if self.checkpoints and self._checkpoint is None:  # the work would begin anew
+            raise BrokenChain(self.handoff.cut, "the newest checkpoint has no body")
 
     @property
     def intent(self) -> Intent:
@@ -167,10 +175,14 @@ class Work:
                 raise BrokenChain(entry.seq, f"the body of a {kind} is missing")
             body = NOTHING_TO_PARSE if entry.body is None else parse_stored(entry.body)
         budget = self._begun(handoff.task_id, body, trusted=trusted) if kind is Kind.DISPATCHED else self.budget
+        marks = body.get("receipts") or ()
+        if marks and not trusted and (wrong := doubt(marks, self._results)):
+            raise BrokenChain(entry.seq, wrong)
         handoff.apply(entry, body, trusted=trusted)
         self.budget = budget
         if kind is Kind.STEP:
-            self.marks += body.get("receipts") or ()
+            self.marks += marks
+            self._results |= {mark["step"]: mark.get("result") for mark in marks if mark["phase"] == DONE}
             if "state" in body:
                 self.checkpoints += 1
                 self._checkpoint = entry.body

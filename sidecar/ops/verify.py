@@ -22,6 +22,7 @@ from bridge.journal import Entry, Kind, Tip, from_line, genesis
 from bridge.jsontext import parse, parse_stored
 from bridge.placement import MEMBERS
 from bridge.states import State
+from bridge.work import Work, of_a_worker
 from sidecar.ops.timeline import day, visible
 from sidecar.records import Caller, TaskView
 from sidecar.runtime.views import row_of
@@ -170,6 +171,8 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
         if task == MEMBERS:  # a journal of the hosts, and nobody's message
             return _found(handoff, *(_cut_off(handoff, stored) if stored is not None else ()))
         verify_envelope(handoff.dispatched)
+        if of_a_worker(entries):
+            Work.fold(task, entries)
         fold = refold(entries)
     except BridgeError as error:
         return _found(handoff, str(error))

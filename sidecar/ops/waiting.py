@@ -21,8 +21,8 @@ from bridge.erasure import erased
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored
-from bridge.states import State
-from bridge.work import of_a_worker
+from bridge.states import FINAL, State
+from bridge.work import PRINCIPAL, of_a_worker
 from sidecar.config import Config
 from sidecar.errors import ConfigError, OrderRefused
 from sidecar.ops import inspect
@@ -97,7 +97,7 @@ def purge(screen: Screen, config: Config, days: float, delete: Callable[[int], t
 
 
 def reviews(shelf: Shelf, screen: Screen) -> int:
-    """List the tasks that are in review, and what is in question."""
+    """List the tasks that are in review and what is in question, and workers' open ones that do not verify."""
     return _list(shelf, screen, {State.REVIEW}, _in_review, "no task waits for a review")
 
 
@@ -178,11 +178,10 @@ def _list(
     shelf: Shelf, screen: Screen, states: set[State], of: Callable[[Sequence[Entry]], Json | None], none: str
 ) -> int:
     found = 0
-    for view in _views(shelf, states):
-        try:
-            said = of(shelf.entries(view.task_id))
-        except BridgeError as error:
-            said = {"reason": "unreadable", "detail": f"see dhp-sidecar verify {view.task_id[:_SHORT]}: {error}"}
+    for view in shelf.views():
+        said = _said(shelf, view, of) if view.state in states else None
+        if said is not None or (State.REVIEW in states and view.state not in FINAL):
+            said = _bad_evidence(shelf, view) or said
         if said is None:
             continue
         found += 1
@@ -202,8 +201,18 @@ def _list(
     return OK
 
 
-def _views(shelf: Shelf, states: set[State]) -> Iterable[TaskView]:
-    return (view for view in shelf.views() if view.state in states)
+def _said(shelf: Shelf, view: TaskView, of: Callable[[Sequence[Entry]], Json | None]) -> Json | None:
+    try:
+        return of(shelf.entries(view.task_id))
+    except BridgeError as error:
+        return {"reason": "unreadable", "detail": f"see dhp-sidecar verify {view.task_id[:_SHORT]}: {error}"}
+
+
+def _bad_evidence(shelf: Shelf, view: TaskView) -> Json | None:
+    """What does not hold of a worker's journal. No entry can say so: none may follow a broken one."""
+    if view.principal != PRINCIPAL or not (wrong := inspect.verdict_of(shelf, view.task_id).wrong):
+        return None
+    return {"reason": "bad_evidence", "detail": f"{wrong[0]}; restore the store from a copy"}
 
 
 def _in_review(entries: Sequence[Entry]) -> Json | None:

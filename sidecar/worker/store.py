@@ -137,8 +137,7 @@ class Store:
         """Fold what a journal has beyond this; errors as ``take``."""
         task = work.handoff.task_id
         try:
-            for entry in self.voter.read(task, work.handoff.tip.seq):
-                work.apply(entry)
+            work.read_on(self.voter.read(task, work.handoff.tip.seq))
         except BridgeError as error:
             hint = "`dhp-sidecar verify` says what else is wrong; restore the store from a copy"
             raise StoreCorrupt(f"task {task}: its journal was changed: {error}", hint) from error

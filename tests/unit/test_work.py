@@ -137,3 +137,28 @@ def test_a_budget_that_is_none_is_not_folded() -> None:
     body = dispatched_work(intent_of_work("count", {}, contract))
     with pytest.raises(BadBudget):
         Work.fold(body["task"], chain(genesis(body["task"]), NO_FENCE, 0, [Draft(Kind.DISPATCHED, write(body))]))
+
+
+PAID = {"step": "pay", "phase": "done", "result": 17}
+
+
+@pytest.mark.parametrize(
+    "marks",
+    [
+        7, [7], [{"phase": "done"}], [{**PAID, "phase": []}], [{**PAID, "result": 18}],
+        [{**PAID, "phase": "not_done"}], [{**PAID, "step": "mail"}, {"step": "mail", "phase": "intended"}],
+    ],
+)  # fmt: skip
+def test_receipts_that_cannot_be_true_are_refused(marks: object) -> None:
+    steps = ([{"step": "pay", "phase": "intended"}, PAID], [PAID], marks)
+    *good, bad = journal(*claimed(ONE), *((ONE, Kind.STEP, {"receipts": each}) for each in steps))
+    work = Work.fold(TASK, good)
+    with pytest.raises(BrokenChain, match="receipt"):
+        work.apply(bad)
+    assert (work.handoff.tip.seq, len(work.marks)) == (5, 3)
+
+
+def test_a_lost_checkpoint_is_no_new_beginning() -> None:
+    *before, last = journal(*claimed(ONE), (ONE, Kind.STEP, {"state": 1}))
+    with pytest.raises(BrokenChain, match="newest checkpoint"):
+        Work.fold(TASK, [*before, last._replace(body=None)])
