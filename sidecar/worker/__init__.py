@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from sidecar.worker.adapters import Adapter, FileEffect, HttpEffect, SqlEffect
     from sidecar.worker.approval import approve, deny
     from sidecar.worker.card import declare_durable
+    from sidecar.worker.consent import Approvals
     from sidecar.worker.context import TaskContext
     from sidecar.worker.durable import DurableRun, durable_run
     from sidecar.worker.ledger import NOT_DONE, NoReceipt, RunInfo, UnknownOutcome
@@ -58,6 +59,7 @@ __all__ = [
     "NOT_DONE",
     "Adapter",
     "ApprovalDenied",
+    "Approvals",
     "BadInput",
     "BudgetExhausted",
     "CapabilityDenied",
@@ -103,6 +105,7 @@ _HOMES = {
     "sidecar.worker.adapters": ("Adapter", "FileEffect", "HttpEffect", "SqlEffect"),
     "sidecar.worker.approval": ("approve", "deny"),
     "sidecar.worker.card": ("declare_durable",),
+    "sidecar.worker.consent": ("Approvals",),
     "sidecar.worker.context": ("TaskContext",),
     "sidecar.worker.durable": ("DurableRun", "durable_run"),
     "sidecar.worker.ledger": ("NOT_DONE", "NoReceipt", "RunInfo", "UnknownOutcome"),

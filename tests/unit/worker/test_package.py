@@ -66,7 +66,7 @@ def test_importing_the_package_loads_neither_the_sdk_nor_a_server() -> None:
 
 
 def test_public_names_are_these() -> None:
-    agents = {"NOT_DONE", "DurableRun", "RunInfo", "declare_durable", "durable_run"}
+    agents = {"NOT_DONE", "Approvals", "DurableRun", "RunInfo", "declare_durable", "durable_run"}
     effects = {"Adapter", "FileEffect", "HttpEffect", "SqlEffect"}
     moving = {"approve", "deny", "export", "receive", "resume"}
     workers = {
