@@ -170,9 +170,7 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
             return _found(handoff, f"entry {handoff.cut}: the newest checkpoint has no content")
         if task == MEMBERS:  # a journal of the hosts, and nobody's message
             return _found(handoff, *(_cut_off(handoff, stored) if stored is not None else ()))
-        verify_envelope(handoff.dispatched)
-        if of_a_worker(entries):
-            Work.fold(task, entries)
+        _check_contents(handoff, entries)
         fold = refold(entries)
     except BridgeError as error:
         return _found(handoff, str(error))
@@ -187,6 +185,12 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
         shown = entries[: stored.shown_seq]
         wrong += _differences(Handoff.fold(task, shown), refold(shown), stored.view)
     return _found(handoff, *wrong)
+
+
+def _check_contents(handoff: Handoff, entries: Sequence[Entry]) -> None:
+    verify_envelope(handoff.dispatched)
+    if of_a_worker(entries):
+        Work.fold(handoff.task_id, entries)  # what a claim would refuse
 
 
 def _found(handoff: Handoff, *wrong: str) -> Verdict:

@@ -24,7 +24,7 @@ from bridge.jsontext import parse_stored
 from bridge.states import FINAL, State
 from bridge.work import PRINCIPAL, of_a_worker
 from sidecar.config import Config
-from sidecar.errors import ConfigError, OrderRefused
+from sidecar.errors import ConfigError, OrderRefused, StoreCorrupt
 from sidecar.ops import inspect
 from sidecar.ops.asking import not_done, ordered, whoever
 from sidecar.ops.desk import TASKS
@@ -58,15 +58,19 @@ def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct:
         if action == "show":
             return inspect.show(shelf, screen, given.task)
         task = inspect.resolve(shelf, given.task)
-        entries = shelf.entries(task)
+        try:
+            entries = shelf.entries(task)
+            workers, review = of_a_worker(entries), _in_review(entries) or {}
+        except BridgeError as error:
+            raise StoreCorrupt(f"task {task}: {error}", "restore the store from a copy") from error
     if action == "erase" and not given.yes:
         asked = f"task {task}: what its client and its agent said would be erased for ever, on all hosts"
         unsure = {"code": "not_sure", "detail": asked, "hint": "--yes does it", "changed": False}
         return _answer(screen, task, http.client.CONFLICT, unsure)
     said = {name: value for name in _SAID if (value := getattr(given, name, None))}
     if done := getattr(given, "done", None):
-        said["done"] = results(done, [each["step"] for each in (_in_review(entries) or {}).get("effects") or ()])
-    if of_a_worker(entries):
+        said["done"] = results(done, [each["step"] for each in review.get("effects") or ()])
+    if workers:
         return _directly(
             screen, TaskOrder(action, task, whoever(), **said), _of_erased if erased(entries) else direct
         )
