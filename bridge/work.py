@@ -13,7 +13,7 @@ prevents: a budget that begins anew with each owner, a resume point that another
 | step | ``state``: a checkpoint, ``receipts``: effect marks; either may stand alone |
 | spend | ``usd``, ``steps``, ``ms``: used since the last such entry |
 | orphaned, suspended | ``reason``, ``by``, ``ms`` |
-| review | ``reason``, ``detail``, ``attempt``, ``effects``: those in question |
+| review | ``reason``, ``detail``, ``attempt``, ``effects`` in question; of an approval ``asked``, ``expires_ms`` |
 | resolved | ``effects``: the same, each with its ``phase``, ``done`` or ``not_done`` |
 | completed | ``result``, ``ms`` |
 | resolved, behind the end | ``by``, and ``retried``; or ``erased`` and ``group`` |
@@ -28,13 +28,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
+from bridge.approval import REASON
 from bridge.budget import Budget, Used, exhausted, read_budget
 from bridge.envelope import INTENT_VERSION, Contract, Intent, MessageKey, handoff_id, task_id, verify_envelope
 from bridge.errors import BrokenChain
 from bridge.handoff import Handoff
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored
-from bridge.review import DONE, INTENDED
+from bridge.review import DONE, INTENDED, doubt
 from bridge.states import State
 
 GROUP: Final = "worker"
@@ -108,6 +109,8 @@ class Work:
         used: of them.
         checkpoints: how many there were.
         marks: of effects, oldest first; those that an operator has settled say ``by`` whom.
+        asker: session that has asked for an approval, until a run goes on; else "".
+        resolved_ms: when the last review was resolved.
     """
 
     def __init__(self, task: str) -> None:
@@ -116,7 +119,9 @@ class Work:
         self.used = Used()
         self.checkpoints = 0
         self.marks: list[dict[str, Any]] = []
+        self.asker, self.resolved_ms = "", 0
         self._checkpoint: bytes | None = None
+        self._results: dict[str, Any] = {}
         self._ended: bytes | None = None
 
     @classmethod
@@ -127,9 +132,15 @@ class Work:
             BridgeError: at the first entry that may not stand where it does, or that was changed.
         """
         work = cls(task)
-        for entry in entries:
-            work.apply(entry)
+        work.read_on(entries)
         return work
+
+    def read_on(self, entries: Iterable[Entry]) -> None:
+        """Verify and fold the rest of the journal; errors as ``fold``."""
+        for entry in entries:
+            self.apply(entry)
+        if self.checkpoints and self._checkpoint is None:  # the work would begin anew
+            raise BrokenChain(self.handoff.cut, "the newest checkpoint has no body")
 
     @property
     def intent(self) -> Intent:
@@ -180,10 +191,14 @@ class Work:
                 raise BrokenChain(entry.seq, f"the body of a {kind} is missing")
             body = NOTHING_TO_PARSE if entry.body is None else parse_stored(entry.body)
         budget = self._begun(handoff.task_id, body, trusted=trusted) if kind is Kind.DISPATCHED else self.budget
+        marks = body.get("receipts") or ()
+        if marks and not trusted and (wrong := doubt(marks, self._results)):
+            raise BrokenChain(entry.seq, wrong)
         handoff.apply(entry, body, trusted=trusted)
         self.budget = budget
         if kind is Kind.STEP:
-            self.marks += body.get("receipts") or ()
+            self.marks += marks
+            self._results |= {mark["step"]: mark.get("result") for mark in marks if mark["phase"] == DONE}
             if "state" in body:
                 self.checkpoints += 1
                 self._checkpoint = entry.body
@@ -191,7 +206,10 @@ class Work:
             self.marks += body.get("receipts") or ()
         elif kind in _COUNTED and not ended:
             self.used = self.used.plus(body)
+        elif kind in (Kind.REVIEW, Kind.BOUND):
+            self.asker = entry.fence.session if body.get("reason") == REASON else ""
         if kind is Kind.RESOLVED:
+            self.resolved_ms = entry.at
             self.marks += [{**mark, "by": body.get("by", "?")} for mark in body.get("effects") or ()]
         if kind in TERMINAL:
             self._ended = entry.body

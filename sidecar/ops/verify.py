@@ -22,6 +22,7 @@ from bridge.journal import Entry, Kind, Tip, from_line, genesis
 from bridge.jsontext import parse, parse_stored
 from bridge.placement import MEMBERS
 from bridge.states import State
+from bridge.work import Work, of_a_worker
 from sidecar.ops.timeline import day, visible
 from sidecar.records import Caller, TaskView
 from sidecar.runtime.views import row_of
@@ -169,7 +170,7 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
             return _found(handoff, f"entry {handoff.cut}: the newest checkpoint has no content")
         if task == MEMBERS:  # a journal of the hosts, and nobody's message
             return _found(handoff, *(_cut_off(handoff, stored) if stored is not None else ()))
-        verify_envelope(handoff.dispatched)
+        _check_contents(handoff, entries)
         fold = refold(entries)
     except BridgeError as error:
         return _found(handoff, str(error))
@@ -184,6 +185,12 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
         shown = entries[: stored.shown_seq]
         wrong += _differences(Handoff.fold(task, shown), refold(shown), stored.view)
     return _found(handoff, *wrong)
+
+
+def _check_contents(handoff: Handoff, entries: Sequence[Entry]) -> None:
+    verify_envelope(handoff.dispatched)
+    if of_a_worker(entries):
+        Work.fold(handoff.task_id, entries)  # what a claim would refuse
 
 
 def _found(handoff: Handoff, *wrong: str) -> Verdict:

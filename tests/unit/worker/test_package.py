@@ -15,8 +15,8 @@ from bridge.a2a.extension import URI
 from sidecar.worker import declare_durable
 
 SIGNATURES = {
-    "approve": "(store: Store, handoff: str, approver: str) -> None",
-    "deny": "(store: Store, handoff: str, approver: str) -> None",
+    "approve": "(store: Store, handoff: str, approver: str, request: str) -> None",
+    "deny": "(store: Store, handoff: str, approver: str, request: str) -> None",
     "work.require_approval": (
         "(self, action: str, details: Any = None, *, action_class: str | None = None, wait_s: float = 300.0) "
         "-> None"
@@ -66,7 +66,7 @@ def test_importing_the_package_loads_neither_the_sdk_nor_a_server() -> None:
 
 
 def test_public_names_are_these() -> None:
-    agents = {"NOT_DONE", "DurableRun", "RunInfo", "declare_durable", "durable_run"}
+    agents = {"NOT_DONE", "Approvals", "DurableRun", "RunInfo", "declare_durable", "durable_run"}
     effects = {"Adapter", "FileEffect", "HttpEffect", "SqlEffect"}
     moving = {"approve", "deny", "export", "receive", "resume"}
     workers = {
