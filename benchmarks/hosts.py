@@ -24,6 +24,7 @@ from tests.integration.processes import AgentProcess, SidecarProcess, wait_for
 
 AGENT, HOST, PROVEN, ALL = "another host's agent", "host killed", "host killed, refused is dead", "slowest of all"
 ONE, THREE = "one voter", "three voters"
+MEMBER, JOINED = "member", "joined"
 CROWD_PACE_S = 2.0
 """Many agents at once, each with something to say now and then: not a test of how many events fit through."""
 PACE_S = 3 * gather.PACE_S
@@ -51,6 +52,16 @@ async def cluster(stand: Stand, agents: list[AgentProcess], **options: object) -
     gateway = stand.sidecar(None, f"host{last}", agents[0].rpc_path, peer_port=last, **peers)
     await stand.ready()
     return Cluster(pairs, gateway, peers["peers"])
+
+
+async def join(stand: Stand, hosts: Cluster, agent: AgentProcess, count: int) -> list[SidecarProcess]:
+    """So many standbys without a vote; they are started a few at a time, as their starts cost a core each."""
+    joined = []
+    for _ in range(count):
+        joined.append(stand.sidecar(agent, f"joined{free_port()}", peer_port=free_port(), join=hosts.peers))
+        if len(joined) % 4 == 0:
+            await stand.ready(*joined)
+    return joined
 
 
 async def agents_killed(stand: Stand, scale: Scale, figures: Figures, chance: random.Random) -> None:
@@ -88,9 +99,10 @@ async def _hosts_killed(
 
 
 async def crowd(stand: Stand, scale: Scale, figures: Figures) -> None:
-    """A host dies with many running tasks: how long until each of them runs again."""
-    figures.open("crowd.resumed", f"{scale.crowd} tasks of a dead host: until each has its next event", "ms",
+    """A host dies with many running tasks: how long until each of them runs again, and at which of two others."""
+    figures.open("crowd.resumed", f"{scale.crowd} tasks of a dead host: until another agent has each", "ms",
                  more_is_better=False)  # fmt: skip
+    figures.open("crowd.taken", "Who went on with them", "tasks")
     hosts = await cluster(stand, [stand.sdk("steady"), stand.sdk("steady")])
     (victim, sidecar), (standby, _) = hosts.pairs
     standby.kill()  # all of it runs at the first host
@@ -98,19 +110,26 @@ async def crowd(stand: Stand, scale: Scale, figures: Figures) -> None:
     clients = [await _client(hosts.gateway, text) for _ in range(scale.crowd)]
     await wait_for(lambda: len(victim.journal()) == scale.crowd, 120, "all of them run")
     standby.start()
+    standbys = {MEMBER: standby, JOINED: stand.sdk("steady")}
+    await join(stand, hosts, standbys[JOINED], 1)
     await stand.ready()
     if any(client.over.done() for client in clients):
         raise SystemExit("the machine is too slow for this crowd: some tasks ended before their host was killed")
     killed = time.time()
     for process in (victim, sidecar):
         process.kill()
-    await wait_for(lambda: len(standby.journal()) >= scale.crowd, 120, "all of them run again")
-    resumed = sorted(line["t"] for line in standby.journal())
+
+    def resumed() -> list[float]:
+        return [(line["t"] - killed) * 1e3 for agent in standbys.values() for line in agent.journal()]
+
+    await wait_for(lambda: len(resumed()) >= scale.crowd, 120, "all of them run again")
     await asyncio.gather(*(asyncio.wait_for(client.over, 180) for client in clients))
     if not all(client.complete for client in clients):
         raise SystemExit("a stream of the crowd did not go on after the takeover")
-    figures.add("crowd.resumed", "each", *((at - killed) * 1e3 for at in resumed[: scale.crowd]))
-    figures.add("crowd.resumed", ALL, (resumed[scale.crowd - 1] - killed) * 1e3)
+    figures.add("crowd.resumed", "each", *resumed())
+    figures.add("crowd.resumed", ALL, max(resumed()))
+    for who, agent in standbys.items():
+        figures.add("crowd.taken", who, len(agent.journal()))
 
 
 async def majority(stand: Stand, scale: Scale, figures: Figures) -> None:
@@ -134,9 +153,10 @@ async def majority(stand: Stand, scale: Scale, figures: Figures) -> None:
             figures.add("majority.stream", way, client.events / (time.perf_counter() - began))
     for each in (alone, hosts.gateway, *(sidecar for _, sidecar in hosts.pairs)):
         each.kill()  # even idle ones want a core now and then
-    for way, entrance in slow.items():
-        for part, seconds in (await commits(stand, entrance, scale.paced)).items():
-            figures.add(f"majority.{part}", way, seconds * 1e3)
+    for _ in range(scale.rounds):
+        for way, entrance in slow.items():
+            for part, seconds in (await commits(stand, entrance, scale.paced)).items():
+                figures.add(f"majority.{part}", way, seconds * 1e3)
 
 
 async def commits(stand: Stand, entrance: SidecarProcess, steps: int) -> dict[str, float]:

@@ -15,17 +15,15 @@ import uuid
 from functools import partial
 
 from benchmarks.figures import Figures
-from benchmarks.hosts import Cluster, cluster
+from benchmarks.hosts import JOINED, MEMBER, cluster, join
 from benchmarks.load import Stream, closed_loop, send_body, stream
 from benchmarks.scale import Scale
 from benchmarks.stand import MB, Stand, cpu_s, resident
 from benchmarks.takeovers import heard_of
-from tests.integration.agents import free_port
 from tests.integration.processes import AgentProcess, SidecarProcess, wait_for
 
 MEMBERS = 3
 STEPS, PACE_S, BEGUN = 400, 0.01, 10
-MEMBER, JOINED = "member", "joined"
 SETTLED = 3
 """Those that have just come are talked about for a while: so many times as long as is then watched."""
 _FRAMES = re.compile(r'^dhp_sidecar_peers_(frames|bytes)_total\{direction="sent"\} (\S+)$', re.MULTILINE)
@@ -42,7 +40,7 @@ async def recoverers(stand: Stand, scale: Scale, figures: Figures) -> None:
     own, common = stand.sdk("steady"), stand.sdk("steady")
     hosts = await cluster(stand, [own, common])
     owner, *rest = (sidecar for _, sidecar in hosts.pairs)
-    rest += await _joined(stand, hosts, common, scale.recoverers - len(rest))
+    rest += await join(stand, hosts, common, scale.recoverers - len(rest))
     await stand.ready()
     for _ in range(scale.recoveries):
         before, heard = await _takeovers(stand, rest), len(common.journal())
@@ -84,7 +82,7 @@ async def idle(stand: Stand, scale: Scale, figures: Figures) -> None:
     members = [*(sidecar for _, sidecar in hosts.pairs), hosts.gateway]
     joined: list[SidecarProcess] = []
     for size in scale.sizes:
-        joined += await _joined(stand, hosts, agent, size - MEMBERS - len(joined))
+        joined += await join(stand, hosts, agent, size - MEMBERS - len(joined))
         await stand.ready()
         await asyncio.sleep(settled_s)
         await _watched(stand, scale, figures, f"{MEMBER}, {size} sidecars", members)
@@ -124,16 +122,6 @@ def growth(figures: Figures, who: str) -> float | None:
     group = figures.groups.get("idle_hosts.frames")
     ways = [way for way in group.ways if way.startswith(who) and way.endswith("sidecars")] if group else []
     return figures.ratio("idle_hosts.frames", ways[-1], ways[0]) if len(ways) > 1 else None
-
-
-async def _joined(stand: Stand, hosts: Cluster, agent: AgentProcess, count: int) -> list[SidecarProcess]:
-    """So many standbys without a vote; they are started a few at a time, as their starts cost a core each."""
-    started = []
-    for _ in range(count):
-        started.append(stand.sidecar(agent, f"joined{free_port()}", peer_port=free_port(), join=hosts.peers))
-        if len(started) % 4 == 0:
-            await stand.ready(*started)
-    return started
 
 
 async def _watched(stand: Stand, scale: Scale, figures: Figures, way: str, sidecars: list[SidecarProcess]) -> None:

@@ -28,6 +28,11 @@ NOTES = (
   sidecar.""",
     ),
     (
+        "majority.p50",
+        """Quantiles of commits are read off the sidecar's own histogram: exact to half a millisecond up to 3 ms, to
+  10 ms between 50 and 100.""",
+    ),
+    (
         "link.resumed",
         """Link down, regions: each host has a network namespace, and between them is a switch in this program that
   delays and loses frames. A host whose link is down lives on, agent included.""",

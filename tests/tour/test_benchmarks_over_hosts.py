@@ -17,7 +17,7 @@ __all__ = ["forked"]
 
 TAKEOVER = {"hosts.resumed", "hosts.event"}
 GROUPS = {
-    "hosts": TAKEOVER, "dead": TAKEOVER, "proven": TAKEOVER, "crowd": {"crowd.resumed"},
+    "hosts": TAKEOVER, "dead": TAKEOVER, "proven": TAKEOVER, "crowd": {"crowd.resumed", "crowd.taken"},
     "majority": {"majority.stream", "majority.p50", "majority.p99"},
     "recoverers": {"recoverers.winners", "recoverers.decided"},
     "many": {f"idle_hosts.{what}" for what in ("cpu", "frames", "bytes", "memory")},
@@ -45,5 +45,5 @@ def test_what_needs_hosts_of_its_own_is_measured_among_such(tmp_path: Path) -> N
     assert ran.returncode == 0, ran.stderr.decode()[-2000:]
     figures = json.loads(told.read_text())["figures"]
     assert set(figures) == {"link.resumed", "wan.commit", "wan.resumed", "wan.event"}
-    assert figures["wan.commit"]["samples"]["p50"][0] > 50  # ms: 80 there and back, and a bucket reaches to 50
+    assert figures["wan.commit"]["samples"]["p50"][0] >= 80  # ms: no commit is faster than there and back
     assert figures["link.resumed"]["samples"]["each"]
