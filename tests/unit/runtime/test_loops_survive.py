@@ -32,7 +32,7 @@ class World:
             lease=SimpleNamespace(ttl_ms=40, margin_ms=10),
             takeover=Config().takeover,
             journal=Config().journal,
-            agent=SimpleNamespace(probe_timeout_s=0.01, hang_limit_s=1, progress_limit_s=1),
+            agent=SimpleNamespace(probe_timeout_s=0.01, hang_limit_s=1, progress_limit_s=1, absent_timeout_s=4),
         )
         self.clock, self.kick = HostClock(), asyncio.Event()
         self.superseded = self.draining = self.observes = False
