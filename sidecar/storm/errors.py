@@ -30,6 +30,7 @@ NO_MAJORITY = re.compile(
     "|cannot be written|was not met yet|kept at the other host|the connection was lost|members do not answer"
     "|cannot be reached"
 )
+NO_AGENT = re.compile("is not reachable|No agent of the group is reachable")
 FULL = re.compile("disk I/O error|disk is full|store_full")
 
 
@@ -41,7 +42,7 @@ def kind(record: Record, op: Op) -> str:
     # A message that is sent again before the answer to it is on record is told the same once more.
     absent = (
         record.total_trouble(record.topology.pairs, op.begun - RECENT_S, op.ended)
-        if "is not reachable" in said
+        if NO_AGENT.search(said)
         else 0.0
     )
     voters = [(name,) for name in record.topology.sidecars]
@@ -57,7 +58,7 @@ def kind(record: Record, op: Op) -> str:
             return "cancel_waits"
         case "-32603" if "who answers is behind" in said and record.fault_within(op.begun - RECENT_S, op.ended):
             return "behind"
-        case "-32603" if "is not reachable" in said and absent > ABSENT_S:
+        case "-32603" if NO_AGENT.search(said) and absent > ABSENT_S:
             return "no_agent"
         case "-32603" if NO_MAJORITY.search(said) and alone:
             return "no_majority"
@@ -65,7 +66,7 @@ def kind(record: Record, op: Op) -> str:
             return "store_held"
         case "-32603" if FULL.search(said) and record.struck("full", op.begun - RECENT_S, op.ended):
             return "disk_full"
-        case "-32603" if "too old to begin" in said and op.ended - first_sent > TOO_OLD_S:
+        case "-32603" if "too long to begin" in said and op.ended - first_sent > TOO_OLD_S:
             return "too_old"
         case "-32603" if "shutting down" in said and gate:
             return "draining"

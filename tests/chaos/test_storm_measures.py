@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from sidecar.runtime.lastwords import NOT_BEGUN
 from sidecar.storm import clocks, errors
 from sidecar.storm.bank import pay, payments, was_paid
 from sidecar.storm.checker import effects_count_once
@@ -126,13 +127,23 @@ ALONE = [("kill", ["sidecar-a", "sidecar-b"])]
         ("task t cannot be read: no voter of it is reached", ALONE, "no_majority"),
         ("writing to x.db: disk I/O error", [("full", ["sidecar-c"])], "disk_full"),
         ("writing to x.db: disk I/O error", ALONE, errors.UNFORESEEN),
-        ("The message is too old to begin: nobody was told that it was accepted.", ALONE, errors.UNFORESEEN),
+        (NOT_BEGUN["unacknowledged"], ALONE, errors.UNFORESEEN),
+        (NOT_BEGUN["no_agent"], ALONE, errors.UNFORESEEN),
+        (NOT_BEGUN["no_agent"], [("kill", [*THREE.agents])], "no_agent"),
         ("something else", ALONE, errors.UNFORESEEN),
     ],
 )
 def test_an_error_is_foreseen_at_its_moment_only(
     said: str, faults: list[tuple[str, list[str]]], kind: str
 ) -> None:
+    assert _kind(said, faults, 7.0) == kind
+
+
+def test_a_message_may_be_too_old_after_a_minute() -> None:
+    assert _kind(NOT_BEGUN["unacknowledged"], ALONE, 70.0) == "too_old"
+
+
+def _kind(said: str, faults: list[tuple[str, list[str]]], at: float) -> str:
     lines: list[dict[str, object]] = [{"t": 0.0, "what": "topology", "kind": PEERS, "size": 3, "gateways": 1}]
     for action, targets in faults:
         lines.append({"t": 5.0, "what": "fault", "action": action, "targets": targets, "hold": 3.0})
@@ -147,9 +158,9 @@ def test_an_error_is_foreseen_at_its_moment_only(
         "text": "x",
     }
     lines.append({"t": 6.0, "what": "begin", **begun})
-    lines.append({"t": 7.0, "what": "end", "op": 1, "ok": False, "error": "-32603", "said": said})
+    lines.append({"t": at, "what": "end", "op": 1, "ok": False, "error": "-32603", "said": said})
     record = Record(lines)
-    assert errors.kind(record, record.ops[0]) == kind
+    return errors.kind(record, record.ops[0])
 
 
 def test_so_many_hosts_are_killed_never_one_twice_in_a_row() -> None:
