@@ -17,6 +17,7 @@ from typing import TypeVar
 from bridge.journal import Entry
 from sidecar.errors import PeerUnavailable, StoreUnavailable
 from sidecar.peers.clusterstore import PIECE_BYTES, ClusterStore
+from sidecar.peers.hand import Hand
 from sidecar.peers.link import PeerLink
 from sidecar.peers.others import Others
 from sidecar.peers.pair import AnyMembers
@@ -64,7 +65,7 @@ class PairStore(ClusterStore):
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
         """Committed entries: of the session that owns it, of the own file, of the other host."""
-        hand = self.quorum.owned(task)
+        hand = self._driven(task)
         if hand is not None:
             return cut(hand.log[after : min(hand.committed, after + limit)], bytes_max)
         if await self._kept_here(task):
@@ -74,7 +75,7 @@ class PairStore(ClusterStore):
 
     async def view(self, task: str) -> TaskView | None:
         """The row that reads use."""
-        hand = self.quorum.owned(task)
+        hand = self._driven(task)
         if hand is not None and hand.baggage.view is not None:
             return hand.baggage.view
         if await self._kept_here(task):
@@ -106,6 +107,11 @@ class PairStore(ClusterStore):
             if row.generation not in rows or row.answered:
                 rows[row.generation] = row
         return [rows[generation] for generation in sorted(rows)]
+
+    def _driven(self, task: str) -> Hand | None:
+        """The hand that knows the newest. One that has given up is not told what the other host goes on with."""
+        hand = self.quorum.owned(task)
+        return None if hand is None or hand.standing.given_up else hand
 
     async def _kept_here(self, task: str) -> bool:
         """Whether the own file is the voter's: only there anything is known to be committed."""

@@ -12,6 +12,7 @@ import pytest
 
 from tests.hosts.peers import BRIEF, completed, lose_disk, pair, verify
 from tests.integration.stage import SidecarProcess, Stage, message, wait_for
+from tests.integration.test_agent_absent import no_agent
 from tests.integration.test_followups import asked
 from tests.integration.test_takeover import as_if_nothing_had_happened, steps, whole
 
@@ -280,3 +281,15 @@ async def test_a_voter_that_stood_still_takes_nobody_for_gone(stage: Stage) -> N
     assert agents[1].journal() == []
     assert (await _kinds(stage, b, direct.task_id)).count("claimed") == 1
     await verify(stage, hosts)
+
+
+async def test_a_host_without_its_agent_tells_what_the_other_one_makes_of_a_message(stage: Stage) -> None:
+    agents = [stage.agent("long") for _ in range(2)]
+    _, b = pair(stage, agents)
+    await stage.ready()
+    agents[1].kill()
+    await no_agent(stage, b)
+    seen = stage.send(b, "steps=3 pace=0.01")
+    await seen.ended()
+    assert seen.text == whole(3)
+    await wait_for(partial(completed, stage, b, seen.task_id))
