@@ -18,7 +18,8 @@ from bridge.a2a.ids import IdMap
 from bridge.a2a.outcomes import drafts
 from bridge.a2a.reconcile import Run
 from bridge.a2a.shapes import settle_task
-from bridge.a2a.shown import Shown, is_bare
+from bridge.a2a.shown import Shown
+from bridge.a2a.statuses import is_bare
 from bridge.envelope import digest_of_message
 from bridge.errors import IdConflict
 from bridge.journal import Draft, Kind

@@ -20,7 +20,8 @@ from bridge.a2a.extension import NO_MARKS, Marks
 from bridge.a2a.outcomes import Finish, Outcome, Receipts, Replay, Reply, Rewind, Show, Step, Suspend, drafts
 from bridge.a2a.remaking import Remaking
 from bridge.a2a.retelling import Retelling
-from bridge.a2a.shown import Shown, is_bare, same_status, tells_of
+from bridge.a2a.shown import Shown, tells_of
+from bridge.a2a.statuses import is_bare, same_status
 from bridge.a2a.snapshot import Made, artifact_differences
 
 __all__ = [

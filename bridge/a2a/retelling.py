@@ -13,7 +13,8 @@ from typing import Any
 
 from bridge.a2a.dialect import AUTH_REQUIRED, WORKING
 from bridge.a2a.outcomes import Outcome, Rewind, Show
-from bridge.a2a.shown import Shown, same_message, same_status
+from bridge.a2a.shown import Shown
+from bridge.a2a.statuses import same_message, same_status
 
 Json = dict[str, Any]
 

@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from bridge.a2a.artifact import Artifact
-from bridge.a2a.content import Content
 from bridge.a2a.cut import Cut, read_cut
-from bridge.a2a.dialect import INPUT_REQUIRED, SUBMITTED, WORKING
+from bridge.a2a.dialect import INPUT_REQUIRED, WORKING
 from bridge.a2a.outcomes import Finish, Receipts, Reply, Show, Step
+from bridge.a2a.statuses import is_bare, same_status
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored
 from bridge.review import settled
@@ -276,24 +276,3 @@ def tells_of(task: Json, input_body: Json) -> bool:
     """Whether a Task's history holds a client's later message."""
     wanted = input_body["message"].get("messageId")
     return any(said.get("messageId") == wanted for said in task.get("history") or ())
-
-
-def is_bare(status: Json) -> bool:
-    """Whether a status says no more than that a task exists."""
-    return status.get("state") in (None, SUBMITTED) and not status.get("message")
-
-
-def same_status(one: Json, other: Json) -> bool:
-    """Whether two statuses say the same: state and content; ids and timestamps do not count."""
-    if one.get("state") != other.get("state"):
-        return False
-    return same_message(one.get("message"), other.get("message"))
-
-
-def same_message(one: Json | None, other: Json | None) -> bool:
-    """Whether two messages say the same, or there are none."""
-    if not one or not other:
-        return not one and not other
-    if one.get("role") != other.get("role"):
-        return False
-    return Content(one.get("parts") or ()).same(Content(other.get("parts") or ()))

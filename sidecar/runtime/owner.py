@@ -33,8 +33,6 @@ from sidecar.runtime.views import Viewer
 CANCEL_GRACE_S = 2.0
 ANSWER_ENDS_S = 1.0
 NAME_LOOK_S = 0.02
-REBOUND_LOOK_FIRST_S = 0.1
-REBOUND_LOOK_MOST_S = 2.0
 _TO_HAND_OVER = (State.CLAIMED, State.RUNNING, State.SUSPENDED)
 
 
@@ -291,9 +289,6 @@ class Owner:
         Only what the other one journals can tell. Until it has, the run is left alone: a newer boot may need a
         while to begin, and then finds the run that it is to go on with.
         """
-        pause = REBOUND_LOOK_FIRST_S
-        while (bound := await bound_after(self._node, self.task_id, self.journal.committed)) is None:
-            await asyncio.sleep(pause)
-            pause = min(pause * 2, REBOUND_LOOK_MOST_S)
+        bound = await bound_after(self._node, self.task_id, self.journal.committed)
         if (bound.get("endpoint"), bound.get("task")) != (self._node.endpoint, self.relay.ids.agent_task):
             await self._pursuit.tell_to_stop()

@@ -5,21 +5,34 @@ The failure it prevents: a run that is stopped although the new owner goes on wi
 
 from __future__ import annotations
 
+import asyncio
+
 from bridge.journal import TERMINAL, Kind
 from bridge.jsontext import parse_stored
 from sidecar.errors import StoreError
 from sidecar.records import Json
 from sidecar.runtime.node import Node
 
+LOOK_FIRST_S = 0.1
+LOOK_MOST_S = 2.0
 
-async def bound_after(node: Node, task: str, seq: int) -> Json | None:
-    """What the new owner has bound ({}: it has ended the task), None while it has not.
+
+async def bound_after(node: Node, task: str, seq: int) -> Json:
+    """Wait for what the new owner binds; {} where it has ended the task.
 
     Args:
         node: what this sidecar holds in common.
         task: public task id.
         seq: the last position that was committed here.
     """
+    pause = LOOK_FIRST_S
+    while (bound := await _look(node, task, seq)) is None:
+        await asyncio.sleep(pause)
+        pause = min(pause * 2, LOOK_MOST_S)
+    return bound
+
+
+async def _look(node: Node, task: str, seq: int) -> Json | None:
     try:
         entries = await node.store.entries(task, seq)
     except StoreError:
