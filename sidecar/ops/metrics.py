@@ -61,6 +61,7 @@ COUNTERS: tuple[Metric, ...] = (
     Metric("reviews", "handoffs that wait for an operator, by reason", ("reason",)),
     Metric("credentials_refused", "tasks that wait because their agent refuses their client's credentials"),
     Metric("dead_letters", "handoffs that failed because their attempts were used up"),
+    Metric("oversized", "runs that were stopped because their journal was over journal.task_bytes_max"),
     Metric("purged", "finished tasks that were kept for their time and are deleted"),
     Metric("adopted", "tasks taken in from the agent, which had them before this sidecar was there"),
     Metric("bypassed", "requests that went to the agent unjournalled, because the journal could not be written"),

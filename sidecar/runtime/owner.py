@@ -219,6 +219,7 @@ class Owner:
     def check(self, limit_s: float, bytes_max: int) -> None:
         """A run that shows nothing for too long is set aside for an operator; one that never ends is ended."""
         if self.working and self.journal.handoff.size > bytes_max:
+            self._node.observer.count("oversized")
             self._asides.start(self.tell_to_stop())
             self._pursuit.interrupt(lambda _: self.relay.say(FAILED, lastwords.ENDLESS))
         elif self.working and self.silent_s > limit_s and self.viewer.fold.state != AUTH_REQUIRED:

@@ -1,4 +1,4 @@
-"""Tasks that are larger than what one message between peers carries."""
+"""Tasks that are larger than what one message between peers carries, or than a journal may be."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from sidecar.records import Caller, Riders
 from sidecar.runtime.views import row_of
 from tests.chaos.written import CONTEXT, Journal
 from tests.hosts.peer_side import append, entries, link, port
-from tests.integration.scripted import COMPLETED
+from tests.hosts.peers import cluster, verify
+from tests.integration.scripted import COMPLETED, FAILED
+from tests.integration.stage import Stage, message, wait_for
 
 
 async def test_what_is_said_of_a_task_of_any_size_reaches_its_voters() -> None:
@@ -21,3 +23,14 @@ async def test_what_is_said_of_a_task_of_any_size_reaches_its_voters() -> None:
     async with port() as end, link(end.url) as to:
         assert isinstance(await to.append_soon(append(entries(1)), Riders(view, 1)), Appended)
     assert (view.state, view.task_state) == ("completed", COMPLETED)
+
+
+async def test_a_journal_over_the_limit_ends_its_task_and_is_told(stage: Stage) -> None:
+    hosts = owner, gateway, _ = cluster(stage, [stage.agent("long"), None, None], journal__task_bytes_max=20_000)
+    await stage.ready()
+    status = (await stage.rpc(gateway, "SendMessage", message("steps=10000 pace=0.01")))["task"]["status"]
+    assert status["state"] == FAILED
+    assert "journal.task_bytes_max" in status["message"]["parts"][0]["text"]
+    assert await stage.metric(owner, "oversized") >= 1
+    await wait_for(lambda: [line for line in owner.lines() if "journal.task_bytes_max" in line])
+    await verify(stage, hosts)
