@@ -29,8 +29,8 @@ NOTES = (
     ),
     (
         "majority.p50",
-        """Quantiles of commits are read off the sidecar's own histogram: exact to half a millisecond up to 3 ms, to
-  10 ms between 50 and 100.""",
+        """Quantiles of commits are read off the sidecar's own histogram: exact to half a millisecond up to 3 ms,
+  to 10 ms between 50 and 100.""",
     ),
     (
         "link.resumed",
