@@ -230,7 +230,12 @@ class AgentLink(Protocol):
     ) -> Json | None: ...
 
     async def cancel(
-        self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
+        self,
+        agent_task: str,
+        headers: Mapping[str, str] | None = None,
+        *,
+        tenant: str = "",
+        metadata: Json | None = None,
     ) -> Json | None: ...
 
     async def probe(self) -> Probe: ...

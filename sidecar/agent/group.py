@@ -119,6 +119,7 @@ class GroupLink:
         headers: Mapping[str, str] | None = None,  # noqa: ARG002
         *,
         tenant: str = "",  # noqa: ARG002
+        metadata: Json | None = None,  # noqa: ARG002
     ) -> Json | None:
         """Raises AgentUnavailable."""
         raise AgentUnavailable(_ABSENT)

@@ -117,10 +117,16 @@ class HttpAgentLink(AgentPresence):
         return await self._call("GetTask", _named(agent_task, tenant), headers, {_NOT_FOUND})
 
     async def cancel(
-        self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
+        self,
+        agent_task: str,
+        headers: Mapping[str, str] | None = None,
+        *,
+        tenant: str = "",
+        metadata: Json | None = None,
     ) -> Json | None:
         """Ask the agent to stop; None where it knows no such task or cannot cancel it. Raises as ``get``."""
-        return await self._call("CancelTask", _named(agent_task, tenant), headers, {_NOT_FOUND, _NOT_CANCELABLE})
+        params = _named(agent_task, tenant) | ({"metadata": metadata} if metadata else {})
+        return await self._call("CancelTask", params, headers, {_NOT_FOUND, _NOT_CANCELABLE})
 
     async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:
         """The card that the agent has for whoever sent these headers.

@@ -74,7 +74,8 @@ class OnBehalf:
 
     async def cancel(self, agent_task: str) -> Json | None:
         """Have a run stopped; None where there is none, or it cannot be. Errors as the link's."""
-        return await self._node.link.cancel(agent_task, self.headers(), tenant=self._tenant)
+        metadata = (self._handoff.cancel or {}).get("metadata")
+        return await self._node.link.cancel(agent_task, self.headers(), tenant=self._tenant, metadata=metadata)
 
     def headers(self) -> Mapping[str, str]:
         """What is said of the client while it is not there."""

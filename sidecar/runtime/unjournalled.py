@@ -110,9 +110,9 @@ class Unjournalled:
         """Lists are read from journals alone."""
         return ListPage([], 0, None)
 
-    async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:  # noqa: ARG002
+    async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:
         """Have the agent end it."""
-        task = await self._link.cancel(task_id, headers, tenant=caller.tenant)
+        task = await self._link.cancel(task_id, headers, tenant=caller.tenant, metadata=params.get("metadata"))
         if task is None:
             await self.get(task_id, caller)
             raise A2AFault("TaskNotCancelable", f"Task {task_id} cannot be canceled", {"taskId": task_id})
