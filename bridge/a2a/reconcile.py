@@ -21,8 +21,8 @@ from bridge.a2a.outcomes import Finish, Outcome, Receipts, Replay, Reply, Rewind
 from bridge.a2a.remaking import Remaking
 from bridge.a2a.retelling import Retelling
 from bridge.a2a.shown import Shown, tells_of
-from bridge.a2a.statuses import is_bare, same_status
 from bridge.a2a.snapshot import Made, artifact_differences
+from bridge.a2a.statuses import is_bare, same_status
 
 __all__ = [
     "Finish", "Outcome", "Receipts", "Replay", "Reply", "Rewind", "Run", "Show", "Step", "Suspend", "drafts",

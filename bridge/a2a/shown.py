@@ -13,7 +13,7 @@ from typing import Any
 
 from bridge.a2a.artifact import Artifact
 from bridge.a2a.cut import Cut, read_cut
-from bridge.a2a.dialect import INPUT_REQUIRED, WORKING
+from bridge.a2a.dialect import AUTH_REQUIRED, INPUT_REQUIRED, WORKING
 from bridge.a2a.outcomes import Finish, Receipts, Reply, Show, Step
 from bridge.a2a.statuses import is_bare, same_status
 from bridge.journal import TERMINAL, Entry, Kind
@@ -65,6 +65,8 @@ class Shown:
         questions: in the order in which they were asked.
         open: the last question is the current status and has no answer.
         inputs: bodies of ``input`` entries.
+        unasked: those since the last step and the last question that answered nothing and were not refused: a run
+            from the cut knows nothing of them, and will not ask.
         message_ids: of the messages that the running run has shown.
         cut: the last step.
         base: the step from which the running run began.
@@ -94,6 +96,7 @@ class Shown:
         "statuses",
         "task_id",
         "told",
+        "unasked",
     )
 
     def __init__(self) -> None:
@@ -106,6 +109,7 @@ class Shown:
         self.questions: list[Question] = []
         self.open = False
         self.inputs: list[Json] = []
+        self.unasked: list[Json] = []
         self.message_ids: set[str] = set()
         self.cut: Cut | None = None
         self.base: Cut | None = None
@@ -135,10 +139,9 @@ class Shown:
         elif kind is Kind.REWOUND:
             self.rewind(body.get("status"))
         elif kind is Kind.INPUT:
-            self.inputs.append(body)
-            if self.open:
-                self.questions[-1].answer = body
-                self.open = False
+            self._input(body)
+        elif kind is Kind.ANSWERED and "error" in body:
+            self._refused(body["messageId"])
         elif kind is Kind.BOUND and body.get("fresh"):
             self.begin_run()
         elif kind is Kind.STEP:
@@ -190,6 +193,7 @@ class Shown:
     def step(self, state: Any, receipts: list[Any], position: Json) -> None:
         """A checkpoint was committed."""
         self.cut = read_cut(self, state, receipts, position)
+        self.unasked = []
 
     def owed(self, task: Json) -> Json | None:
         """The recorded answer that the run has not been given, as a Task of its agent shows: it asks on.
@@ -224,6 +228,21 @@ class Shown:
         self.asked = len(self.questions)
         self.told = False
 
+    def _input(self, body: Json) -> None:
+        self.inputs.append(body)
+        if self.open:
+            self.questions[-1].answer = body
+            self.open = False
+        elif (self.status or {}).get("state") != AUTH_REQUIRED:  # which is never answered by replay
+            self.unasked.append(body)
+
+    def _refused(self, message_id: str) -> None:
+        """The agent did not take a later message, and its client was told so."""
+        self.unasked = [each for each in self.unasked if each["id"] != message_id]
+        last = self.questions[-1] if self.questions else None
+        if last and last.status is self.status and last.answer and last.answer["id"] == message_id:
+            last.answer, self.open = None, True
+
     def _show_artifact(self, update: Json, agent: str | None, replaces: int | None) -> None:
         chunk = update.get("artifact") or {}
         public = chunk.get("artifactId") or ""
@@ -253,6 +272,7 @@ class Shown:
         self.open = status.get("state") == INPUT_REQUIRED
         if self.open:
             self.questions.append(Question(status))
+            self.unasked = []
 
     def _show_task(self, task: Json) -> None:
         self.begun = True

@@ -23,6 +23,7 @@ from sidecar.runtime import lastwords
 from sidecar.runtime.node import Node
 from sidecar.runtime.owned import OwnedJournal
 from sidecar.runtime.relay import Relay
+from sidecar.runtime.requests import Request
 from sidecar.runtime.views import Viewer
 
 log = logging.getLogger(__name__)
@@ -122,16 +123,17 @@ class Endings:
         task, told = self._journal.task_id, "task %s: needs review: %s; see dhp-sidecar review show %s"
         log.error(told, task, reason, task[:8], extra=self._extra())
 
-    def refuse_input(self, input_body: Json, position: int, error: Json, suspended: str) -> None:
+    def refuse_input(self, relay: Relay, request: Request, error: Json, suspended: str) -> None:
         """The agent refused a later message: its sender is told; a task that waited goes on waiting.
 
         Args:
-            input_body: body of the ``input`` entry.
-            position: where that entry stands; 0 for a replay.
+            relay: of the run that refused it.
+            request: that brought it.
             error: JSON-RPC error object of the agent.
             suspended: task state to wait in again; "" where the run goes on.
         """
-        body = {"messageId": input_body.get("id", "?"), "input": position, "error": error}
+        body = {"messageId": request.input.get("id", "?"), "input": request.position, "error": error}
+        relay.run.shown.apply(Kind.ANSWERED, body)
         self._write(Kind.ANSWERED, body)
         if suspended:
             self.wait_again(suspended)

@@ -41,13 +41,24 @@ class LaterMessages:
         self._agent, self._journal, self._endings, self._asides = agent, journal, endings, asides
         self._forwarded: set[int] = set()
         self._unanswered: set[asyncio.Event] = set()
+        self._given: list[Json] = []
+
+    def owed_to(self, relay: Relay) -> list[Request]:
+        """Another run begins: what it has to be told of what the client said unasked, oldest first."""
+        self._given = []
+        return [Request(Ask.FOLLOW, body) for body in relay.run.shown.unasked]
 
     async def forward(self, request: Request, relay: Relay, message: Callable[[Request], Awaitable[Json]]) -> None:
         """Send one to the agent, and read what it answers."""
+        if any(each is request.input for each in self._given):
+            return  # it came while this run began, and was owed to it as well
+        self._given.append(request.input)
         self._forwarded.add(request.position)
         aside, answered = relay.beside(), asyncio.Event()
+        earlier = [] if request.position else [*self._unanswered]  # replays come all at once, and have an order
         self._unanswered.add(answered)
         try:
+            await _begin(earlier)
             agent_run = await self._agent.start(await message(request), request.headers)
             reading = self._asides.start(_read(agent_run, relay, aside, answered))
             await self._read_out(reading, relay)
@@ -55,16 +66,14 @@ class LaterMessages:
             answered.set()
             self._unanswered.discard(answered)
         await agent_run.close()
-        if (end := agent_run.end) is not None and end.error is not None and not relay.over:
-            self._endings.refuse_input(request.input, request.position, end.error, "")
+        # Nobody waits for the answer to a replay.
+        if request.position and (end := agent_run.end) is not None and end.error is not None and not relay.over:
+            self._endings.refuse_input(relay, request, end.error, "")
 
     async def begun(self, batch: Sequence[Json]) -> None:
         """Before the run's end is taken: the agent may be about to answer a message within another task."""
         if self._unanswered and _may_end(batch):
-            with suppress(TimeoutError):
-                async with asyncio.timeout(ANSWER_BEGINS_S):
-                    for each in list(self._unanswered):
-                        await each.wait()
+            await _begin([*self._unanswered])
 
     async def _read_out(self, reading: asyncio.Task[None], relay: Relay) -> None:
         while not (reading.done() or relay.over or self._journal.lost.is_set()):
@@ -78,6 +87,13 @@ class LaterMessages:
             for position, body in due.items()
             if position not in self._forwarded and not tells_of(task, body)
         ]
+
+
+async def _begin(answers: Sequence[asyncio.Event]) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ANSWER_BEGINS_S):
+            for each in answers:
+                await each.wait()
 
 
 async def _read(agent_run: AgentRun, relay: Relay, aside: Aside, answered: asyncio.Event) -> None:

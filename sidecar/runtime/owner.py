@@ -61,6 +61,7 @@ class Owner:
         self.idle_since = node.clock.monotonic()
         self._answered: set[KeyRow] = set()
         journal.on_lost = self._pursuit.stop_following
+        self._pursuit.on_rerun = lambda owed: [self._asides.start(self._forward(each)) for each in owed]
 
     @property
     def task_id(self) -> str:

@@ -56,6 +56,7 @@ class Pursuit:
         agent: asked on behalf of the task's client.
         relay: journals what the agent sends; a new one for each run.
         progress_at: when the run last showed that it goes on (seconds, monotonic).
+        on_rerun: gets the later messages that a new run has to be given once it is known by name.
     """
 
     def __init__(
@@ -68,6 +69,7 @@ class Pursuit:
         self._interrupt: Callable[[], None] | None = None
         self.relay: Relay = requests.relay(journal, viewer)
         self.progress_at = node.clock.monotonic()
+        self.on_rerun: Callable[[list[Request]], object] = lambda _: None
         self._patience = Patience(node, journal)
         self._later = LaterMessages(self.agent, journal, self._endings, asides)
         self._broken = 0
@@ -115,6 +117,7 @@ class Pursuit:
         ask = request.ask
         if ask is Ask.RESUME:
             self.relay = self._requests.relay(self._journal, self._viewer, again=True)
+            self.on_rerun(self._later.owed_to(self.relay))
         begins = ask in (Ask.BEGIN, Ask.RESUME)
         absent = begins and not self._node.link.ready and not await self._patience.agent()
         if absent and await self._endings.elsewhere(self.relay, first=ask is Ask.BEGIN):
@@ -229,7 +232,7 @@ class Pursuit:
         elif error.get("code") == _TASK_NOT_FOUND:
             return await self._again()
         else:
-            self._endings.refuse_input(request.input, request.position, error, INPUT_REQUIRED)
+            self._endings.refuse_input(self.relay, request, error, INPUT_REQUIRED)
         return None
 
     def _is_first_answer(self, end: RunEnd) -> bool:

@@ -27,6 +27,7 @@ def view(shown: Shown) -> Json:
         "status": shown.status,
         "questions": [[each.status, each.answer] for each in shown.questions],
         "inputs": shown.inputs,
+        "unasked": shown.unasked,
         "messages": sorted(shown.message_ids),
         "cuts": [
             cut

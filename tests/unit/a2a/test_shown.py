@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from bridge.a2a.outcomes import Replay, Show, Suspend, drafts
 from bridge.a2a.shown import Shown
-from bridge.journal import Entry, Fence, Kind, chain, tip_of
-from bridge.jsontext import parse_stored
+from bridge.journal import Draft, Entry, Fence, Kind, chain, tip_of
+from bridge.jsontext import parse_stored, write
 from tests.unit.a2a.model_client import view
 from tests.unit.a2a.reconcile_events import Story, art, message, status, task
 
@@ -120,3 +120,39 @@ def test_an_answer_is_owed_while_the_agent_asks_on_and_does_not_know_it() -> Non
     assert shown.owed({}) is None
     shown.show(status("WORKING"))
     assert shown.owed(asking) is None, "the run has gone on"
+
+
+def test_what_was_said_unasked_is_owed_to_the_next_run_until_a_step_or_a_question_covers_it() -> None:
+    story = Story()
+
+    def unasked() -> list[str]:
+        return [each["id"] for each in story.shown().unasked]
+
+    story.answer("before the question", 0)
+    assert unasked() == ["i0"]
+    story.tell(status("INPUT_REQUIRED", "why"))
+    story.answer("because", 1)
+    story.tell(status("AUTH_REQUIRED", "log in"))
+    story.answer("a code that counts once", 2)
+    assert unasked() == []
+    story.tell(status("WORKING"))
+    story.answer("refused", 3)
+    story.answer("taken", 4)
+    shown = story.shown()
+    shown.apply(Kind.ANSWERED, {"messageId": "i3", "error": {"code": -32602}})
+    shown.apply(Kind.ANSWERED, {"messageId": "i4"})
+    assert [each["id"] for each in shown.unasked] == ["i4"]
+    shown.step(1, [], {"same": True})
+    assert shown.unasked == []
+
+
+def test_an_answer_that_was_refused_is_none() -> None:
+    story = Story()
+    story.tell(status("INPUT_REQUIRED", "which colour?"))
+    story.answer("a file that it cannot read", 1)
+    story.drafts.append(Draft(Kind.ANSWERED, write({"messageId": "i1", "error": {"code": -32005}})))
+    story.answer("blue", 2)
+    *_, replay = story.again().receive(status("INPUT_REQUIRED", "which colour?"))
+    assert isinstance(replay, Replay)
+    assert replay.message["id"] == "i2"
+    assert story.shown().unasked == []
