@@ -71,7 +71,7 @@ class Exchange:
     def frame(self, result: Json | None = None, error: Json | None = None) -> bytes:
         """A JSON-RPC answer to this request."""
         member = {"error": error} if error is not None else {"result": result}
-        return json.dumps({"jsonrpc": "2.0", "id": self.rpc["id"], **member}).encode()
+        return json.dumps({"jsonrpc": "2.0", "id": self.rpc.get("id"), **member}).encode()
 
     async def event(self, result: Json | None = None, error: Json | None = None) -> None:
         """One SSE event."""

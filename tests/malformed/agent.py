@@ -20,7 +20,7 @@ _numbers = itertools.count()
 
 async def obliging(exchange: Exchange) -> None:
     """A run, a refusal, or (where it is not A2A) what was sent."""
-    if exchange.path.endswith(("/extendedAgentCard", "/v1/card")):
+    if exchange.path.partition("?")[0].endswith(("/extendedAgentCard", "/v1/card")):
         await exchange.answer(b'{"name":"raw"}')
         return
     if not exchange.path.startswith("/rpc"):
