@@ -94,7 +94,7 @@ class HttpCourier:
             except TimeoutError:
                 return Posted(f"no answer within {self._timeout_s:g} s")
             except _FAULTS as fault:
-                return Posted(f"{type(fault).__name__}: {fault}")
+                return Posted(_told(fault))
 
     async def close(self) -> None:
         """Close every connection."""
@@ -134,6 +134,13 @@ class HttpCourier:
         if not self._allowed.address(str(destined[0])):
             raise OSError(errno.EACCES, f"{destined[0]} is not public; push.allow may name it")
         return socket.socket(family, kind, protocol)
+
+
+def _told(fault: Exception) -> str:
+    """A failure for log and journal. Once connected, the library's words quote the address, which is a secret."""
+    if isinstance(fault, aiohttp.ClientConnectorError):
+        return f"{type(fault).__name__}: {fault}"
+    return f"{type(fault).__name__}: no valid HTTP answer"
 
 
 async def _older(task: bytes) -> bytes:

@@ -155,3 +155,25 @@ async def test_case_89_a_receiver_of_0_3_is_told_the_task(courier: HttpCourier, 
     assert post.event == {"id": "t", "contextId": "c", "kind": "task", "status": {"state": "working"}}
     posted = await courier.post(sealed, Notice("t/6", b"{}", unreadable))
     assert "cannot be said in A2A 0.3" in posted.problem
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [b"garbage\r\n\r\n", b"LINE\r\n", b"HTTP/1.1 200 OK\r\nLINE\r\n", b"HTTP/1.1 200 OK\r\nA: LINEB: c\r\n"],
+)
+async def test_an_answer_that_is_no_http_is_told_without_the_address(tmp_path: Path, answer: bytes) -> None:
+    """Also where the receiver says the request's first line back."""
+
+    async def garble(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        line = await reader.readline()
+        await reader.readuntil(NOTICE.event)
+        writer.write(answer.replace(b"LINE", line))
+        writer.close()
+
+    courier = HttpCourier(Vault("", "", tmp_path / "key"), Allowed.of("127.0.0.1"), 30)
+    async with await asyncio.start_server(garble, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/SECRET?key=SECRET"
+        posted = await courier.post(courier.seal({"url": url}), NOTICE)
+        await courier.close()
+    assert posted.problem
+    assert "SECRET" not in posted.problem
