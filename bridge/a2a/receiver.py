@@ -24,6 +24,8 @@ SECRET_LENGTH_MAX = 8192
 _SCHEME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,64}")
 _KEPT = ("tenant", "url", "token")
 _OURS = ("token", "protocol")
+_INLINE = "taskPushNotificationConfig"
+_OLDER = ("pushNotificationConfig", "push_notification_config", "pushNotification", "push_notification")
 
 
 def offered(card: Json | None) -> bool:
@@ -40,6 +42,16 @@ def not_offered() -> A2AFault:
 def not_allowed() -> A2AFault:
     """What a client is told of an address that nothing is posted to; not why: that is a map of this network."""
     return A2AFault("InvalidParams", "Invalid push notification URL")
+
+
+def taken_off(configuration: Json) -> tuple[Json | None, Json]:
+    """The receiver in a message's settled configuration, if there is one, and the rest.
+
+    One under a name of 0.3 is in neither. It means nothing in 1.0, but as an unknown member it would be journalled
+    with its secrets.
+    """
+    rest = {name: value for name, value in configuration.items() if name != _INLINE and name not in _OLDER}
+    return configuration.get(_INLINE), rest
 
 
 def kept(config: Json, task: str, protocol: str = V10) -> tuple[str, Json]:

@@ -29,7 +29,6 @@ log = logging.getLogger(__name__)
 
 TAKEN_IN_S = 5.0
 LOOK_S = 0.02
-_INLINE = "taskPushNotificationConfig"
 
 
 class TaskReceivers:
@@ -88,14 +87,15 @@ class TaskReceivers:
             A2AFault: nothing is posted there, or nothing at all.
         """
         configuration = call.params.get("configuration") or {}
-        given = configuration.get(_INLINE)
+        given, without = config.taken_off(configuration)
+        if len(without) < len(configuration):
+            call = replace(call, params={**call.params, "configuration": without})
         if given is None:
             return call
         self._offered()
         _, kept = config.kept(given, "", call.protocol)
-        without = {name: value for name, value in configuration.items() if name != _INLINE}
         change = push.setting(given.get("id") or "", *await self._sealed(kept))
-        return replace(call, params={**call.params, "configuration": without}, receiver=change)
+        return replace(call, receiver=change)
 
     async def bring(self, task: str, change: Json) -> None:
         """Have a change in the task's journal, whoever owns it.

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from bridge.a2a.faults import A2AFault
-from bridge.a2a.receiver import answer, headers, kept, not_offered, offered, page, wants_tasks
+from bridge.a2a.receiver import answer, headers, kept, not_offered, offered, page, taken_off, wants_tasks
 
 URL = "https://hooks.example/x"
 SECRET = {"scheme": "Bearer", "credentials": "c"}
@@ -73,3 +73,8 @@ def test_case_89_a_receiver_is_told_what_the_version_of_its_client_knows() -> No
     assert "protocol" not in newer
     assert (wants_tasks(newer), wants_tasks(older)) == (False, True)
     assert answer(older, "r", "t") == answer(newer, "r", "t")
+
+
+def test_no_receiver_stays_in_a_configuration() -> None:
+    assert taken_off({"taskPushNotificationConfig": {"url": URL}, "newer": 1}) == ({"url": URL}, {"newer": 1})
+    assert taken_off({"pushNotificationConfig": {"url": URL}, "newer": 1}) == (None, {"newer": 1})
