@@ -14,10 +14,10 @@ import logging
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 
-from bridge.a2a.adoption import adopted
+from bridge.a2a.adoption import Adopted, adopted
 from bridge.a2a.fold import TaskFold
 from bridge.a2a.refold import FOLDED, advance
-from bridge.envelope import handoff_id, intent_of_adopted
+from bridge.envelope import MessageKey, handoff_id, intent_of_adopted, key_hash
 from bridge.errors import BridgeError
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Kind
@@ -25,8 +25,9 @@ from bridge.jsontext import parse_stored, write
 from bridge.placement import MEMBERS
 from bridge.states import State
 from sidecar.errors import AgentError, AgentTimeout, AgentUnavailable
-from sidecar.records import Caller, Json
+from sidecar.records import Caller, Json, ListQuery
 from sidecar.runtime.beginning import begin, dispatched_body
+from sidecar.runtime.bindings import was_bound
 from sidecar.runtime.node import Node
 from sidecar.runtime.onbehalf import kept
 from sidecar.runtime.oneatatime import OneAtATime
@@ -41,6 +42,7 @@ ASK_S = 3.0
 ABSENT_S = 2.0
 ABSENT_KEPT = 10_000
 BEGIN_TRIES = 20
+ALIKE_MOST = 20
 LOOK_S = 0.1
 
 _Asked = tuple[str, Caller, str]
@@ -84,10 +86,11 @@ class Adoption:
             if await node.store.handoff_row(task) is not None:
                 return True  # whoever waited here with this one has taken it in
             found = await self._ask(task, headers, caller.tenant)
-            if found is None:
+            past = None if found is None else self._past(task, found)
+            if past is None or await self._journalled(task, past, caller):
                 self._remember_absent(asked)
                 return False
-            return await self._take_in(task, found, caller, kept(node, headers))
+            return await self._take_in(task, past, caller, kept(node, headers))
 
     async def _ask(self, task: str, headers: Mapping[str, str], tenant: str) -> Json | None:
         """An agent that is away is given the time to come back that a new message would give it."""
@@ -115,12 +118,31 @@ class Adoption:
         while len(self._absent) > ABSENT_KEPT or next(iter(self._absent.values())) <= now:
             self._absent.popitem(last=False)
 
-    async def _take_in(self, task: str, found: Json, caller: Caller, said: Json) -> bool:
-        node = self._node
+    def _past(self, task: str, found: Json) -> Adopted:
         try:
-            past = adopted(task, found, node.endpoint)
+            return adopted(task, found, self._node.endpoint)
         except BridgeError as error:
             raise AgentError(f"the agent's answer about task {task} cannot be used: {error}") from error
+
+    async def _journalled(self, task: str, past: Adopted, caller: Caller) -> bool:
+        """Whether it is a run of a task that has a journal under another id: one run must not have two owners.
+
+        Nothing is indexed by an agent's ids. Such a task began with the same message, or is in the same context.
+        """
+        store, alike = self._node.store, list[str]()
+        if past.message is not None:
+            key = MessageKey(caller.tenant, caller.principal, None, past.message["messageId"])
+            alike += [row.task_id for row in (await store.keys(key_hash(key)))[-ALIKE_MOST:]]
+        if past.context:
+            views, _, _ = await store.list_tasks(ListQuery(past.context, page_size=ALIKE_MOST), caller, 0)
+            alike += [view.task_id for view in views]
+        for other in dict.fromkeys(alike):
+            if other != task and await was_bound(store, other, task):
+                return True
+        return False
+
+    async def _take_in(self, task: str, past: Adopted, caller: Caller, said: Json) -> bool:
+        node = self._node
         intent = intent_of_adopted(task, past.message)
         named = {"task": task, "messageId": (past.message or {}).get("messageId") or "", "generation": 0}
         key = {"tenant": caller.tenant, "principal": caller.principal, **named}

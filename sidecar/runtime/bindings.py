@@ -73,5 +73,20 @@ class Bindings:
             self._ended.popitem(last=False)
 
 
+async def was_bound(store: Store, task: str, agent_task: str) -> bool:
+    """Whether any run of a task had this id at its agent.
+
+    Raises:
+        StoreError: its journal cannot be read.
+    """
+    after = 0
+    while entries := await store.entries(task, after, READ_ENTRIES, READ_BYTES):
+        after = entries[-1].seq
+        bound = (parse_stored(each.body) for each in entries if each.kind is Kind.BOUND and each.body)
+        if any(_binding(each).task == agent_task for each in bound):
+            return True
+    return False
+
+
 def _binding(bound: Json) -> Binding:
     return Binding(bound.get("endpoint", ""), bound.get("task", ""), bound.get("context", ""))

@@ -18,6 +18,7 @@ from tests.integration.scripted import (
     Play,
     answer,
     chunk,
+    stream,
     task,
 )
 from tests.integration.stage import Stage, message, wait_for
@@ -255,3 +256,20 @@ async def test_an_agent_that_cannot_be_asked_does_not_make_its_tasks_unknown(sta
     told = (await stage.task(sidecar, "t3"))["error"]
     assert told["code"] == -32603
     assert await stage.task_ids() == []
+
+
+@pytest.mark.parametrize("found_by", ["message", "context"])
+async def test_the_agents_own_id_of_a_journalled_task_names_no_second_task(stage: Stage, found_by: str) -> None:
+    said = message("hello", contextId="the client's") if found_by == "message" else message("hello")
+    known = task(COMPLETED, history=[said["message"]] if found_by == "message" else [])
+    play = Play(SendStreamingMessage=stream(known), GetTask=answer(known["task"]))
+    async with RawAgent(play) as agent:
+        a, b = (stage.sidecar(agent.url) for _ in range(2))
+        await stage.ready()
+        public = (await stage.rpc(a, "SendMessage", said))["task"]["id"]
+        for each in (a, b):
+            assert (await stage.task(each, "t1"))["error"]["code"] == UNKNOWN
+        assert await stage.task_ids() == [public]
+        play.parts["GetTask"] = answer(known["task"] | {"id": "t0"})  # another task, however much alike
+        assert (await stage.task(a, "t0"))["id"] == "t0"
+    await stage.verify()
