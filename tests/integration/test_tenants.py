@@ -167,3 +167,14 @@ async def test_a_task_that_only_the_agent_knows_is_taken_in_for_its_own_tenant(s
         assert (await ask(stage, at, "JSONRPC", "GetTask", tenant, named))["reason"] == "TASK_NOT_FOUND"
     assert (await ask(stage, at, "JSONRPC", "GetTask", "acme", named))["status"]["state"] == INPUT_REQUIRED
     assert (await ask(stage, at, "JSONRPC", "GetTask", "other", named))["reason"] == "TASK_NOT_FOUND"
+
+
+async def test_no_header_names_a_tenant(stage: Stage) -> None:
+    """A2A has none (§3.2.6): whatever one says, path and body decide."""
+    at = stage.sidecar(stage.agent("input", "--by-tenant"))
+    await stage.ready()
+    task_id = await waiting(stage, at, "x")
+    for path, said, expected in (("/x", "y", 200), ("/y", "x", 404), ("", "x", 404)):
+        headers = V1 | dict.fromkeys(("A2A-Tenant", "X-A2A-Tenant", "X-Tenant-Id", "Tenant"), said)
+        answer = await stage.web.get(f"{at.url}{REST_PATH}{path}/tasks/{task_id}", headers=headers)
+        assert answer.status_code == expected
