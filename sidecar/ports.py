@@ -238,6 +238,14 @@ class AgentLink(Protocol):
         metadata: Json | None = None,
     ) -> Json | None: ...
 
+    async def receivers(
+        self, agent_task: str, headers: Mapping[str, str], *, tenant: str = ""
+    ) -> dict[str, Json]: ...
+
+    async def delete_receiver(
+        self, agent_task: str, id_: str, headers: Mapping[str, str], *, tenant: str = ""
+    ) -> None: ...
+
     async def probe(self) -> Probe: ...
 
     def hung(self) -> None:

@@ -5,7 +5,7 @@ Protocols and plain records, as in ``ports``: nothing here does anything.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -75,24 +75,25 @@ class Courier(Protocol):
 class Receivers(Protocol):
     """What clients may do with the receivers of a task (§3.1.7 to §3.1.10).
 
-    Parameters are those of the operation, results their JSON objects. Refusals are ``A2AFault``.
+    Parameters are those of the operation, results their JSON objects. Refusals are ``A2AFault``. Headers are
+    those of the call, for an agent that has receivers from before the sidecar.
     """
 
-    async def put(self, params: Json, caller: Caller, protocol: str) -> Json:
+    async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
         """Post the task's events from now on, as this version of A2A has it; one of the same id is replaced.
 
         Answered like ``get``.
         """
         ...
 
-    async def get(self, params: Json, caller: Caller) -> Json:
+    async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
         """One of them, without its secrets."""
         ...
 
-    async def page(self, params: Json, caller: Caller) -> Json:
+    async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
         """Several of them, without their secrets."""
         ...
 
-    async def delete(self, params: Json, caller: Caller) -> None:
+    async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
         """Post nothing more to one of them; none of that id is as good."""
         ...

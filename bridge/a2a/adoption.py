@@ -20,8 +20,9 @@ from bridge.a2a.reconcile import Run
 from bridge.a2a.shapes import settle_task
 from bridge.a2a.shown import Shown
 from bridge.a2a.statuses import is_bare
-from bridge.envelope import digest_of_message
+from bridge.envelope import ADOPTED_KIND, digest_of_message
 from bridge.errors import IdConflict
+from bridge.handoff import Handoff
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 
@@ -81,6 +82,12 @@ def adopted(task_id: str, task: Json, endpoint: str) -> Adopted:
     if later or not is_bare(status):
         entries += drafts(run.receive(_update(task_id, context, status)))
     return Adopted(first, context, entries)
+
+
+def adopted_from(handoff: Handoff) -> str:
+    """The endpoint of the agent whose run from before the sidecar a task still is; "" for every other task."""
+    bound, kind = handoff.bound or {}, handoff.dispatched.get("intent", {}).get("kind")
+    return bound.get("endpoint", "") if kind == ADOPTED_KIND and bound.get("task") == handoff.task_id else ""
 
 
 def _is_whole(history: Sequence[Json]) -> bool:

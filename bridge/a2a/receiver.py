@@ -93,6 +93,26 @@ def kept(config: Json, task: str, protocol: str = V10) -> tuple[str, Json]:
     return id_, copy
 
 
+def of_agent(listed: Json, task: str) -> dict[str, Json]:
+    """The configurations in an agent's own list, of either version, by id and without their secrets.
+
+    Args:
+        listed: one page, with ``configs``. What is no configuration in it is left out.
+        task: the id of those that have none.
+    """
+    found, configs = {}, listed.get("configs")
+    for each in configs if isinstance(configs, list) else ():
+        given = each.get("pushNotificationConfig", each) if isinstance(each, dict) else None
+        if isinstance(given, dict) and isinstance(given.get("url"), str):
+            shown = found[str(given.get("id") or task)] = {"url": given["url"]}
+            match given.get("authentication"):
+                case {"scheme": str(scheme)} | {"schemes": [str(scheme), *_]}:
+                    shown["authentication"] = {"scheme": scheme}
+                case _:
+                    pass
+    return found
+
+
 def wants_tasks(config: Json) -> bool:
     """Whether a receiver is told the whole Task after each event, as A2A 0.3 has it, and not the event."""
     return config.get("protocol") == V03

@@ -128,6 +128,21 @@ class GroupLink:
         """None: whoever has an agent is asked as its clients ask."""
         return None
 
+    async def receivers(self, agent_task: str, headers: Mapping[str, str], *, tenant: str = "") -> dict[str, Json]:  # noqa: ARG002
+        """Raises AgentUnavailable."""
+        raise AgentUnavailable(_ABSENT)
+
+    async def delete_receiver(
+        self,
+        agent_task: str,  # noqa: ARG002
+        id_: str,  # noqa: ARG002
+        headers: Mapping[str, str],  # noqa: ARG002
+        *,
+        tenant: str = "",  # noqa: ARG002
+    ) -> None:
+        """Raises AgentUnavailable."""
+        raise AgentUnavailable(_ABSENT)
+
     async def probe(self) -> Probe:
         """Refused."""
         return Probe.REFUSED

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
+from bridge.a2a.receiver import of_agent
 from sidecar.agent.answers import FAULTS, end_of
 from sidecar.agent.binding import Binding
 from sidecar.agent.card import Address, CardView
@@ -21,7 +23,7 @@ from sidecar.agent.poll import Asked, PollRun
 from sidecar.agent.presence import AgentPresence
 from sidecar.agent.run import EndedRun
 from sidecar.agent.wire import AgentSettings, AgentWire, gauges
-from sidecar.agent.wording import CARD
+from sidecar.agent.wording import CARD, RECEIVERS
 from sidecar.agent.wordings import wording_of
 from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, RpcError
 from sidecar.ports import AgentRun, EndKind, Gauge, Probe, RunEnd
@@ -29,7 +31,9 @@ from sidecar.records import Json
 
 _NOT_FOUND = -32001
 _NOT_CANCELABLE = -32002
+_NO_RECEIVERS = {_NOT_FOUND, -32003, -32004, -32601}  # no push, no such operation, no such method
 _CARDS_MAX = 8
+_PAGES_MAX = 20
 
 
 class HttpAgentLink(AgentPresence):
@@ -127,6 +131,27 @@ class HttpAgentLink(AgentPresence):
         """Ask the agent to stop; None where it knows no such task or cannot cancel it. Raises as ``get``."""
         params = _named(agent_task, tenant) | ({"metadata": metadata} if metadata else {})
         return await self._call("CancelTask", params, headers, {_NOT_FOUND, _NOT_CANCELABLE})
+
+    async def receivers(self, agent_task: str, headers: Mapping[str, str], *, tenant: str = "") -> dict[str, Json]:
+        """Whom the agent itself tells of a task, by id and without secrets. Raises as ``get``."""
+        found, params = dict[str, Json](), _named(agent_task, tenant, "taskId")
+        for _ in range(_PAGES_MAX):
+            page = await self._call(RECEIVERS, params, headers, _NO_RECEIVERS) or {}
+            found |= of_agent(page, agent_task)
+            if not page.get("nextPageToken"):
+                return found
+            params["pageToken"] = str(page["nextPageToken"])
+        raise AgentError(f"{RECEIVERS}: more than {_PAGES_MAX} pages")
+
+    async def delete_receiver(
+        self, agent_task: str, id_: str, headers: Mapping[str, str], *, tenant: str = ""
+    ) -> None:
+        """Have the agent tell one of them nothing more. Raises as ``get``."""
+        params = {**_named(agent_task, tenant, "taskId"), "id": id_}
+        with suppress(AgentError):  # success is null, {} or no body at all: the list says what came of it
+            await self._call("DeleteTaskPushNotificationConfig", params, headers, _NO_RECEIVERS)
+        if id_ in await self.receivers(agent_task, headers, tenant=tenant):
+            raise AgentError(f"the agent still has push notification configuration {id_!r} of task {agent_task}")
 
     async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:
         """The card that the agent has for whoever sent these headers.
@@ -227,7 +252,7 @@ class HttpAgentLink(AgentPresence):
             raise AgentUnavailable(self.reason)
         answer = await self._ask(view, method, params, headers or {})
         if isinstance(answer, RunEnd) and answer.kind is EndKind.BROKEN:
-            # Both operations may be repeated, and a kept connection may just have been closed by the agent.
+            # These operations may be repeated, and a kept connection may just have been closed by the agent.
             answer = await self._ask(view, method, params, headers or {})
         if not isinstance(answer, RunEnd):
             return answer
@@ -260,6 +285,6 @@ def _addressed(view: CardView, params: Json) -> Json:
     return {**params, "tenant": view.tenant} if view.tenant and "tenant" not in params else params
 
 
-def _named(agent_task: str, tenant: str) -> Json:
+def _named(agent_task: str, tenant: str, member: str = "id") -> Json:
     """Parameters that name a task of the agent."""
-    return {"id": agent_task, "tenant": tenant} if tenant else {"id": agent_task}
+    return {member: agent_task, "tenant": tenant} if tenant else {member: agent_task}

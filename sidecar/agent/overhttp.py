@@ -16,7 +16,7 @@ from sidecar.agent.binding import Noticed
 from sidecar.agent.card import CardView
 from sidecar.agent.run import StreamRun
 from sidecar.agent.wire import AgentWire, read_body
-from sidecar.agent.wording import CARD, Wording, understood
+from sidecar.agent.wording import CARD, RECEIVERS, Wording, understood
 from sidecar.ports import RunEnd
 from sidecar.records import Json
 
@@ -43,7 +43,8 @@ class HttpBinding:
             body = await read_body(response, self._wire.settings.event_bytes_max, self._wording.refusal)
             if isinstance(body, RunEnd):
                 return body
-            meaning = self._wording.card if operation == CARD else self._wording.result
+            others = {CARD: self._wording.card, RECEIVERS: self._wording.receivers}
+            meaning = others.get(operation, self._wording.result)
             return await understood(self._wording, meaning, decode(body), len(body))
         finally:
             response.close()  # a fully read answer has given its connection back already

@@ -148,7 +148,7 @@ class AgentWire:
             path = path.rstrip("/") + request.path
         return await self.session.request(
             verb,
-            self.url(f"{path}?{query}" if query else path),
+            self.url(f"{path}{'&' if '?' in path else '?'}{query}" if query else path),
             data=request.body,
             headers=self.headers(view, headers, version),
             allow_redirects=False,

@@ -23,6 +23,8 @@ from sidecar.records import Json
 CARD = "GetExtendedAgentCard"
 """Answered with a card, which is nothing that a task could be told by."""
 
+RECEIVERS = "ListTaskPushNotificationConfigs"
+
 Given = TypeVar("Given")
 Meant = TypeVar("Meant")
 
@@ -71,6 +73,10 @@ class Wording(Protocol):
         """What the answer to a request for a card means: the card as the agent wrote it, or an end."""
         ...
 
+    def receivers(self, value: Any) -> Json | RunEnd:
+        """What a list of receivers means: an object with ``configs`` as the agent wrote them, or an end."""
+        ...
+
     def refusal(self, status: int, value: Any) -> RunEnd | None:
         """What an answer means whose HTTP status says that it is a failure; None where A2A says nothing in it."""
         ...
@@ -83,6 +89,13 @@ class Wording(Protocol):
 async def understood(wording: Wording, meaning: Callable[[Given], Meant], given: Given, size: int) -> Meant:
     """What ``meaning``, a method of this wording, says of an answer of so many bytes."""
     return meaning(given) if size <= wording.aside_bytes else await asyncio.to_thread(meaning, given)
+
+
+def path_of(template: str, params: Json) -> str:
+    """An operation's path over HTTP+JSON, with the page that is asked for."""
+    path = template.format_map({name: quote(str(params.get(name)), safe="") for name in ("id", "taskId")})
+    paged = "{taskId}" in template and "pageToken" in params
+    return f"{path}?pageToken={quote(params['pageToken'], safe='')}" if paged else path
 
 
 class JsonRpc:
@@ -108,6 +121,12 @@ class JsonRpc:
         found: Json | RunEnd = result_of(value)
         return found
 
+    def receivers(self, value: Any) -> Json | RunEnd:
+        """The result member, which in 0.3 is the list alone."""
+        if isinstance(value, dict) and isinstance(value.get("result"), list):
+            return {"configs": value["result"]}
+        return self.card(value)
+
     def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
         """Some servers give their errors a status other than 200."""
         found = result_of(value)
@@ -128,8 +147,8 @@ class HttpJson:
         """The operation's own path, below that of the tenant. All that is asked by GET stands in there."""
         row = OPERATIONS[operation]
         tenant = f"/{quote(params['tenant'], safe='')}" if params.get("tenant") else ""
-        path = row.path.format_map({"id": quote(str(params.get("id")), safe="")})
-        return Request(row.verbs, tenant + path, None if "GET" in row.verbs else write(params))
+        path = path_of(row.path, params)
+        return Request(row.verbs, tenant + path, None if {"GET", "DELETE"} & {*row.verbs} else write(params))
 
     def result(self, value: Any) -> Json | RunEnd:
         """The answer itself."""
@@ -142,6 +161,10 @@ class HttpJson:
         if not isinstance(value, dict):
             return RunEnd(EndKind.MALFORMED, "the answer is not a JSON object")
         return value
+
+    def receivers(self, value: Any) -> Json | RunEnd:
+        """The answer itself."""
+        return self.card(value)
 
     def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
         """A ``google.rpc.Status``."""

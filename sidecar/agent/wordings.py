@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote
 
 from bridge.a2a import legacy as names
 from bridge.a2a.dialect import V03
@@ -16,7 +15,7 @@ from bridge.a2a.interfaces import Interface
 from bridge.jsontext import write
 from sidecar import legacy
 from sidecar.agent.answers import Unsayable, decode, refused, result_of
-from sidecar.agent.wording import HttpJson, JsonRpc, Request, Wording
+from sidecar.agent.wording import HttpJson, JsonRpc, Request, Wording, path_of
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
@@ -82,8 +81,10 @@ class LegacyHttpJson(HttpJson):
 
     def request(self, operation: str, params: Json) -> Request:
         """The paths of 1.0 below another one; there are no tenants."""
-        row = _ROWS[operation]
-        path = row.path.format_map({"id": quote(str(params.get("id")), safe="")})
+        row = _ROWS.get(operation)
+        if row is None:
+            raise Unsayable(f"The agent has HTTP+JSON of A2A 0.3 alone, which has no {operation}")
+        path = path_of(row.path, params)
         body = write(_said(self._agents.for_rest, params)) if row.kind == "send" else None
         return Request(row.verbs, path, body)
 

@@ -126,31 +126,30 @@ class Operations:
 
     async def put_receiver(self, call: Call) -> bytes:
         """CreateTaskPushNotificationConfig (§3.1.7): TaskPushNotificationConfig."""
-        return jsontext.write(
-            await self._detached(self._tasks.receivers.put(call.params, call.caller, call.protocol))
-        )
+        put = partial(self._tasks.receivers.put, protocol=call.protocol)
+        return jsontext.write(await self._detached(self._of_receivers(put, call.params, call)))
 
     async def get_receiver(self, call: Call) -> bytes:
         """GetTaskPushNotificationConfig (§3.1.8): TaskPushNotificationConfig. A client of 0.3 may mean any."""
         if call.protocol == V03 and not call.params.get("id"):
-            page = await self._tasks.receivers.page({**call.params, "pageSize": 1}, call.caller)
+            page = await self._of_receivers(self._tasks.receivers.page, {**call.params, "pageSize": 1}, call)
             if page.get("configs"):
                 return jsontext.write(page["configs"][0])
-        return jsontext.write(await self._tasks.receivers.get(call.params, call.caller))
+        return jsontext.write(await self._of_receivers(self._tasks.receivers.get, call.params, call))
 
     async def page_receivers(self, call: Call) -> bytes:
         """ListTaskPushNotificationConfigs (§3.1.9): ListTaskPushNotificationConfigsResponse."""
         params = dict(call.params)
         if token := check.optional(params, "pageToken"):
             params["pageToken"] = id_of(token)
-        page = await self._tasks.receivers.page(params, call.caller)
+        page = await self._of_receivers(self._tasks.receivers.page, params, call)
         if "nextPageToken" in page:
             page["nextPageToken"] = token_of_id(page["nextPageToken"])
         return jsontext.write(page)
 
     async def delete_receiver(self, call: Call) -> bytes:
         """DeleteTaskPushNotificationConfig (§3.1.10): nothing."""
-        await self._detached(self._tasks.receivers.delete(call.params, call.caller))
+        await self._detached(self._of_receivers(self._tasks.receivers.delete, call.params, call))
         return b""
 
     async def send(self, call: Call) -> Sent:
@@ -224,6 +223,9 @@ class Operations:
             if not await self._detached(self._tasks.adopt(task_id, call.caller, call.headers)):
                 raise
         return await ask()
+
+    async def _of_receivers(self, ask: Callable[..., Coroutine[Any, Any, T]], params: Json, call: Call) -> T:
+        return await self._known(params.get("taskId", ""), call, partial(ask, params, call.caller, call.headers))
 
     async def _wait(self, sent: Sent, *, immediately: bool) -> tuple[bytes | None, str]:
         """Until the answer is due: the event if it is a Message, None if it is the Task; and which task it is."""

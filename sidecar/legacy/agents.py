@@ -31,6 +31,14 @@ _ASKED: dict[str, tuple[type[Message], Callable[[Any, int], Any]]] = {
     "GetTask": (new.GetTaskRequest, conversions.to_compat_get_task_request),
     "CancelTask": (new.CancelTaskRequest, conversions.to_compat_cancel_task_request),
     "SubscribeToTask": (new.SubscribeToTaskRequest, conversions.to_compat_subscribe_to_task_request),
+    "ListTaskPushNotificationConfigs": (
+        new.ListTaskPushNotificationConfigsRequest,
+        conversions.to_compat_list_task_push_notification_config_request,
+    ),
+    "DeleteTaskPushNotificationConfig": (
+        new.DeleteTaskPushNotificationConfigRequest,
+        conversions.to_compat_delete_task_push_notification_config_request,
+    ),
 }
 
 

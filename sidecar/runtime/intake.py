@@ -153,7 +153,7 @@ class Intake:
         generation = rows[-1].generation + 1 if rows else 0
         row = KeyRow(digest, generation, public, wanted, False)
         if call.receiver is not None:
-            await self._receivers.bring(public, named(call.receiver, public))
+            await self._receivers.set(public, named(call.receiver, public), call.caller, call.headers)
         body: Json = {**call.params, "id": key.message_id, "digest": wanted, **kept(node, call.headers)}
         after = await self._ownership.deliver_input(before, body, row, call.headers)
         return _sent(public, after, before, key, row, attached=False)

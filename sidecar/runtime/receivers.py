@@ -3,6 +3,8 @@
 A receiver is a change of the task's journal, written by whoever owns the task; here it is brought to that one, and
 the client is answered once it stands there. This file must not know how anything is posted. The failures it
 prevents: a webhook that was accepted and is forgotten by the next owner, and one that leads into this network.
+
+Those that an agent was given before there was a sidecar stay with it, and are listed and deleted there.
 """
 
 from __future__ import annotations
@@ -10,16 +12,18 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from urllib.parse import urlsplit
 
 from bridge import push
 from bridge.a2a import receiver as config
+from bridge.a2a.adoption import adopted_from
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.params import PAGE_SIZE_MAX, invalid, optional, required, whole
 from bridge.handoff import Handoff
 from bridge.push import Outbox, Receiver
-from sidecar.errors import StoreUnavailable
+from sidecar.errors import AgentError, StoreUnavailable
 from sidecar.records import Caller, Json, SendCall
 from sidecar.runtime.node import Node
 from sidecar.runtime.ownership import Ownership
@@ -43,40 +47,47 @@ class TaskReceivers:
     def __init__(self, node: Node, ownership: Ownership, reading: Reading) -> None:
         self._node, self._ownership, self._reading = node, ownership, reading
 
-    async def put(self, params: Json, caller: Caller, protocol: str) -> Json:
+    async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
         """See ``posting.Receivers``."""
         task = required(params, "taskId")
         required(params, "url")
         await self._visible(task, caller)
         id_, kept = config.kept(params, task, protocol)
-        await self.bring(task, push.setting(id_, *await self._sealed(kept)))
+        await self.set(task, push.setting(id_, *await self._sealed(kept)), caller, headers)
         return config.answer(kept, id_, task)
 
-    async def get(self, params: Json, caller: Caller) -> Json:
+    async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
         """See ``posting.Receivers``."""
         task, id_ = required(params, "taskId"), required(params, "id")
         await self._visible(task, caller)
-        found = (await self._known(task)).get(id_)
+        found = (await self._known(task, caller, headers)).get(id_)
         if found is None:
             raise A2AFault("TaskNotFound")  # so the SDK's server says it
-        return self._shown(found, task)
+        return self._shown(found, id_, task)
 
-    async def page(self, params: Json, caller: Caller) -> Json:
+    async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
         """See ``posting.Receivers``."""
         task = required(params, "taskId")
         size, token = whole(params, "pageSize", 0, PAGE_SIZE_MAX), optional(params, "pageToken")
         await self._visible(task, caller)
-        known = await self._known(task)
+        known = await self._known(task, caller, headers)
         ids, after = config.page(list(known), size or None, token)
-        found: Json = {"configs": [self._shown(known[each], task) for each in ids], "nextPageToken": after}
+        found: Json = {"configs": [self._shown(known[each], each, task) for each in ids], "nextPageToken": after}
         return {name: value for name, value in found.items() if value}
 
-    async def delete(self, params: Json, caller: Caller) -> None:
+    async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
         """See ``posting.Receivers``."""
         task, id_ = required(params, "taskId"), required(params, "id")
         await self._visible(task, caller)
-        if id_ in await self._known(task):
-            await self.bring(task, push.deletion(id_))
+        handoff = await self._handoff(task)
+        ours = id_ in (handoff.push or Outbox()).receivers
+        if ours:
+            await self._bring(task, push.deletion(id_))
+        try:
+            await self._delete_at_agent(handoff, id_, caller, headers)
+        except (AgentError, A2AFault):
+            if not ours and handoff.terminal is None:
+                raise  # the agent may go on posting to it
 
     async def taken_off(self, call: SendCall) -> SendCall:
         """A message without the receiver that came in its configuration, which is sealed beside it.
@@ -97,19 +108,37 @@ class TaskReceivers:
         change = push.setting(given.get("id") or "", *await self._sealed(kept))
         return replace(call, receiver=change)
 
-    async def bring(self, task: str, change: Json) -> None:
-        """Have a change in the task's journal, whoever owns it.
+    async def set(self, task: str, change: Json, caller: Caller, headers: Mapping[str, str]) -> None:
+        """Have a ``push.setting`` in the task's journal, in place of the agent's own receiver of that id.
 
         Raises:
             A2AFault: there are too many receivers already.
             StoreUnavailable: nobody has taken it in yet.
         """
+        handoff = await self._bring(task, change)
+        with suppress(AgentError, A2AFault):  # then both post: twice is possible, a gap is not
+            await self._delete_at_agent(handoff, change["set"]["id"], caller, headers)
+
+    async def _delete_at_agent(
+        self, handoff: Handoff, id_: str, caller: Caller, headers: Mapping[str, str]
+    ) -> None:
+        link, task, endpoint = self._node.link, handoff.task_id, adopted_from(handoff)
+        if not endpoint:
+            return
+        if endpoint != self._node.endpoint:
+            text = f"Task {task} began without a sidecar, and its agent may have this configuration"
+            raise A2AFault("UnsupportedOperation", f"{text}: delete it at the sidecar beside that agent.")
+        if id_ in await link.receivers(task, headers, tenant=caller.tenant):
+            await link.delete_receiver(task, id_, headers, tenant=caller.tenant)
+
+    async def _bring(self, task: str, change: Json) -> Handoff:
+        """Have a change in the task's journal, whoever owns it."""
         owner = await self._ownership.own(task)
         if owner is not None:
             self._check(owner.journal.handoff.push, change)
             position = self._ownership.outboxes.change(owner.journal, change)
             if await owner.journal.in_time(f"push {change}", owner.journal.written(position)):
-                return
+                return owner.journal.handoff
         handoff = Handoff.fold(task, await self._ownership.journal(task))
         self._check(handoff.push, change)
         await self._ownership.leave(task, "push", change)
@@ -123,6 +152,7 @@ class TaskReceivers:
         except TimeoutError:
             text = f"task {task}: its owner has not heard yet who is to be told of it"
             raise StoreUnavailable(text, "ask the same again") from None
+        return handoff
 
     def _check(self, outbox: Outbox | None, change: Json) -> None:
         most = self._node.config.push.receivers_max
@@ -140,13 +170,18 @@ class TaskReceivers:
         except A2AFault as fault:
             raise A2AFault(fault.name) from fault
 
-    async def _known(self, task: str) -> Mapping[str, Receiver]:
+    async def _handoff(self, task: str) -> Handoff:
         owner = self._ownership.owners.get(task)
         if owner is not None and not owner.journal.lost.is_set():
-            handoff = owner.journal.handoff
-        else:
-            handoff = Handoff.fold(task, await self._ownership.journal(task))
-        return handoff.push.receivers if handoff.push is not None else {}
+            return owner.journal.handoff
+        return Handoff.fold(task, await self._ownership.journal(task))
+
+    async def _known(self, task: str, caller: Caller, headers: Mapping[str, str]) -> Mapping[str, Receiver | Json]:
+        handoff, agents = await self._handoff(task), dict[str, Json]()
+        if (endpoint := adopted_from(handoff)) and endpoint == self._node.endpoint:
+            with suppress(AgentError):  # reads are answered whether or not an agent lives
+                agents = await self._node.link.receivers(task, headers, tenant=caller.tenant)
+        return {**agents, **(handoff.push or Outbox()).receivers}
 
     async def _sealed(self, kept: Json) -> tuple[str, str]:
         problem = await self._node.courier.examine(kept["url"])
@@ -156,5 +191,6 @@ class TaskReceivers:
             raise config.not_allowed()
         return host, self._node.courier.seal(kept)
 
-    def _shown(self, receiver: Receiver, task: str) -> Json:
-        return config.answer(self._node.courier.unseal(receiver.sealed), receiver.id, task)
+    def _shown(self, receiver: Receiver | Json, id_: str, task: str) -> Json:
+        kept = self._node.courier.unseal(receiver.sealed) if isinstance(receiver, Receiver) else receiver
+        return config.answer(kept, id_, task)

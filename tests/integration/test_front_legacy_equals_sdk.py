@@ -248,7 +248,7 @@ async def test_what_a_client_of_0_3_may_leave_open() -> None:
 
 async def test_a_client_of_0_3_that_names_no_receiver_means_any() -> None:
     class One(NoReceivers):
-        async def page(self, params: Any, caller: Any) -> Any:
+        async def page(self, params: Any, caller: Any, headers: Any) -> Any:
             return {"configs": [{"taskId": params["taskId"], "id": "1", "url": "http://a.example/"}]}
 
     class Tasks(FakeTasks):

@@ -9,12 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bridge.a2a.adoption import Adopted, adopted
+from bridge.a2a.adoption import Adopted, adopted, adopted_from
 from bridge.a2a.dialect import COMPLETED, INPUT_REQUIRED, SUBMITTED, TASK_STATES, WORKING
 from bridge.a2a.extension import CHECKPOINT
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.refold import refold
 from bridge.a2a.shown import Shown
+from bridge.envelope import ADOPTED_KIND
 from bridge.errors import IdConflict
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
@@ -116,3 +117,12 @@ def test_an_answer_that_is_none_is_refused() -> None:
         adopted("t", task(WORKING, id="other"), AT)
     with pytest.raises(A2AFault):
         adopted("t", {"id": 5}, AT)
+
+
+def test_a_task_is_its_first_agents_until_it_has_another_run() -> None:
+    handoff = Handoff.fold("t", journal(adopted("t", task(WORKING), AT)))
+    assert adopted_from(handoff) == adopted_from(Handoff.absent("t")) == ""
+    handoff.dispatched["intent"]["kind"] = ADOPTED_KIND
+    assert adopted_from(handoff) == AT
+    handoff.bound = {"endpoint": AT, "task": "another"}
+    assert adopted_from(handoff) == ""

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from bridge.a2a.faults import A2AFault
-from bridge.a2a.receiver import answer, headers, kept, not_offered, offered, page, taken_off, wants_tasks
+from bridge.a2a.receiver import answer, headers, kept, not_offered, of_agent, offered, page, taken_off, wants_tasks
 
 URL = "https://hooks.example/x"
 SECRET = {"scheme": "Bearer", "credentials": "c"}
@@ -78,3 +78,12 @@ def test_case_89_a_receiver_is_told_what_the_version_of_its_client_knows() -> No
 def test_no_receiver_stays_in_a_configuration() -> None:
     assert taken_off({"taskPushNotificationConfig": {"url": URL}, "newer": 1}) == ({"url": URL}, {"newer": 1})
     assert taken_off({"pushNotificationConfig": {"url": URL}, "newer": 1}) == (None, {"newer": 1})
+
+
+def test_an_agents_list_is_read_in_either_version_and_without_secrets() -> None:
+    newer = {"id": "a", "url": URL, "token": "t", "authentication": SECRET}
+    older = {"id": "b", "url": URL, "authentication": {"schemes": ["Bearer"], "credentials": "c"}}
+    configs = [newer, {"pushNotificationConfig": older}, {"url": URL, "authentication": 1}, None, {"url": 1}]
+    shown = {"url": URL, "authentication": {"scheme": "Bearer"}}
+    assert of_agent({"configs": configs}, "task") == {"a": shown, "b": shown, "task": {"url": URL}}
+    assert of_agent({}, "task") == of_agent({"configs": 1}, "task") == {}

@@ -81,16 +81,16 @@ async def hello(task: FakeTask, call: SendCall) -> None:
 class NoReceivers:
     """Implements ``posting.Receivers`` for an agent whose card offers no push notifications."""
 
-    async def put(self, params: Json, caller: Caller, protocol: str) -> Json:
+    async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
         raise not_offered()
 
-    async def get(self, params: Json, caller: Caller) -> Json:
+    async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
         raise not_offered()
 
-    async def page(self, params: Json, caller: Caller) -> Json:
+    async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
         raise not_offered()
 
-    async def delete(self, params: Json, caller: Caller) -> None:
+    async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
         raise not_offered()
 
 
