@@ -127,7 +127,11 @@ class SqlEffect:
         if not all(callable(getattr(connection, name, None)) for name in ("cursor", "commit", "rollback")):
             raise BadInput(f"connection: {given.shown(connection)} is none of the Python database API")
         given.function("change", change)
-        if getattr(connection, "autocommit", False) is True or getattr(connection, "isolation_level", "") is None:
+        self._sqlite = hasattr(connection, "total_changes")
+        # To psycopg no isolation level is the server's own.
+        if getattr(connection, "autocommit", None) is True or (
+            self._sqlite and connection.isolation_level is None
+        ):
             raise BadInput("connection: in autocommit mode a receipt is no part of the change", "switch it off")
         _word("table", table)
         if placeholder not in ("?", "%s"):
@@ -153,8 +157,8 @@ class SqlEffect:
         try:
             cursor = self._connection.cursor()
             cursor.execute(self._create)
-            if hasattr(self._connection, "total_changes") and not self._connection.in_transaction:
-                cursor.execute("BEGIN IMMEDIATE")  # sqlite3, which begins by itself before some statements only
+            if self._sqlite and not self._connection.in_transaction:
+                cursor.execute("BEGIN IMMEDIATE")  # it begins by itself before some statements only
             result = self._change(cursor)
             cursor.execute(self._keep, (key, given.json("result", result).decode()))
             self._connection.commit()

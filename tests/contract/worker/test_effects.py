@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import sqlite3
 import threading
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, ClassVar
 
 import pytest
@@ -161,6 +163,13 @@ def test_one_thread_does_one_effect(work: TaskContext) -> None:
     for wrong in ("", None, "x" * 300):
         with pytest.raises(BadInput):
             work.effect(wrong, str)  # type: ignore[arg-type]
+
+
+def test_a_driver_whose_isolation_level_is_its_servers_is_taken() -> None:
+    with closing(sqlite3.connect(":memory:")) as bank:
+        calls = {"cursor": bank.cursor, "commit": bank.commit, "rollback": bank.rollback}
+        effect = SqlEffect(SimpleNamespace(autocommit=False, isolation_level=None, **calls), lambda _: 5)
+        assert effect("key") == effect.reconcile("key") == 5
 
 
 def test_changes_in_a_database_and_their_receipt_are_one(work: TaskContext, tmp_path: Path) -> None:
