@@ -102,19 +102,19 @@ async def fuzzed(stage: Stage, program: str, seconds: float) -> int:
     # Finished ones: a subscription to any other rightly never ends.
     tasks = [(await stage.rpc(sidecar, "SendMessage", message("hi")))["task"]["id"] for _ in range(3)]
     (stage.directory / "a2a.json").write_text(json.dumps(described(tasks)))
-    before = siege.stands()
+    before, status = siege.stands(), 0
     for seed in count(1):
         fuzzer = await asyncio.create_subprocess_exec(
             program, "run", "a2a.json", f"--url={sidecar.url}", "--header=A2A-Version: 1.0", f"--seed={seed}",
             "--checks=not_a_server_error", "--phases=coverage,fuzzing", "--request-timeout=10",
             "--suppress-health-check=all", cwd=stage.directory,
         )  # fmt: skip
-        if await fuzzer.wait() or time.monotonic() > until:
+        if (status := await fuzzer.wait()) or time.monotonic() > until:
             break
     # Over JSON-RPC a fault of the server has status 200: the log tells of it.
     after, found = await siege.leaves_nothing(before), siege.log_faults()
     sys.stdout.write("\n".join([f"before {before}, after {after}", f"{len(found)} in the log", *found[:20], ""]))
-    return 1 if found or fuzzer.returncode else 0
+    return 1 if found or status else 0
 
 
 async def main() -> int:
