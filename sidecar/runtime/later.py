@@ -59,6 +59,8 @@ class LaterMessages:
         self._unanswered.add(answered)
         try:
             await _begin(earlier)
+            if earlier and (relay.over or relay.suspended):
+                return  # it has ended meanwhile, or would take this for an answer
             agent_run = await self._agent.start(await message(request), request.headers)
             reading = self._asides.start(_read(agent_run, relay, aside, answered))
             await self._read_out(reading, relay)
@@ -87,6 +89,16 @@ class LaterMessages:
             for position, body in due.items()
             if position not in self._forwarded and not tells_of(task, body)
         ]
+
+
+def may_hear(relay: Relay, request: Request) -> bool:
+    """Whether a run can be given a later message now."""
+    # A run that has just begun is not known by name yet: without one the message would begin another. One that
+    # repeats an earlier run would take it for an answer that was given before.
+    if not relay.ids.agent_task or relay.run.recalls:
+        return False
+    # What an earlier run was told unasked answers nothing: this one must not ask, nor have an answer on its way.
+    return bool(request.position) or (relay.heard > 0 and not relay.settled)
 
 
 async def _begin(answers: Sequence[asyncio.Event]) -> None:

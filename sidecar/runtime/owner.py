@@ -22,6 +22,7 @@ from sidecar.records import Json, KeyRow
 from sidecar.runtime import lastwords, repeats
 from sidecar.runtime.asides import Asides
 from sidecar.runtime.endings import Endings, has_ended
+from sidecar.runtime.later import may_hear
 from sidecar.runtime.node import Node
 from sidecar.runtime.owned import OwnedJournal
 from sidecar.runtime.pursuit import Pursuit
@@ -265,9 +266,7 @@ class Owner:
                 self._node.kick.set()
 
     async def _forward(self, request: Request) -> None:
-        # A run that has just begun is not known by name yet: without one the message would begin another. One that
-        # repeats an earlier run would take it for an answer that was given before.
-        while not self.relay.ids.agent_task or self.relay.run.recalls:
+        while not may_hear(self.relay, request):
             if not self.working or self.journal.lost.is_set():
                 return
             await asyncio.sleep(NAME_LOOK_S)
