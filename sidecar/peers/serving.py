@@ -218,7 +218,9 @@ class Serving:
             async for piece in pieces:
                 await allowed.acquire()
                 await self._channel.room()
-                self._channel.send(frames.pushed(ask_id, kind.answered.pack(piece)), urgent=True)
+                left = asyncio.Event()
+                self._channel.send(frames.pushed(ask_id, kind.answered.pack(piece)), urgent=True, sent=left.set)
+                await left.wait()  # a long piece takes the other lane, where the next one would overtake it
         self._answer(ask_id, None)
 
     async def _tail(self, asked: kinds.TailAsk) -> AsyncIterator[Sequence[Entry]]:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from bridge.a2a.refold import refold
-from bridge.journal import Kind
+from bridge.journal import Draft, Kind, chain, genesis
 from bridge.quorum import Appended
 from sidecar.records import Caller, Riders
 from sidecar.runtime.views import row_of
 from tests.chaos.written import CONTEXT, Journal
-from tests.hosts.peer_side import append, entries, link, port
+from tests.hosts.peer_side import FENCE, TASK, append, entries, link, port
 from tests.hosts.peers import cluster, verify
 from tests.integration.scripted import COMPLETED, FAILED
 from tests.integration.stage import Stage, message, wait_for
@@ -34,3 +34,12 @@ async def test_a_journal_over_the_limit_ends_its_task_and_is_told(stage: Stage) 
     assert await stage.metric(owner, "oversized") >= 1
     await wait_for(lambda: [line for line in owner.lines() if "journal.task_bytes_max" in line])
     await verify(stage, hosts)
+
+
+async def test_nothing_of_a_tail_overtakes_a_large_entry() -> None:
+    """Neither a short entry nor the tail's end: a stream through a joined gateway stood still there for ever."""
+    large = b'{"text":"%b"}' % (b"x" * 800_000)
+    drafts = [*(Draft(Kind.EVENT, body) for body in (b"{}", large, b"{}")), Draft(Kind.COMPLETED, large)]
+    async with port() as end, link(end.url) as to:
+        end.handler.journal = chain(genesis(TASK), FENCE, 1, drafts)
+        assert [each.seq async for piece in to.tail(TASK, 0) for each in piece] == [1, 2, 3, 4]
