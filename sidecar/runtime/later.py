@@ -61,7 +61,7 @@ class LaterMessages:
             await _begin(earlier)
             if earlier and (relay.over or relay.suspended):
                 return  # it has ended meanwhile, or would take this for an answer
-            agent_run = await self._agent.start(await message(request), request.headers)
+            agent_run = await self._agent.start(await message(request), request)
             reading = self._asides.start(_read(agent_run, relay, aside, answered))
             await self._read_out(reading, relay)
         finally:

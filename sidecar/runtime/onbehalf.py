@@ -20,6 +20,7 @@ from sidecar.errors import SecretUnreadable
 from sidecar.ports import AgentRun
 from sidecar.records import Json
 from sidecar.runtime.node import Node
+from sidecar.runtime.requests import Ask, Request
 
 log = logging.getLogger(__name__)
 
@@ -55,14 +56,16 @@ class OnBehalf:
         self._node, self._handoff, self._tenant = node, handoff, tenant
         self._read: tuple[str, Mapping[str, str]] = ("", {})
 
-    async def start(self, params: Json, living: Mapping[str, str]) -> AgentRun:
+    async def start(self, params: Json, request: Request) -> AgentRun:
         """Send a message.
 
         Args:
             params: of the message.
-            living: headers of the client that waits for it; empty where none does.
+            request: that it is made of.
         """
-        return await self._node.link.start(params, living or self.headers())
+        # A new message speaks for itself: with an earlier one's credentials anybody could answer a question.
+        new = request.input if request.ask is Ask.FOLLOW and request.position else None
+        return await self._node.link.start(params, request.headers or self.headers(new))
 
     async def subscribe(self, agent_task: str) -> AgentRun:
         """Follow a run that is there."""
@@ -77,10 +80,10 @@ class OnBehalf:
         metadata = (self._handoff.cancel or {}).get("metadata")
         return await self._node.link.cancel(agent_task, self.headers(), tenant=self._tenant, metadata=metadata)
 
-    def headers(self) -> Mapping[str, str]:
-        """What is said of the client while it is not there."""
+    def headers(self, only: Json | None = None) -> Mapping[str, str]:
+        """What is said of the client while it is not there; by the entry with the body ``only``, if given."""
         handoff = self._handoff
-        bodies = (handoff.cancel or {}, *reversed(handoff.inputs), handoff.dispatched)
+        bodies = (only,) if only else (handoff.cancel or {}, *reversed(handoff.inputs), handoff.dispatched)
         sealed = next((each[HEADERS] for each in bodies if each.get(HEADERS)), "")
         extensions = ", ".join(handoff.dispatched.get("extensions") or ())
         said = {**({EXTENSIONS_HEADER.lower(): extensions} if extensions else {}), **self._unsealed(sealed)}

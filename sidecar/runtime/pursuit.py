@@ -140,7 +140,7 @@ class Pursuit:
         self.progress_at = self._node.clock.monotonic()
         if ask is Ask.REATTACH:
             return await self._reattach(due)
-        end = await self._follow(await self.agent.start(await self._message(request), request.headers))
+        end = await self._follow(await self.agent.start(await self._message(request), request))
         if self._settled():
             return await self._after_settling()
         if self.relay.heard == 0:
