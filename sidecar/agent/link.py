@@ -13,6 +13,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
+from bridge.a2a.faults import refusal_object
 from bridge.a2a.receiver import of_agent
 from sidecar.agent.answers import FAULTS, end_of
 from sidecar.agent.binding import Binding
@@ -166,8 +167,13 @@ class HttpAgentLink(AgentPresence):
         answer = await self._ask(view, CARD, {"tenant": tenant} if tenant else {}, headers)
         if not isinstance(answer, RunEnd):
             return answer
-        if answer.error is not None:
-            raise RpcError(answer.error["code"], str(answer.error.get("message", "")), answer.error.get("data"))
+        error = answer.error
+        if answer.refuses_caller:
+            error = refusal_object(
+                answer.status, f"The agent refuses the credentials: {answer.detail}", answer.challenge
+            )
+        if error is not None:
+            raise RpcError(error["code"], str(error.get("message", "")), error.get("data"))
         raise AgentError(f"{CARD}: {answer.kind}: {answer.detail}")
 
     async def probe(self, timeout: float | None = None) -> Probe:  # noqa: ASYNC109

@@ -17,9 +17,10 @@ from urllib.parse import urlsplit
 
 from bridge import jsontext
 from bridge.a2a import card as rules
+from bridge.a2a.faults import REFUSALS, refusal_object
 from bridge.a2a.interfaces import interfaces
 from bridge.errors import MalformedJson
-from sidecar.errors import AgentError, AgentTimeout
+from sidecar.errors import AgentError, AgentTimeout, RpcError
 from sidecar.front.agentside import AgentSide
 from sidecar.front.asgi import ClientGone, Headers, Message, Receive, Scope, Send, end_to_end, header, respond
 from sidecar.front.attend import departure, end
@@ -31,6 +32,7 @@ log = logging.getLogger(__name__)
 
 EXTENDED_BYTES_MAX = 2**20
 EXTENDED_WITHIN_S = 10.0
+REFUSAL_BYTES_MAX = 200
 ABSENT_PAUSE_S = 0.1
 _ABSENT = (502, 503, 504)
 
@@ -128,6 +130,7 @@ class CardDesk:
 
         Raises:
             AgentError: the answer is too large, or does not come to its end in time.
+            RpcError: the agent does not take the credentials.
             ClientGone: nobody waits for it any more.
         """
         if self._places is not None:
@@ -177,16 +180,18 @@ async def _ask(
     agent: AgentSide, scope: Scope, receive: Receive, body: bytes, absent_s: float
 ) -> tuple[int, bytes]:
     """A request through ``forward``, its answer collected while its client waits for it, and within bounds."""
-    status = 0
+    status, challenge = 0, ""
     answer = bytearray()
 
     async def request() -> Message:
         return {"type": "http.request", "body": body, "more_body": False}
 
     async def collect(message: Message) -> None:
-        nonlocal status
+        nonlocal status, challenge
         if message["type"] == "http.response.start":
             status = message["status"]
+            named = (value for name, value in message.get("headers", ()) if name.lower() == b"www-authenticate")
+            challenge = b", ".join(named).decode("latin-1")
         elif message["type"] == "http.response.body":
             answer.extend(message.get("body", b""))
             if len(answer) > EXTENDED_BYTES_MAX:
@@ -212,6 +217,10 @@ async def _ask(
         await asyncio.wait((asking, leaving), timeout=EXTENDED_WITHIN_S, return_when=asyncio.FIRST_COMPLETED)
         if asking.done():
             asking.result()
+            if status in REFUSALS:
+                said = answer[:REFUSAL_BYTES_MAX].decode(errors="replace")
+                error = refusal_object(status, f"The agent refuses the credentials: {said}", challenge)
+                raise RpcError(error["code"], error["message"], error["data"])
             return status, bytes(answer)
         if leaving.done():
             raise ClientGone

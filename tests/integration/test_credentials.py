@@ -243,3 +243,16 @@ async def test_a_client_hears_of_a_refusal_where_it_looks_for_one(stage: Stage, 
             assert (response.status_code, response.headers["www-authenticate"]) == (401, CHALLENGE)
             assert response.json()["error"]["status"] == "UNAUTHENTICATED"
     await stage.verify()
+
+
+@pytest.mark.parametrize("version", ["1.0", "0.3"])
+async def test_so_it_does_where_it_asks_for_the_extended_card(stage: Stage, version: str) -> None:
+    """Whether its request is passed on, or put into the agent's words."""
+    place = {"url": "http://agent.invalid/rpc", "protocolBinding": "JSONRPC", "protocolVersion": version}
+    card: Json = {"supportedInterfaces": [place], "capabilities": {"extendedAgentCard": True}}
+    async with RawAgent(Guarded(_works), **card) as agent:
+        a = stage.sidecar(agent.url)
+        await stage.ready()
+        asked = {"jsonrpc": "2.0", "id": 7, "method": "GetExtendedAgentCard", "params": {}}
+        response = await stage.web.post(a.url + "/rpc", json=asked, headers=V1)
+        assert (response.status_code, response.headers["www-authenticate"]) == (401, CHALLENGE)
