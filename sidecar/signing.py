@@ -3,6 +3,7 @@
 A client checks the card as its SDK reads it: what that does not know is not covered, and defaults are left out. So
 the SDK reads the card here, too: that of 1.0, and where the card speaks to clients of 0.3, as theirs does; either
 finds a signature that fits. They are the same each time and at every sidecar with this key, so the card's ETag is.
+The SDKs leave out all that is empty, §8.4.1 does not: where that makes a difference, its form is signed as well.
 
 Nothing of the SDK is imported where there is no key. The key is in no message.
 """
@@ -69,16 +70,14 @@ class CardSigner:
 
     def __call__(self, card: Json) -> list[Json]:
         """Signatures for a card, as members of its ``signatures``."""
-        found = []
-        for payload in (_payload_of, _payload_of_old) if card.get("url") else (_payload_of,):
+        contents = []
+        for payload in (_payload_of, *([_payload_of_old] if card.get("url") else []), _payload_as_specified):
             try:
-                content = _base64(payload(card))
+                contents.append(_base64(payload(card)))
             except ValueError as fault:  # protobuf's and pydantic's are such errors
                 log.warning("the agent's card cannot be signed, for its clients could not read it: %s", fault)
-                continue
-            signature = self._sign(f"{self._protected}.{content}".encode())
-            found.append({"protected": self._protected, "signature": _base64(signature)})
-        return found
+        made = (self._sign(f"{self._protected}.{each}".encode()) for each in dict.fromkeys(contents))
+        return [{"protected": self._protected, "signature": _base64(each)} for each in made]
 
 
 def _read(file: Path) -> PrivateKeyTypes:
@@ -119,15 +118,47 @@ def _signing(key: PrivateKeyTypes, file: Path) -> tuple[str, Callable[[bytes], b
 
 
 def _payload_of(card: Json) -> bytes:
+    return canonical(_full(_as_read(card)) or {})
+
+
+def _payload_as_specified(card: Json) -> bytes:
+    from a2a.types import AgentCard  # noqa: PLC0415
+
+    read = _as_read(card)
+    _keep_required(read, card, AgentCard.DESCRIPTOR)
+    return canonical(read)
+
+
+def _keep_required(read: Any, sent: Any, kind: Any) -> None:
+    """Put back the members that protobuf has left out for being empty, where a2a.proto requires them."""
+    from google.api.field_behavior_pb2 import REQUIRED, field_behavior  # noqa: PLC0415
+
+    if kind is None or kind.file.package == "google.protobuf" or type(read) is not type(sent):
+        return
+    if isinstance(read, list):
+        for one, other in zip(read, sent, strict=False):
+            _keep_required(one, other, kind)
+    elif kind.GetOptions().map_entry:
+        for name, each in read.items():
+            _keep_required(each, sent.get(name), kind.fields_by_name["value"].message_type)
+    else:
+        for field in kind.fields:
+            if (name := field.json_name) in read:
+                _keep_required(read[name], sent.get(name), field.message_type)
+            elif sent.get(name) is not None and REQUIRED in field.GetOptions().Extensions[field_behavior]:
+                read[name] = sent[name]
+
+
+def _as_read(card: Json) -> Json:
     from a2a.client.card_resolver import parse_agent_card  # noqa: PLC0415
     from google.protobuf.json_format import MessageToDict, ParseError  # noqa: PLC0415
 
     try:
-        read = MessageToDict(parse_agent_card(copy.deepcopy(card)))
+        read: Json = MessageToDict(parse_agent_card(copy.deepcopy(card)))
     except ParseError as error:
         raise ValueError(str(error)) from error
     read.pop("signatures", None)
-    return canonical(_full(read) or {})
+    return read
 
 
 def _payload_of_old(card: Json) -> bytes:

@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import (
 from sidecar.errors import ConfigError
 from sidecar.sections import FrontOptions
 from sidecar.signing import signatures_of
+from tests.conformance import keys
 from tests.integration.agent_card import NEW, OLD
 from tests.integration.old_sdk import environment, packages
 from tests.integration.stage import SidecarProcess, Stage
@@ -82,7 +83,22 @@ async def test_a_sidecar_does_not_start_with_a_key_that_it_cannot_use(stage: Sta
 def test_other_kinds_of_keys_sign_too(key: PrivateKeyTypes, tmp_path: Path) -> None:
     sign = signatures_of(FrontOptions(card_key_file=str(made(key, tmp_path / "k.pem")))).sign
     assert sign is not None
-    assert len(sign({"name": "n"})) == 1
+    (signature,) = sign({"name": "n"})
+    assert keys.fits(signature, {"name": "n"}, tmp_path / "k.pub")
+
+
+def test_what_is_empty_is_signed_as_the_specification_has_it_too(tmp_path: Path) -> None:
+    card = {
+        "capabilities": {"streaming": False, "extensions": []}, "description": "", "skills": [{"tags": []}],
+        "securityRequirements": [{"schemes": {"token": {}}}],
+    }  # fmt: skip
+    assert keys.canonical(card) == (
+        '{"capabilities":{"streaming":false},"description":"",'
+        '"securityRequirements":[{"schemes":{"token":{}}}],"skills":[{"tags":[]}]}'
+    )
+    sign = signatures_of(FrontOptions(card_key_file=str(keys.make(tmp_path) / keys.PRIVATE))).sign
+    assert sign is not None
+    assert [keys.fits(each, card, tmp_path / keys.PUBLIC) for each in sign(card)] == [False, True]
 
 
 def test_what_is_no_usable_key_is_told(tmp_path: Path) -> None:
