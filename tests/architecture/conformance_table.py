@@ -6,8 +6,8 @@ import ast
 from collections import defaultdict
 
 from tests.architecture.sources import functions, sources
-from tests.conformance.known import KNOWN
-from tests.conformance.requirements import NOT_HERE, REQUIREMENTS
+from tests.conformance.known import KNOWN, LACKING
+from tests.conformance.requirements import REQUIREMENTS
 
 
 def shown() -> dict[str, list[str]]:
@@ -18,8 +18,9 @@ def shown() -> dict[str, list[str]]:
             for mark in test.decorator_list:
                 if isinstance(mark, ast.Call) and getattr(mark.func, "id", "") == "shows":
                     said = test.name.removeprefix("test_").replace("_", " ")
+                    note = " (**a sidecar fails it**)" if test.name in LACKING else ""
                     for each in mark.args:
-                        found[ast.literal_eval(each)].append(f"[{said}](../{source.name}#L{test.lineno})")
+                        found[ast.literal_eval(each)].append(f"[{said}](../{source.name}#L{test.lineno}){note}")
     return found
 
 
@@ -33,7 +34,7 @@ def requirements() -> str:
     proofs = shown()
     rows = [
         f"| {name.partition(' ')[0]} | {REQUIREMENTS[name].level} | {REQUIREMENTS[name].says} | "
-        f"{'; '.join(proofs[name]) or f'not here: {NOT_HERE[name]}'} |"
+        f"{'; '.join(proofs[name])} |"
         for name in sorted(REQUIREMENTS, key=_section)
     ]
     return "\n".join(["| section | level | what a server does | shown by |", "|---|---|---|---|", *rows])
@@ -47,6 +48,12 @@ def known() -> str:
         for each in KNOWN
     ]
     return "\n".join(["| test | what the SDK's server does | seen |", "|---|---|---|", *rows])
+
+
+def lacking() -> str:
+    """What a sidecar does instead, where the agent does as it must."""
+    rows = [f"| {test.removeprefix('test_').replace('_', ' ')} | {why} |" for test, why in LACKING.items()]
+    return "\n".join(["| test | what a sidecar or a gateway does |", "|---|---|", *rows])
 
 
 def _section(name: str) -> list[int]:

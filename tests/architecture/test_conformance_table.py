@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from tests.architecture.conformance_table import names, shown
-from tests.conformance.known import KNOWN
-from tests.conformance.requirements import NOT_HERE, REQUIREMENTS
+from tests.conformance.known import KNOWN, LACKING
+from tests.conformance.requirements import REQUIREMENTS
 
 
-def test_every_requirement_is_shown_or_it_is_said_why_not() -> None:
-    assert sorted([*shown(), *NOT_HERE]) == sorted(REQUIREMENTS)
+def test_every_requirement_is_shown() -> None:
+    assert sorted(shown()) == sorted(REQUIREMENTS)
 
 
 def test_what_is_known_to_fail_is_a_test() -> None:
-    assert {each.test for each in KNOWN} <= names()
+    assert {each.test for each in KNOWN} | LACKING.keys() <= names()

@@ -17,16 +17,16 @@ TERMINAL: Final = frozenset(
 )  # fmt: skip
 NOBODY = "00000000-0000-4000-8000-000000000000"
 
-#: Code over JSON-RPC, status over HTTP+JSON (§5.4, §9.5).
-REFUSALS: Final[dict[str, tuple[int, int]]] = {
-    "TASK_NOT_FOUND": (-32001, 404),
-    "TASK_NOT_CANCELABLE": (-32002, 400),
-    "PUSH_NOTIFICATION_NOT_SUPPORTED": (-32003, 400),
-    "UNSUPPORTED_OPERATION": (-32004, 400),
-    "CONTENT_TYPE_NOT_SUPPORTED": (-32005, 400),
-    "EXTENSION_SUPPORT_REQUIRED": (-32008, 400),
-    "VERSION_NOT_SUPPORTED": (-32009, 400),
-    "INVALID_PARAMS": (-32602, 400),
+#: Code over JSON-RPC, status over HTTP+JSON and over gRPC (§5.4, §9.5, §10.6).
+REFUSALS: Final[dict[str, tuple[int, int, str]]] = {
+    "TASK_NOT_FOUND": (-32001, 404, "NOT_FOUND"),
+    "TASK_NOT_CANCELABLE": (-32002, 400, "FAILED_PRECONDITION"),
+    "PUSH_NOTIFICATION_NOT_SUPPORTED": (-32003, 400, "FAILED_PRECONDITION"),
+    "UNSUPPORTED_OPERATION": (-32004, 400, "FAILED_PRECONDITION"),
+    "CONTENT_TYPE_NOT_SUPPORTED": (-32005, 400, "INVALID_ARGUMENT"),
+    "EXTENSION_SUPPORT_REQUIRED": (-32008, 400, "FAILED_PRECONDITION"),
+    "VERSION_NOT_SUPPORTED": (-32009, 400, "FAILED_PRECONDITION"),
+    "INVALID_PARAMS": (-32602, 400, "INVALID_ARGUMENT"),
 }
 
 
@@ -69,9 +69,9 @@ def refused(a2a: Binding, answer: Answer | None, reason: str) -> Json:
     assert answer is not None, "a stream, where an error was due"
     assert answer.error is not None, f"a result, where {reason} was due: {answer.body}"
     assert answer.reason == reason, answer.body
-    code, status = REFUSALS[reason]
-    assert answer.error["code"] == (code if a2a.name == "JSONRPC" else status)
-    assert a2a.name == "JSONRPC" or answer.status == status
+    code, status, name = REFUSALS[reason]
+    assert answer.error["code"] == {"JSONRPC": code, "HTTP+JSON": status, "GRPC": name}[a2a.name]
+    assert a2a.name != "HTTP+JSON" or answer.status == status
     return answer.error
 
 

@@ -1,6 +1,6 @@
 """Whom the conformance suite asks: its own agent, a sidecar before it and a gateway, or whoever is at ``--url``.
 
-    pytest tests/conformance                             # all three, over both HTTP bindings
+    pytest tests/conformance                             # all three, over all three bindings
     pytest tests/conformance --url http://127.0.0.1:9000 # one agent, or what stands before it
 
 Everything is started once and shared by all tests, so no test may need to be alone with it.
@@ -8,29 +8,37 @@ Everything is started once and shared by all tests, so no test may need to be al
 
 from __future__ import annotations
 
+import os
+import ssl
 import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
+from typing import Any
 from urllib.request import urlopen
 
 import httpx
 import pytest
 
-from sidecar.testing.processes import CARD_PATH, DEADLINE_S, Process
-from tests.conformance.known import KNOWN
+from sidecar.testing.processes import DEADLINE_S, AgentProcess, Process, free_port
+from tests.conformance import keys
+from tests.conformance.guard import TOKENS
+from tests.conformance.known import KNOWN, LACKING
+from tests.conformance.reaching import BINDINGS, Reach
 from tests.conformance.wire import Binding, Json
 from tests.integration.agent_card import RPC_PATH
 from tests.integration.stage import Stage
 
 PLACES = ("agent", "sidecar", "gateway")
 ELSEWHERE = "elsewhere"
-BINDINGS = ("JSONRPC", "HTTP+JSON")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--url", help="where an agent's card is: asks it instead of the suite's own agent")
+    parser.addoption("--caller", action="append", default=[], help="with --url: 'Header: credentials'; up to two")
+    parser.addoption("--card-key", type=Path, help="with --url: the public key of the card's signature, as PEM")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -50,31 +58,57 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             for fault in KNOWN:
                 if fault.fits(item.originalname, str(told.get("place", "")), str(told.get("binding", ""))):
                     item.add_marker(pytest.mark.xfail(reason=fault.why, strict=True))
+            if (why := LACKING.get(item.originalname)) and told.get("place") in ("sidecar", "gateway"):
+                item.add_marker(pytest.mark.xfail(reason=why, strict=True, raises=AssertionError))
 
 
 @pytest.fixture(scope="session")
-def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
-    """Where whom to ask is: an agent that offers all that is optional, and (``bare``) one that offers nothing."""
-    stages = {before: Stage(tmp_path_factory.mktemp(name)) for name, before in (("full", ""), ("bare", "bare "))}
-    command = [sys.executable, "-m", "tests.conformance.agent", "--port", "{port}"]
+def keyring(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Where the keys of the suite's own agent are."""
+    return keys.make(tmp_path_factory.mktemp("keys"))
+
+
+@pytest.fixture(scope="session")
+def urls(tmp_path_factory: pytest.TempPathFactory, keyring: Path) -> Iterator[dict[str, str]]:
+    """Where whom to ask is: an agent that offers all that is optional, a ``bare`` one and a ``guarded`` one."""
+    kinds = {"": [], "bare ": ["--bare"], "guarded ": ["--guarded", str(keyring)]}
+    stages = {before: Stage(tmp_path_factory.mktemp(before.strip() or "full")) for before in kinds}
     found: dict[str, str] = {}
     try:
-        agents = {
-            before: stage.start_agent([*command, *(["--bare"] if before else [])], rpc_path=RPC_PATH)
-            for before, stage in stages.items()
-        }
+        agents = {before: _agent(stage, kinds[before]) for before, stage in stages.items()}
         for before, stage in stages.items():
-            ready(agents[before])
-            sidecar = stage.sidecar(agents[before], push__allow="127.0.0.1")
-            gateway = stage.gateway(push__allow="127.0.0.1")
+            options: dict[str, Any] = {"push__allow": "127.0.0.1"}
+            if before == "guarded ":
+                options["front__card_key_file"] = keyring / keys.PRIVATE
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setenv("SSL_CERT_FILE", str(keyring / keys.CERTIFICATE))
+                ready(agents[before], ssl.create_default_context())
+                sidecar = stage.sidecar(agents[before], grpc_port=free_port(), **options)
+            gateway = stage.gateway(grpc_port=free_port(), **options)
             there = (agents[before].url, sidecar.url, gateway.url)
             found |= {before + name: each for name, each in zip(PLACES, there, strict=True)}
         with ThreadPoolExecutor() as waiting:
-            list(waiting.map(ready, [each for stage in stages.values() for each in stage.processes]))
+            list(waiting.map(ready, [each for stage in stages.values() for each in stage.processes[1:]]))
         yield found
     finally:
         for stage in stages.values():
             stage.end()
+
+
+def _agent(stage: Stage, arguments: list[str]) -> AgentProcess:
+    command = [
+        sys.executable,
+        "-m",
+        "tests.conformance.agent",
+        "--port",
+        "{port}",
+        "--grpc-port",
+        str(free_port()),
+    ]
+    agent = stage.start_agent([*command, *arguments], rpc_path=RPC_PATH)
+    if "--guarded" in arguments:
+        agent.url, agent.probe = (each.replace("http:", "https:") for each in (agent.url, agent.probe))
+    return agent
 
 
 @pytest.fixture(scope="session")
@@ -88,53 +122,80 @@ def url(place: str, request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="session")
-def web() -> Iterator[httpx.Client]:
-    """What all requests go through."""
-    with httpx.Client(timeout=30, trust_env=False) as client:
-        yield client
+def callers(pytestconfig: pytest.Config) -> list[dict[str, str]]:
+    """The headers of those whom a guarded agent knows."""
+    if not pytestconfig.getoption("--url"):
+        return [{"Authorization": each} for each in TOKENS]
+    given = (each.partition(":") for each in pytestconfig.getoption("--caller"))
+    return [{name: value.strip()} for name, _, value in given]
 
 
 @pytest.fixture(scope="session")
-def card(url: str, web: httpx.Client) -> Json:
+def card_key(pytestconfig: pytest.Config, keyring: Path) -> Path:
+    """The public key that a signed card is checked with."""
+    if not pytestconfig.getoption("--url"):
+        return keyring / keys.PUBLIC
+    return Path(pytestconfig.getoption("--card-key") or pytest.skip("no --card-key is given"))
+
+
+@pytest.fixture(scope="session")
+def reach(pytestconfig: pytest.Config, keyring: Path, callers: list[dict[str, str]]) -> Iterator[Reach]:
+    """What all calls go through."""
+    ours = not pytestconfig.getoption("--url")
+    trusted = keyring / keys.CERTIFICATE if ours else os.environ.get("SSL_CERT_FILE")
+    with Reach(Path(trusted) if trusted else None, callers[0] if callers and not ours else {}, ours=ours) as made:
+        yield made
+
+
+@pytest.fixture(scope="session")
+def web(reach: Reach) -> httpx.Client:
+    """What all requests over HTTP go through."""
+    return reach.web
+
+
+@pytest.fixture(scope="session")
+def card(url: str, reach: Reach) -> Json:
     """Their card."""
-    found: Json = web.get(url + CARD_PATH).raise_for_status().json()
-    return found
+    return reach.card(url)
 
 
 @pytest.fixture(scope="session")
-def a2a(card: Json, place: str, binding: str, web: httpx.Client) -> Binding:
+def a2a(card: Json, binding: str, reach: Reach) -> Binding:
     """Whom is asked, over a binding."""
-    return _over(card, binding, place, web)
+    return reach.over(card, binding)
 
 
 @pytest.fixture(scope="session")
-def bare_card(place: str, web: httpx.Client, request: pytest.FixtureRequest) -> Json:
+def bare_card(place: str, reach: Reach, request: pytest.FixtureRequest) -> Json:
     """The card of somebody who offers nothing that is optional."""
     if place == ELSEWHERE:
         pytest.skip("an agent elsewhere offers what it offers")
-    url = request.getfixturevalue("urls")["bare " + place]
-    found: Json = web.get(url + CARD_PATH).raise_for_status().json()
-    return found
+    return reach.card(request.getfixturevalue("urls")["bare " + place])
 
 
 @pytest.fixture(scope="session")
-def bare(bare_card: Json, place: str, binding: str, web: httpx.Client) -> Binding:
+def bare(bare_card: Json, binding: str, reach: Reach) -> Binding:
     """Whose card it is."""
-    return _over(bare_card, binding, place, web)
+    return reach.over(bare_card, binding)
 
 
-def _over(card: Json, binding: str, place: str, web: httpx.Client) -> Binding:
-    for each in card["supportedInterfaces"]:
-        if each["protocolBinding"] == binding and each["protocolVersion"] == "1.0":
-            return Binding(binding, each["url"], web, ours=place != ELSEWHERE)
-    pytest.skip(f"no interface for {binding} 1.0")
+@pytest.fixture(scope="session")
+def guarded_card(place: str, card: Json, reach: Reach, request: pytest.FixtureRequest) -> Json:
+    """The card of somebody who demands credentials, signs and encrypts; elsewhere, the one that is there."""
+    return card if place == ELSEWHERE else reach.card(request.getfixturevalue("urls")["guarded " + place])
 
 
-def ready(process: Process) -> None:
+@pytest.fixture(scope="session")
+def guarded(guarded_card: Json, binding: str, reach: Reach, callers: list[dict[str, str]]) -> Binding:
+    """Whose card it is, asked by the first of the callers."""
+    return reach.over(guarded_card, binding).by(callers[0] if callers else {})
+
+
+def ready(process: Process, trust: ssl.SSLContext | None = None) -> None:
     """Wait until a process is."""
     deadline = time.monotonic() + 3 * DEADLINE_S
     while True:
-        with suppress(OSError), urlopen(process.probe, timeout=DEADLINE_S) as answer:
+        with suppress(OSError), urlopen(process.probe, timeout=DEADLINE_S, context=trust) as answer:
             if answer.status == 200:
                 return
         assert process.alive, f"{process.name} ended at its start: {process.lines()[-5:]}"

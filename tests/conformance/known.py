@@ -1,6 +1,6 @@
-"""Where the SDK's own server does not do what the specification demands, and whom that reaches through a sidecar.
+"""Where the SDK's own server does not do what the specification demands, and where a sidecar does not yet.
 
-Each is expected to fail, strictly: once the SDK does better, its line has to go.
+Each is expected to fail, strictly: once either does better, its line has to go.
 """
 
 from __future__ import annotations
@@ -15,27 +15,41 @@ class Known(NamedTuple):
         test: its name.
         why: what the server does instead.
         place: where; "" everywhere.
-        binding: over which; "" over both.
+        bindings: over which; none for all.
     """
 
     test: str
     why: str
     place: str = ""
-    binding: str = ""
+    bindings: tuple[str, ...] = ()
 
     def fits(self, test: str, place: str, binding: str) -> bool:
         """Whether a test's run is one that fails."""
-        return test == self.test and self.place in ("", place) and self.binding in ("", binding)
+        return test == self.test and self.place in ("", place) and binding in (self.bindings or (binding,))
 
 
+HTTP: Final = ("JSONRPC", "HTTP+JSON")
 KNOWN: Final[tuple[Known, ...]] = (
     Known("test_a_card_says_how_long_it_may_be_kept", "it sends no Cache-Control unless told to", "agent"),
     Known("test_an_extension_that_is_required", "it does not look whether a required extension is activated"),
-    Known("test_a_version_in_a_query", "it looks for the version in the headers only", "agent", "HTTP+JSON"),
+    Known("test_a_version_in_a_query", "it looks for the version in the headers only", "agent", ("HTTP+JSON",)),
     Known("test_a_webhook_at_a_private_address", "it posts anywhere unless told to look", "agent"),
-    Known("test_a_request_has_its_limits", "it has none", "agent"),
+    Known("test_a_request_has_its_limits", "it has none", "agent", HTTP),
     Known(
-        "test_no_more_history_than_asked_for", "its lists have an empty history where none is asked for", "agent"
+        "test_no_more_history_than_asked_for",
+        "its lists have an empty history where none is asked for",
+        "agent",
+        HTTP,
     ),
     Known("test_waiting_for_authorization", "its streams end where authorization is needed", "agent"),
+    Known("test_versions_that_are_not_spoken", "over gRPC it reads no version", "agent", ("GRPC",)),
+    Known("test_no_version_is_0_3", "over gRPC no version is 1.0, as the name of the service says", "", ("GRPC",)),
 )
+
+#: Tests that the agent passes, and a sidecar and a gateway fail (README, Limits); with what they do instead.
+LACKING: Final[dict[str, str]] = {
+    "test_connections_are_encrypted": "it has no TLS towards clients: what stands before it has to end TLS",
+    "test_a_stranger_gets_at_no_task": "it reads, lists, cancels and configures push for whoever reaches it",
+    "test_the_task_of_another_does_not_exist": "it keeps tenants apart, but not callers",
+    "test_the_task_of_another_is_not_listed": "it lists all tasks of a tenant",
+}

@@ -1,4 +1,4 @@
-"""What A2A 1.0 demands of a server, in our own words, by section; and what of it no test here can show, and why.
+"""What A2A 1.0 demands of a server, in our own words, by section.
 
 A test names what it shows with ``@shows("3.1.1 either")``. The table in docs/conformance.md is drawn from both.
 This file must not know how anything is shown.
@@ -120,18 +120,16 @@ REQUIREMENTS: Final[dict[str, Requirement]] = {
     "7.1 encrypted": Requirement(MUST, "In production, connections are encrypted."),
     "7.4 authenticate": Requirement(MUST, "Each request is authenticated as the card demands it."),
     "8.4 signed": Requirement(MUST, "What is signed of a card is its canonical form."),
-    "10 grpc": Requirement(MUST, "The same over gRPC, with its status codes and ErrorInfo."),
+    "7.1 modern": Requirement(SHOULD, "TLS is of version 1.3."),
+    "7.4 codes": Requirement(SHOULD, "A stranger is refused with the code that the binding has for it."),
+    "7.4 challenge": Requirement(SHOULD, "A stranger is told how to authenticate."),
+    "8.4.2 header": Requirement(MUST, "A signature names its algorithm and its key."),
+    "8.4.2 type": Requirement(SHOULD, "A signature is of the type JOSE."),
+    "10.1 service": Requirement(MUST, "gRPC is the A2AService of the normative a2a.proto."),
+    "10.2 metadata": Requirement(MUST, "Over gRPC, what would be headers is read from the metadata."),
+    "10.2 version": Requirement(SHOULD, "The version in the metadata is checked."),
+    "10.6 error": Requirement(MUST, "gRPC errors have their status code, and a Status with an ErrorInfo."),
+    "10.7 stream": Requirement(MUST, "Each message of a gRPC stream is an event."),
     "13.1 scope": Requirement(MUST, "Nobody sees, lists or changes what is not theirs."),
     "13.3 card": Requirement(MUST, "The extended card is for authenticated callers."),
-}
-
-#: Requirements that no test of this suite shows, and why.
-NOT_HERE: Final[dict[str, str]] = {
-    "3.3.2 credentials": "the agent does so for new messages; reads are answered to whoever reaches the sidecar",
-    "7.1 encrypted": "a matter of deployment: TLS ends before the sidecar",
-    "7.4 authenticate": "the agent does so for new messages; reads are answered to whoever reaches the sidecar",
-    "8.4 signed": "the suite's agent has no key",
-    "10 grpc": "the suite speaks HTTP",
-    "13.1 scope": "the suite's agent knows one caller only",
-    "13.3 card": "the agent decides: the request reaches it as it was sent",
 }

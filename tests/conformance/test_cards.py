@@ -7,6 +7,7 @@ import pytest
 
 from sidecar.testing.processes import CARD_PATH
 from tests.conformance.asking import NOBODY, message, refused, send
+from tests.conformance.reaching import Reach
 from tests.conformance.requirements import shows
 from tests.conformance.wire import V1, Binding, Json
 
@@ -22,14 +23,13 @@ def test_a_card_is_whole(card: Json) -> None:
     assert all(each.keys() >= {"id", "name", "description", "tags"} for each in card["skills"])
 
 
-@shows("8.3.1 interfaces")
-def test_each_interface_is_where_the_card_says(card: Json, web: httpx.Client) -> None:
+@shows("8.3.1 interfaces", "10.1 service")
+def test_each_interface_is_where_the_card_says(card: Json, reach: Reach) -> None:
     assert card["supportedInterfaces"]
     for each in card["supportedInterfaces"]:
         assert each["protocolVersion"]
-        if each["protocolBinding"] in ("JSONRPC", "HTTP+JSON") and each["protocolVersion"] == "1.0":
-            interface = Binding(each["protocolBinding"], each["url"], web)
-            refused(interface, interface.ask("GetTask", id=NOBODY), "TASK_NOT_FOUND")
+    for interface in reach.interfaces(card):
+        refused(interface, interface.ask("GetTask", id=NOBODY), "TASK_NOT_FOUND")
 
 
 @shows("8.6.1 max-age")

@@ -10,11 +10,12 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.conformance.asking import NOBODY, began, brought_to, get, message, refused, send
+from tests.conformance.grpcwire import Grpc
 from tests.conformance.requirements import shows
 from tests.conformance.wire import V1, Binding, Json
 
 
-@shows("3.3.2 payload", "5.4 codes", "11.6 error")
+@shows("3.3.2 payload", "5.4 codes", "10.6 error", "11.6 error")
 def test_the_form_of_an_error(a2a: Binding) -> None:
     answer = a2a.ask("GetTask", id=NOBODY)
     error = refused(a2a, answer, "TASK_NOT_FOUND")
@@ -24,6 +25,8 @@ def test_the_form_of_an_error(a2a: Binding) -> None:
     assert info["domain"] == "a2a-protocol.org"
     if a2a.name == "JSONRPC":
         assert (answer.body["jsonrpc"], answer.body["id"]) == ("2.0", "GetTask 1")
+    elif a2a.name == "GRPC":
+        assert (answer.status, answer.body["code"], answer.body["message"]) == (5, 5, error["message"])
     else:
         assert (answer.status, error["code"], error["status"]) == (404, 404, "NOT_FOUND")
 
@@ -66,9 +69,14 @@ WRONG: dict[str, Json] = {
 @shows("3.3.2 validation", "5.7 missing")
 @pytest.mark.parametrize("wrong", WRONG)
 def test_a_message_that_is_none(a2a: Binding, wrong: str) -> None:
+    if a2a.name == "GRPC" and wrong in ("text that is none", "no such role"):
+        pytest.skip("protobuf cannot say it")
     answer = a2a.ask("SendMessage", **WRONG[wrong])
     assert answer.error is not None, answer.body
-    assert answer.error["code"] in ((-32602, -32600) if a2a.name == "JSONRPC" else (400,))
+    assert (
+        answer.error["code"]
+        in {"JSONRPC": (-32602, -32600), "HTTP+JSON": (400,), "GRPC": ("INVALID_ARGUMENT",)}[a2a.name]
+    )
     with a2a.events("SendStreamingMessage", **WRONG[wrong]) as events:
         assert events.answer is not None
         assert events.answer.error is not None
@@ -92,24 +100,43 @@ def test_versions_that_are_1_0(a2a: Binding, headers: Json) -> None:
     refused(a2a, a2a.ask("GetTask", headers, id=NOBODY), "TASK_NOT_FOUND")
 
 
-@shows("3.6.2 unsupported", "3.6.2 empty")
-@pytest.mark.parametrize("version", ["99.0", "", "nonsense"])
+@shows("3.6.2 unsupported", "10.2 version")
+@pytest.mark.parametrize("version", ["99.0", "nonsense"])
 @pytest.mark.parametrize("operation", ["GetTask", "SendMessage"])
-def test_versions_that_are_not_spoken(a2a: Binding, card: Json, version: str, operation: str) -> None:
-    if version == "" and any(each["protocolVersion"].startswith("0.3") for each in card["supportedInterfaces"]):
+def test_versions_that_are_not_spoken(a2a: Binding, version: str, operation: str) -> None:
+    _is_not_spoken(a2a, version, operation)
+
+
+@shows("3.6.2 empty")
+@pytest.mark.parametrize("operation", ["GetTask", "SendMessage"])
+def test_no_version_is_0_3(a2a: Binding, card: Json, operation: str) -> None:
+    if any(each["protocolVersion"].startswith("0.3") for each in card["supportedInterfaces"]):
         pytest.skip("0.3 is spoken here, too")
+    _is_not_spoken(a2a, "", operation)
+
+
+def _is_not_spoken(a2a: Binding, version: str, operation: str) -> None:
     params = {"id": NOBODY} if operation == "GetTask" else {"message": message("complete")}
     refused(a2a, a2a.ask(operation, {"A2A-Version": version}, **params), "VERSION_NOT_SUPPORTED")
 
 
 @shows("13.4 size")
 def test_a_request_has_its_limits(a2a: Binding) -> None:
-    """Announced, not sent: who has a limit needs not read what is above it."""
+    """Over HTTP it is announced, not sent: who has a limit needs not read what is above it."""
+    if isinstance(a2a, Grpc):
+        assert a2a.code_for(bytes(65 << 20)) == "RESOURCE_EXHAUSTED"
+        return
     url = urlsplit(a2a.url)
     assert url.hostname
-    connection = http.client.HTTPConnection(url.hostname, url.port, timeout=0.5)
+    connect = http.client.HTTPSConnection if url.scheme == "https" else http.client.HTTPConnection
+    connection = connect(url.hostname, url.port, timeout=0.5)
     connection.putrequest("POST", url.path + ("" if a2a.name == "JSONRPC" else "/message:send"))
-    for name, value in {"Content-Type": "application/json", "Content-Length": str(2**33), **V1}.items():
+    for name, value in {
+        "Content-Type": "application/json",
+        "Content-Length": str(2**33),
+        **V1,
+        **a2a.credentials,
+    }.items():
         connection.putheader(name, value)
     connection.endheaders(b"{")
     try:
@@ -125,7 +152,7 @@ def test_what_was_refused_has_changed_nothing(a2a: Binding) -> None:
     asked = brought_to(a2a, "ask", "INPUT_REQUIRED")
     refusals: list[Json] = [
         {"parts": []},
-        {"parts": [{"text": 5}]},
+        *([] if a2a.name == "GRPC" else [{"parts": [{"text": 5}]}]),
         {"contextId": "another"},
         {"role": "ROLE_KING"},
     ]

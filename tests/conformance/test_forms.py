@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.conformance.asking import NOBODY, brought_to, get, message, refused
+from tests.conformance.reaching import Reach
 from tests.conformance.requirements import shows
 from tests.conformance.wire import V1, Binding, Json
 
@@ -70,6 +71,8 @@ def test_names_enums_and_times(events: list[Json]) -> None:
 
 @shows("9.1 media", "9.4 frames", "11.1 media", "11.7 frames")
 def test_media_types_and_frames(a2a: Binding) -> None:
+    if a2a.name == "GRPC":
+        pytest.skip("its library writes them")
     rpc = a2a.name == "JSONRPC"
     answer = a2a.ask("SendMessage", message=message("complete"))
     assert answer.headers["content-type"].partition(";")[0] == f"application/{'json' if rpc else 'a2a+json'}"
@@ -87,29 +90,24 @@ def test_media_types_and_frames(a2a: Binding) -> None:
 
 @shows("11.5 query")
 def test_parameters_in_a_query(a2a: Binding) -> None:
-    if a2a.name == "JSONRPC":
+    if a2a.name != "HTTP+JSON":
         pytest.skip("it has its parameters in the body")
     task = brought_to(a2a, "complete", "COMPLETED")
     url = f"{a2a.url}/tasks?contextId={task['contextId']}&includeArtifacts=true"
-    (found,) = a2a.web.get(url, headers=V1).json()["tasks"]
+    (found,) = a2a.web.get(url, headers=V1 | a2a.credentials).json()["tasks"]
     assert found["id"] == task["id"]
     assert len(found["artifacts"]) == len(task.get("artifacts", []))
 
 
 @shows("3.6.1 parameter")
 def test_a_version_in_a_query(a2a: Binding) -> None:
-    if a2a.name == "JSONRPC":
+    if a2a.name != "HTTP+JSON":
         pytest.skip("it has its parameters in the body")
-    answer = a2a.read(a2a.web.get(f"{a2a.url}/tasks/{NOBODY}?A2A-Version=1.0"))
+    answer = a2a.read(a2a.web.get(f"{a2a.url}/tasks/{NOBODY}?A2A-Version=1.0", headers=a2a.credentials))
     refused(a2a, answer, "TASK_NOT_FOUND")
 
 
 @shows("5.1 equal")
-def test_bindings_agree(a2a: Binding, card: Json) -> None:
+def test_bindings_agree(a2a: Binding, card: Json, reach: Reach) -> None:
     task = brought_to(a2a, "complete", "COMPLETED")
-    others = [
-        Binding(each["protocolBinding"], each["url"], a2a.web)
-        for each in card["supportedInterfaces"]
-        if each["protocolBinding"] in ("JSONRPC", "HTTP+JSON") and each["protocolVersion"] == "1.0"
-    ]
-    assert all(get(each, task) == get(a2a, task) for each in others)
+    assert all(get(each, task) == get(a2a, task) for each in reach.interfaces(card))

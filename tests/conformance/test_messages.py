@@ -49,7 +49,7 @@ def test_a_stream_with_a_message_has_nothing_else(a2a: Binding) -> None:
     assert event["message"]["contextId"]
 
 
-@shows("3.1.2 task", "3.1.2 end", "3.1.3 state")
+@shows("3.1.2 task", "3.1.2 end", "3.1.3 state", "10.7 stream")
 def test_a_stream_about_a_task(a2a: Binding) -> None:
     with a2a.events("SendStreamingMessage", message=message("complete")) as events:
         first, *updates = events

@@ -6,10 +6,11 @@ the other. This file must not know what a right answer is.
 
 from __future__ import annotations
 
+import copy
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 
 import httpx
 
@@ -38,7 +39,7 @@ class Answer(NamedTuple):
     """What came back for a call.
 
     Attributes:
-        status: of HTTP.
+        status: of HTTP, or of gRPC.
         headers: of HTTP.
         body: the whole JSON value; None where there is none.
         result: what the operation answers; None with an error.
@@ -73,17 +74,22 @@ class Events:
         frames: what was read so far, as it stood in ``data:``.
     """
 
-    def __init__(self, response: httpx.Response, answer: Answer | None, *, wrapped: bool) -> None:
-        self.answer, self.headers = answer, response.headers
+    def __init__(
+        self,
+        coming: Iterator[Json],
+        headers: httpx.Headers,
+        answer: Answer | None = None,
+        *,
+        wrapped: bool = False,
+    ) -> None:
+        self.answer, self.headers = answer, headers
         self.frames: list[Any] = []
-        self._wrapped = wrapped
-        self._lines: Iterator[str] = iter(()) if answer else response.iter_lines()
+        self._coming, self._wrapped = coming, wrapped
 
     def __iter__(self) -> Iterator[Json]:
-        for line in self._lines:
-            if line.startswith("data:"):
-                self.frames.append(frame := json.loads(line[5:]))
-                yield frame["result"] if self._wrapped else frame
+        for frame in self._coming:
+            self.frames.append(frame)
+            yield frame["result"] if self._wrapped else frame
 
 
 class Binding:
@@ -98,6 +104,13 @@ class Binding:
 
     def __init__(self, name: str, url: str, web: httpx.Client, *, ours: bool = False) -> None:
         self.name, self.url, self.ours, self.web = name, url.rstrip("/"), ours, web
+        self.credentials: dict[str, str] = {}
+
+    def by(self, credentials: Mapping[str, str]) -> Self:
+        """The same, asked by somebody whose calls bring these headers."""
+        other = copy.copy(self)
+        other.credentials = dict(credentials)
+        return other
 
     def ask(self, operation: str, headers: Mapping[str, str] = V1, /, **params: Any) -> Answer:
         """Call an operation that is answered once."""
@@ -112,19 +125,22 @@ class Binding:
             if not response.headers.get("content-type", "").startswith("text/event-stream"):
                 response.read()
                 answer = self.read(response)
-            yield Events(response, answer, wrapped=self.name == "JSONRPC")
+            lines = () if answer else response.iter_lines()
+            frames = (json.loads(line[5:]) for line in lines if line.startswith("data:"))
+            yield Events(frames, response.headers, answer, wrapped=self.name == "JSONRPC")
         finally:
             response.close()
 
     def post(self, content: bytes, path: str = "/message:send", **headers: str) -> Answer:
         """A body as it is; ``path`` is below the interface, over HTTP+JSON."""
         where = self.url if self.name == "JSONRPC" else self.url + path
-        sent = V1 | {"Content-Type": "application/json"} | headers
+        sent = V1 | self.credentials | {"Content-Type": "application/json"} | headers
         return self.read(self.web.post(where, content=content, headers=sent))
 
     def read(self, response: httpx.Response) -> Answer:
         """An answer as its binding writes it."""
-        body = response.json() if response.content else None
+        plain = response.status_code == 401 and "json" not in response.headers.get("content-type", "")
+        body = response.json() if response.content and not plain else None
         error = body.get("error") if isinstance(body, dict) else None
         if error is not None:
             result = None
@@ -133,6 +149,7 @@ class Binding:
         return Answer(response.status_code, response.headers, body, result, error)
 
     def _request(self, operation: str, headers: Mapping[str, str], params: Json) -> httpx.Request:
+        headers = {**self.credentials, **headers}
         if self.name == "JSONRPC":
             call = {"jsonrpc": "2.0", "id": f"{operation} 1", "method": operation, "params": params}
             return self.web.build_request("POST", self.url, json=call, headers=headers)
