@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from bridge.errors import BadBudget
+from bridge.jsontext import LongDecimal
 from bridge.recovery import ATTEMPTS_MAX
 
 _WHOLE: Final = ("max_attempts", "max_steps")
@@ -69,7 +70,7 @@ def amount(name: str, value: object, *, whole: bool = False) -> Any:
     Raises:
         BadBudget: no number, negative, not finite, beyond what JSON carries, or in parts where it has to be whole.
     """
-    if type(value) is not int and (whole or type(value) is not float):
+    if type(value) is not int and (whole or type(value) not in (float, LongDecimal)):
         raise BadBudget(f"{name}: {value!r} is no {'whole ' if whole else ''}number")
     assert isinstance(value, int | float)
     if not 0 <= value <= NUMBER_MAX:  # which NaN is not; and a number may be too long to be told

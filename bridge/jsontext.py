@@ -4,13 +4,15 @@ The data plane works on plain JSON values, so one careless number could change a
 turns integers beyond 64 bits into floats without a word. This file knows which texts need the exact, slower way
 and which texts are refused because no peer could carry them. It must not know what any member means.
 
-What is promised: every value equal, integers of any size (up to the interpreter's 4,300 digits) and any finite
-double included; of duplicate keys the last wins. Order and white space of the text are not promised.
+What is promised: every value equal, integers of any size (up to the interpreter's 4,300 digits), any finite
+double and decimals of more digits than a double has included; of duplicate keys the last wins. Order and
+white space of the text are not promised.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable
 from math import isfinite, isinf
 from typing import Any
@@ -31,9 +33,23 @@ message of a few million parts stopped a sidecar for seconds, and took 2 GB."""
 # Runs of digits are found by mapping every digit to 0 and searching for the run: several times faster than a
 # regular expression, and this is looked at for every streamed event. 64 bits hold any 19 digits, behind a minus
 # only 18. Times in nanoseconds have 19 in this century: those must not take the slower way.
-_DIGITS_TO_ZERO = bytes.maketrans(b"123456789", b"0" * 9)
+_DIGITS_TO_ZERO = bytes.maketrans(b"123456789E", b"000000000e")
+_NUMBERS_TO_ZERO = bytes.maketrans(b"123456789.eE", b"0" * 12)
 _LONG_RUN = b"0" * 19
-_BEYOND_64_BITS = (b"0" * 20, b"-" + _LONG_RUN)
+_DOUBLE_DIGITS = 17
+_TOO_LONG = (b"0" * 20, b"-" + _LONG_RUN, b"0" * (_DOUBLE_DIGITS + 1) + b"e")
+# 18 digits around a point, leading zeros apart. It begins with the point, which is found fast.
+_LONG_DECIMAL = re.compile(
+    rb"\.(?:0*+\d{18}|(?<=[1-9]\.)\d{17}|(?<=\d\d\.)(?:%b))"
+    % b"|".join(rb"(?<=\d{%d}\.)\d{%d}" % (before, 18 - before) for before in range(2, 18))
+)
+
+
+class LongDecimal(float):
+    """A number of more digits than a double has: the nearest double to every rule, and written as it came."""
+
+    __slots__ = ("text",)
+    text: str
 
 
 def parse(data: bytes | bytearray | memoryview | str) -> Any:
@@ -83,12 +99,12 @@ def write(value: Any) -> bytes:
         MalformedJson: a type, key or string that JSON cannot carry.
     """
     try:
-        return _trimmed(orjson.dumps(value))
+        return _trimmed(orjson.dumps(value, _as_it_came))
     except TypeError as error:
         if "64-bit" not in str(error):
             raise MalformedJson(str(error)) from None
     try:
-        return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+        return _trimmed(orjson.dumps(_spelled_out(value), _as_it_came))
     except (TypeError, ValueError, RecursionError) as error:
         raise MalformedJson(str(error)) from None
 
@@ -100,7 +116,7 @@ def write_given(value: Any) -> bytes:
         MalformedJson: NaN, infinity, a key that is no string, a lone surrogate, too deep nesting, another type.
     """
     try:
-        text = _trimmed(orjson.dumps(value, option=_AS_IT_IS))
+        text = _trimmed(orjson.dumps(value, _as_it_came, option=_AS_IT_IS))
     except TypeError as error:
         if "64-bit" not in str(error):
             raise MalformedJson(str(error)) from None
@@ -110,6 +126,26 @@ def write_given(value: Any) -> bytes:
         _check_given(value, DEPTH_MAX)
         text = write(value)
     return text
+
+
+def _as_it_came(value: Any) -> orjson.Fragment:
+    if type(value) is not LongDecimal:
+        raise TypeError
+    return orjson.Fragment(value.text)
+
+
+def _spelled_out(value: Any) -> Any:
+    """The same with its large integers as text, which the fast writer takes as it is."""
+    if isinstance(value, dict):
+        return {name: _spelled_out(each) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_spelled_out(each) for each in value]
+    if isinstance(value, str | LongDecimal) or (isinstance(value, int | float) and abs(value) < 2**63):
+        return value
+    return orjson.Fragment(_strictly(value))
+
+
+_strictly = json.JSONEncoder(allow_nan=False).encode
 
 
 def _trimmed(text: bytes) -> bytes:
@@ -154,15 +190,20 @@ def _pieces(text: bytes) -> int:
 def _parse(data: bytes | bytearray | memoryview | str, depth_max: int) -> Any:
     try:
         text = data.encode() if isinstance(data, str) else bytes(data)
-        digits = text.translate(_DIGITS_TO_ZERO)
-        long = _LONG_RUN in digits and any(run in digits for run in _BEYOND_64_BITS)
-        value = _parse_exactly(text) if long else orjson.loads(text)
+        value = _parse_exactly(text) if _may_not_fit(text) else orjson.loads(text)
     except (ValueError, RecursionError) as error:
         raise MalformedJson(str(error)) from None
     # A text without that many brackets cannot be that deep; most need no walk.
     if text.count(b"[") + text.count(b"{") > depth_max and _deeper_than(value, depth_max):
         raise MalformedJson(f"nested deeper than {depth_max} levels")
     return value
+
+
+def _may_not_fit(text: bytes) -> bool:
+    if _LONG_RUN not in text.translate(_NUMBERS_TO_ZERO):
+        return False
+    digits = text.translate(_DIGITS_TO_ZERO)
+    return any(run in digits for run in _TOO_LONG) or _LONG_DECIMAL.search(text) is not None
 
 
 def _parse_exactly(text: bytes) -> Any:
@@ -176,7 +217,11 @@ def _finite(number: str) -> float:
     value = float(number)
     if isinf(value):
         raise ValueError("number is infinity when parsed as double")
-    return value
+    if len(number.lower().partition("e")[0].replace(".", "").strip("-0")) <= _DOUBLE_DIGITS:
+        return value
+    long = LongDecimal(value)
+    long.text = number
+    return long
 
 
 def _no_constant(name: str) -> Any:

@@ -113,6 +113,6 @@ def _id_text(value: Any) -> bytes | None:
     kind = type(value)
     if kind is str:
         return orjson.dumps(value)
-    if kind is int or kind is float:
+    if kind is int or isinstance(value, float):
         return jsontext.write(value)
     return NO_ID if value is None else None

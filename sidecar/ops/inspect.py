@@ -11,12 +11,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import BinaryIO, Protocol, TextIO
 
-import orjson
-
 from bridge.a2a.dialect import AUTH_REQUIRED, TASK_STATES
 from bridge.erasure import erased
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Tip, to_line
+from bridge.jsontext import write
 from bridge.states import FINAL, State
 from sidecar.errors import ConfigError, SidecarError
 from sidecar.ops.timeline import day, paint, rows, timeline
@@ -100,7 +99,7 @@ class Screen:
 
     def object(self, value: object) -> None:
         """Write one JSON value on a line."""
-        self.out.write(orjson.dumps(value).decode() + "\n")
+        self.out.write(write(value).decode() + "\n")
 
 
 def resolve(shelf: Shelf, prefix: str) -> str:

@@ -82,6 +82,19 @@ async def test_case_103_agent_to_client_live_later_and_after_a_restart(stage: St
     await stage.verify()
 
 
+async def test_case_103_an_escaped_nul_is_a_letter_like_any_other_in_ids_too(stage: Stage) -> None:
+    """Ids are kept in columns and looked up there: none may end at its NUL (decision 0036)."""
+    sidecar = stage.sidecar(stage.agent("long"))
+    await stage.ready()
+    ids = ("a", "a\0", "a\0b")
+    sent = [await stage.rpc(sidecar, "SendMessage", message("steps=1", messageId=i, contextId=i)) for i in ids]
+    for context, answer in zip(ids, sent, strict=True):
+        (listed,) = (await stage.rpc(sidecar, "ListTasks", {"contextId": context}))["tasks"]
+        assert (listed["id"], listed["contextId"]) == (answer["task"]["id"], context)
+        assert (await stage.task(sidecar, listed["id"] + "\0"))["error"]["code"] == -32001
+    await stage.verify()
+
+
 async def test_case_103_a_reply_without_a_task(stage: Stage) -> None:
     async with RawAgent(Play(SendStreamingMessage=stream({"message": said("reply")}))) as agent:
         sidecar = stage.sidecar(agent.url)

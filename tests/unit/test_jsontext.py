@@ -1,3 +1,4 @@
+import copy
 import json
 import sys
 import tracemalloc
@@ -9,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from bridge.canonical import canonical
 from bridge.errors import MalformedJson
 from bridge.jsontext import (
     DEPTH_MAX,
@@ -59,6 +61,21 @@ def test_integers_of_any_size_are_exact(integer: int) -> None:
     assert found == {"n": [integer]}
     assert type(found["n"][0]) is int
     assert write(found) == f'{{"n":[{integer}]}}'.encode()
+
+
+@pytest.mark.parametrize("exponent", ["", "e-7", "E+30"])
+@pytest.mark.parametrize("digits", ["123456789012345678", "100000000000000001", "7" * 19, "3" * 60])
+def test_a_long_decimal_keeps_its_digits_wherever_its_point_is(digits: str, exponent: str) -> None:
+    pointed = [f"{digits[:at]}.{digits[at:]}" for at in range(1, len(digits))]
+    for number in (digits, f"0.{digits}", f"-0.000{digits}", *pointed):
+        for beside in ("1.5", "null", 2**70):
+            sent = f'{{"a":[{number}{exponent},{beside}]}}'.encode()
+            assert write(parse(sent)) == write_given(copy.deepcopy(parse(sent))) == sent
+
+
+def test_for_rules_and_identities_a_long_decimal_is_the_nearest_double() -> None:
+    found = parse("[0.1000000000000000000001]")
+    assert (found, canonical(found)) == ([0.1], b"[0.1]")
 
 
 def test_the_fast_parser_alone_would_have_changed_it() -> None:
