@@ -1,18 +1,27 @@
 """Values that a careless peer changes, wherever JSON of A2A can have them, and texts that are none.
 
-Not among them, since JSON's own users disagree on them: ``-0`` without a fraction, and decimals longer than a
-double tells apart. This file must not know who sends them.
+Python's values have neither long decimals nor duplicate keys: ``spelled`` puts those into the text, and ``read``
+finds them there. Not among them, since JSON's own users disagree on it: ``-0`` without a fraction. This file must
+not know who sends them.
 """
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 from tests.integration.raw_agent import Json
 from tests.integration.scripted import WORKING, task
 from tests.integration.stage import message
 
+LONG_DECIMALS = [
+    "3.14159265358979323846264338327950288", "-1234567890.123456789", "1.00000000000000001",
+    "123456789012345678901234567890.5", "1.234567890123456789E-30",
+]  # fmt: skip
+#: Members that ``spelled`` writes twice, with what they are the first time. The sidecar reads most of them.
+OVERRULED = {"twice": '{"first": 1}', "state": '"TASK_STATE_FAILED"', "taskId": '"another"', "parts": "[]"}
 VALUES: Json = {
+    "decimals": [f"number {each}" for each in LONG_DECIMALS], "twice": {"last": 2}, "\x00": "NUL as a name",
     "n": 1, "z": 0, "f": False, "t": True, "nothing": None, "e": "", "list": [], "object": {},
     "big": 9007199254740993, "huge": 2**70, "negative": -(2**63), "beyond": -(2**70) - 1, "unsigned": 2**64 - 1,
     "whole": 1.0, "minus_zero": -0.0, "third": 0.1 + 0.2, "least": 5e-324, "most": 1.7976931348623157e308,
@@ -26,6 +35,21 @@ UNUSABLE = [
     "1e400", "-1e400", "NaN", "Infinity", "-Infinity", LONE_SURROGATE, '{"\\udc00": 1}', "[1,]", "[" * 300,
     "[" * 1000 + "]" * 1000, '{"a":' * 1000 + "1" + "}" * 1000, '"\0"',
 ]  # fmt: skip
+
+
+def spelled(value: Any) -> bytes:
+    """A value as JSON, with the long decimals as numbers and with duplicate keys."""
+    text = json.dumps(value)
+    for each in LONG_DECIMALS:
+        text = text.replace(f'"number {each}"', each)
+    for name, first in OVERRULED.items():
+        text = text.replace(f'"{name}": ', f'"{name}": {first}, "{name}": ')
+    return text.encode()
+
+
+def read(text: bytes | str) -> Any:
+    """The value that was ``spelled``, if each digit of it is still there and the last of two keys has won."""
+    return json.loads(text, parse_float=lambda each: f"number {each}" if each in LONG_DECIMALS else float(each))
 
 
 def same(one: Any, other: Any) -> bool:
