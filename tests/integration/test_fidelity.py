@@ -83,7 +83,7 @@ async def test_case_103_agent_to_client_live_later_and_after_a_restart(stage: St
 
 
 async def test_case_103_an_escaped_nul_is_a_letter_like_any_other_in_ids_too(stage: Stage) -> None:
-    """Ids are kept in columns and looked up there: none may end at its NUL (decision 0036)."""
+    """Ids are kept in columns and looked up there: none may end at its NUL (decision 0035)."""
     sidecar = stage.sidecar(stage.agent("long"))
     await stage.ready()
     ids = ("a", "a\0", "a\0b")
