@@ -17,7 +17,7 @@ from bridge.a2a.shown import tells_of
 from sidecar.ports import AgentRun
 from sidecar.records import Json
 from sidecar.runtime.asides import Asides
-from sidecar.runtime.endings import LATE_EVENTS_S, Endings
+from sidecar.runtime.endings import LATE_EVENTS_S, Endings, error_of
 from sidecar.runtime.onbehalf import OnBehalf
 from sidecar.runtime.owned import OwnedJournal
 from sidecar.runtime.relay import Relay
@@ -46,7 +46,7 @@ class LaterMessages:
     def owed_to(self, relay: Relay) -> list[Request]:
         """Another run begins: what it has to be told of what the client said unasked, oldest first."""
         self._given = []
-        return [Request(Ask.FOLLOW, body) for body in relay.run.shown.unasked]
+        return [Request(Ask.FOLLOW, body, unasked=True) for body in relay.run.shown.unasked]
 
     async def forward(self, request: Request, relay: Relay, message: Callable[[Request], Awaitable[Json]]) -> None:
         """Send one to the agent, and read what it answers."""
@@ -55,7 +55,7 @@ class LaterMessages:
         self._given.append(request.input)
         self._forwarded.add(request.position)
         aside, answered = relay.beside(), asyncio.Event()
-        earlier = [] if request.position else [*self._unanswered]  # replays come all at once, and have an order
+        earlier = [*self._unanswered] if request.unasked else []  # replays come all at once, and have an order
         self._unanswered.add(answered)
         try:
             await _begin(earlier)
@@ -68,9 +68,9 @@ class LaterMessages:
             answered.set()
             self._unanswered.discard(answered)
         await agent_run.close()
-        # Nobody waits for the answer to a replay.
-        if request.position and (end := agent_run.end) is not None and end.error is not None and not relay.over:
-            self._endings.refuse_input(relay, request, end.error, "")
+        end, waited_for = agent_run.end, not request.unasked and not relay.over
+        if waited_for and end is not None and (end.error is not None or end.refuses_caller):
+            self._endings.refuse_input(relay, request, error_of(end), "")
 
     async def begun(self, batch: Sequence[Json]) -> None:
         """Before the run's end is taken: the agent may be about to answer a message within another task."""
@@ -98,7 +98,7 @@ def may_hear(relay: Relay, request: Request) -> bool:
     if not relay.ids.agent_task or relay.run.recalls:
         return False
     # What an earlier run was told unasked answers nothing: this one must not ask, nor have an answer on its way.
-    return bool(request.position) or (relay.heard > 0 and not relay.settled)
+    return not request.unasked or (relay.heard > 0 and not relay.settled)
 
 
 async def _begin(answers: Sequence[asyncio.Event]) -> None:

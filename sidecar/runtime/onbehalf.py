@@ -56,15 +56,17 @@ class OnBehalf:
         self._node, self._handoff, self._tenant = node, handoff, tenant
         self._read: tuple[str, Mapping[str, str]] = ("", {})
 
-    async def start(self, params: Json, request: Request) -> AgentRun:
+    async def start(self, params: Json, request: Request, *, begun: bool = True) -> AgentRun:
         """Send a message.
 
         Args:
             params: of the message.
             request: that it is made of.
+            begun: an agent has taken the task's first message.
         """
-        # A new message speaks for itself: with an earlier one's credentials anybody could answer a question.
-        new = request.input if request.ask is Ask.FOLLOW and request.position else None
+        # What no agent is known to have taken speaks for itself: else anybody could get in by others' credentials.
+        later = request.ask is Ask.FOLLOW and (request.position or request.unasked)
+        new = request.input if later else None if begun else self._handoff.dispatched
         return await self._node.link.start(params, request.headers or self.headers(new))
 
     async def subscribe(self, agent_task: str) -> AgentRun:
@@ -87,7 +89,8 @@ class OnBehalf:
         sealed = next((each[HEADERS] for each in bodies if each.get(HEADERS)), "")
         extensions = ", ".join(handoff.dispatched.get("extensions") or ())
         said = {**({EXTENSIONS_HEADER.lower(): extensions} if extensions else {}), **self._unsealed(sealed)}
-        own = self._node.config.agent.authorization_file
+        agent = self._node.config.agent
+        own = "" if only and agent.keep_credentials else agent.authorization_file
         if own and "authorization" not in said and (text := _authorization(Path(own))):
             said["authorization"] = text
         return said

@@ -111,8 +111,6 @@ class Pursuit:
         """A message for a run that is at work: the agent gets it beside the stream that is being followed."""
         await self._later.forward(request, self.relay, self._message)
 
-    # --- one request ------------------------------------------------------------------------------------------
-
     async def _carry_out(self, request: Request) -> Request | None:
         ask = request.ask
         if ask is Ask.RESUME:
@@ -140,7 +138,8 @@ class Pursuit:
         self.progress_at = self._node.clock.monotonic()
         if ask is Ask.REATTACH:
             return await self._reattach(due)
-        end = await self._follow(await self.agent.start(await self._message(request), request))
+        message = await self._message(request)
+        end = await self._follow(await self.agent.start(message, request, begun=self.relay.run.shown.begun))
         if self._settled():
             return await self._after_settling()
         if self.relay.heard == 0:

@@ -40,6 +40,7 @@ class Request:
         headers: of the living caller, if there is one.
         position: journal position of that entry, 0 for a replay.
         since: when what is recovered was first seen without an owner (seconds, monotonic); None otherwise.
+        unasked: it replays what the client sent to an earlier run without having been asked.
     """
 
     ask: Ask
@@ -47,6 +48,7 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
     position: int = 0
     since: float | None = None
+    unasked: bool = False
 
 
 def asked_by(relay: Relay, *, waited: bool) -> Ask:
