@@ -24,7 +24,7 @@ from sidecar.errors import DeclaredLost, StoreError
 from sidecar.front import Front, FrontSettings
 from sidecar.front.signatures import STRIPPED, Signatures
 from sidecar.listen import Server, bind, server
-from sidecar.memory import settle
+from sidecar.memory import settle, trim_forever
 from sidecar.ops.control import Asked, control_app
 from sidecar.ops.desk import Desk
 from sidecar.ops.logs import configure
@@ -221,7 +221,7 @@ async def serve(config: Config) -> int:
         loop.create_task(each)
         for each in (
             sidecar.link.run_forever(), sidecar.membership.run_forever(), supervisor.run_forever(),
-            Retention(sidecar.node).run_forever(), sidecar.idle.run_forever(),
+            Retention(sidecar.node).run_forever(), sidecar.idle.run_forever(), trim_forever(),
             sidecar.store_watch.run_forever(), sidecar.hang_watch.run_forever(), sidecar.front.grpc.run_forever(),
             *((cluster.run(brought, supervisor.learn, supervisor.move),) if cluster else ()),
             *(each.serve([socket]) for each, socket in servers),

@@ -7,6 +7,7 @@ hours by what its clients send, and looks like a leak.
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import gc
 from contextlib import suppress
@@ -21,6 +22,11 @@ hosts kept dying had 30 MB of them after five minutes when the old were looked a
 LARGE_BYTES = 1 << 20
 """Blocks from this size are the system's own, and go back to it at once."""
 
+TRIM_EVERY_S = 10.0
+"""Free pages between blocks in use stay the process's until it says otherwise: under odd requests of all sizes they
+were 4 MB more after five minutes, while what was in use stayed the same."""
+
+_LIBC = ctypes.CDLL(None)
 _M_MMAP_THRESHOLD = -3  # of glibc's malloc.h
 
 
@@ -29,5 +35,18 @@ def settle() -> None:
     gc.collect()
     gc.freeze()  # what was imported stays: it is not looked through again
     gc.set_threshold(*COLLECT_AFTER)
-    with suppress(AttributeError, OSError):  # another C library has its own ways
-        ctypes.CDLL(None).mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)
+    with suppress(AttributeError):  # another C library has its own ways
+        _LIBC.mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)
+
+
+def trim() -> None:
+    """Give the system back the pages on which nothing is in use."""
+    with suppress(AttributeError):
+        _LIBC.malloc_trim(0)
+
+
+async def trim_forever() -> None:
+    """``trim`` now and then."""
+    while True:
+        await asyncio.sleep(TRIM_EVERY_S)
+        trim()

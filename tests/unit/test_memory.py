@@ -5,6 +5,10 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import psutil
+
+from sidecar.memory import trim
+
 ASKED = """
 import ctypes, sys
 from sidecar.memory import settle
@@ -36,3 +40,11 @@ def _mapped(*settled: str) -> str:
 
 def test_after_a_large_block_the_next_one_is_the_systems_own_again() -> None:
     assert (_mapped(), _mapped("settled")) == ("False", "True")
+
+
+def test_free_pages_between_blocks_in_use_go_back() -> None:
+    blocks = [b"x" * (60_000 + each) for each in range(1000)]
+    del blocks[::2]
+    before = psutil.Process().memory_info().rss
+    trim()
+    assert before - psutil.Process().memory_info().rss > 15 << 20
