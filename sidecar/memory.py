@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
+import time
 from contextlib import suppress
 
 COLLECT_AFTER = (20_000, 10, 5)
@@ -26,8 +27,11 @@ TRIM_EVERY_S = 10.0
 """Free pages between blocks in use stay the process's until it says otherwise: under odd requests of all sizes they
 were 4 MB more after five minutes, while what was in use stayed the same."""
 
+TRIM_SHARE = 0.002
+"""Of its time, a process with much in use spends no more than this on it."""
+
 _LIBC = ctypes.CDLL(None)
-_M_MMAP_THRESHOLD = -3  # of glibc's malloc.h
+_M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8  # of glibc's malloc.h
 
 
 def settle() -> None:
@@ -37,16 +41,21 @@ def settle() -> None:
     gc.set_threshold(*COLLECT_AFTER)
     with suppress(AttributeError):  # another C library has its own ways
         _LIBC.mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)
+        _LIBC.mallopt(_M_ARENA_MAX, 1)  # else each thread keeps the most that it has ever needed
 
 
 def trim() -> None:
     """Give the system back the pages on which nothing is in use."""
+    gc.collect()  # the interpreter counts allocations, not bytes: a few cycles hold megabytes for minutes
     with suppress(AttributeError):
         _LIBC.malloc_trim(0)
 
 
 async def trim_forever() -> None:
     """``trim`` now and then."""
+    took_s = 0.0
     while True:
-        await asyncio.sleep(TRIM_EVERY_S)
+        await asyncio.sleep(max(TRIM_EVERY_S, took_s / TRIM_SHARE))
+        began = time.thread_time()
         trim()
+        took_s = time.thread_time() - began
