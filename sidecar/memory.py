@@ -24,8 +24,8 @@ LARGE_BYTES = 1 << 20
 """Blocks from this size are the system's own, and go back to it at once."""
 
 TRIM_EVERY_S = 10.0
-"""Free pages between blocks in use stay the process's until it says otherwise: under odd requests of all sizes they
-were 4 MB more after five minutes, while what was in use stayed the same."""
+"""Free pages between blocks in use stay the process's until it says otherwise: under odd requests of all sizes
+they were 4 MB more after five minutes, while what was in use stayed the same."""
 
 TRIM_SHARE = 0.002
 """Of its time, a process with much in use spends no more than this on it."""
