@@ -17,6 +17,7 @@ from bridge.errors import BridgeError
 from bridge.journal import Entry, Tip, to_line
 from bridge.jsontext import write
 from bridge.states import FINAL, State
+from bridge.work import task_of_work
 from sidecar.errors import ConfigError, SidecarError
 from sidecar.ops.timeline import day, paint, rows, timeline
 from sidecar.ops.verify import Stored, Verdict, read_export, told, verify
@@ -103,12 +104,14 @@ class Screen:
 
 
 def resolve(shelf: Shelf, prefix: str) -> str:
-    """The one task id that begins with ``prefix``.
+    """The one task id that begins with ``prefix``; a worker's whole handoff id names its task, too.
 
     Raises:
         NoSuchTask: none does, or several do.
     """
     found = shelf.find(prefix)
+    if not found and prefix.isascii() and prefix.isalnum():
+        found = shelf.find(task_of_work(prefix))
     if prefix in found:
         return prefix
     if found and len(prefix) < min(PREFIX_SHORTEST, len(found[0])):

@@ -10,17 +10,19 @@ from __future__ import annotations
 
 import argparse
 import http.client
+import shlex
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import orjson
 
+from bridge import approval
 from bridge.deadletter import given_up, settled_by
 from bridge.erasure import erased
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
+from bridge.jsontext import parse_stored, write
 from bridge.states import FINAL, State
 from bridge.work import PRINCIPAL, of_a_worker
 from sidecar.config import Config
@@ -197,9 +199,8 @@ def _list(
         screen.line(f"{view.task_id}  {since}  {word}".rstrip())
         if said.get("detail"):
             screen.line(f"    {visible(str(said['detail']), _WIDEST)}")
-        for effect in said.get("effects") or ():
-            key = f" (key {visible(str(effect['key']), _WIDEST)})" if effect.get("key") else ""
-            screen.line(f"    did {visible(str(effect['step']), _WIDEST)} happen?{key}")
+        for line in _questions(said):
+            screen.line(f"    {line}")
     if not found and not screen.json:
         screen.line(none)
     return OK
@@ -230,3 +231,14 @@ def _in_review(entries: Sequence[Entry]) -> Json | None:
 
 def _dead_letter(entries: Sequence[Entry]) -> Json | None:
     return None if settled_by(entries) is not None else given_up(entries)
+
+
+def _questions(said: Json) -> Iterator[str]:
+    for effect in said.get("effects") or ():
+        step = visible(str(effect["step"]), _WIDEST)
+        if said["reason"] == approval.REASON:
+            yield f"with {visible(write(said.get('asked')).decode(), _WIDEST)}"
+            yield f"to allow it: --done {shlex.quote(step)}; to deny it: --not-done"
+        else:
+            key = f" (key {visible(str(effect['key']), _WIDEST)})" if effect.get("key") else ""
+            yield f"did {step} happen?{key}"

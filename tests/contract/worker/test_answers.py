@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from sidecar.cli import main
 from sidecar.ops.asking import whoever
 from sidecar.worker import ApprovalDenied, Held, NotNow, Store, approve, claim, deny, dispatch, recover, status
 from tests.contract.worker.conftest import OpenStore
@@ -77,6 +79,20 @@ def test_the_command_line_follows_the_same_rule(
     done, (said,) = desk.order("review", "resolve", seen["task"], "--done", seen["effects"][0]["step"])
     assert (done, said.get("code")) == (1, code)
     assert len(desk.order("review", "list")[1]) == 1
+
+
+def test_a_person_is_shown_what_is_asked_and_answers_by_the_handoff_id(
+    where: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    at = ["--store", f"sqlite:///{where}/handoffs.db"]
+    with Store(where) as store:
+        ask(store, handoff := dispatch(store, "clean"), table="users")
+        assert main(["review", "list", *at]) == 0
+        shown = capsys.readouterr().out
+        assert '"table":"users"' in shown
+        yes = shlex.split(shown.partition("to allow it: ")[2].partition(";")[0])
+        assert main(["review", "resolve", handoff, *yes, *at]) == 0
+        assert status(store, handoff)["status"] != "review"
 
 
 def test_a_supervisor_says_no_for_a_dead_worker(where: Path, later: Later) -> None:
