@@ -20,8 +20,9 @@ from __future__ import annotations
 import signal
 import sqlite3
 import sys
+import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from sidecar.testing import processes as library
@@ -68,6 +69,7 @@ class Stage(theatre.Stage):
         try:
             file.execute("BEGIN IMMEDIATE")  # while this has the lock, nobody else has it
             sidecar.signal(signal.SIGSTOP)
+            _until_stopped(sidecar.pid)
             file.execute("ROLLBACK")
         finally:
             file.close()
@@ -78,6 +80,16 @@ class Stage(theatre.Stage):
         rpc_path = RPC_PATH if module == "agents" else RAW_PATH
         self.processes.append(agent := AgentProcess(name, port, command, self.directory, rpc_path))
         return agent
+
+
+def _until_stopped(pid: int) -> None:
+    """A signal is only on its way when it was sent: a thread that still runs may take the lock."""
+    deadline = time.monotonic() + library.DEADLINE_S
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            while "State:\tT" not in (thread / "status").read_text():
+                assert time.monotonic() < deadline, f"thread {thread.name} does not stop"
+                time.sleep(0.001)
 
 
 @asynccontextmanager
