@@ -76,7 +76,7 @@ class Near:
         Raises:
             StoreUnavailable: nobody answers.
         """
-        why = "no voter is reached" if not task else "no voter of it is reached"
+        why, last = "no voter of it is reached" if task else "no voter is reached", ""
         for _ in self._links:
             link = self.link(task)
             if link is None:
@@ -84,9 +84,9 @@ class Near:
             try:
                 return await ask(link)
             except PeerUnavailable as error:
-                why = str(error)
+                last = f" ({error})"
                 self.leave(link)
-        raise StoreUnavailable(f"{what} cannot be read: {why}", "ask again in a moment")
+        raise StoreUnavailable(f"{what} cannot be read: {why}{last}", "ask again in a moment")
 
     def _place(self, link: PeerLink) -> float:
         return self._order.setdefault(link, random.random())  # noqa: S311 - spreads, hides nothing

@@ -120,6 +120,8 @@ class World:
             # happens that could be broken.
             with suppress(AssertionError):
                 await wait_for(lambda: not self._recovering, FREE_S)
+            with suppress(AssertionError):  # where others are never all back, it is not let off for that
+                await wait_for(lambda: self._recovering.isdisjoint(fault.targets), READY_S)
         # On a busy machine a target may still be on its way back from the fault before.
         free = [name for name in fault.targets if name not in self._recovering]
         hit = [name for name in free if self.processes[name].alive]

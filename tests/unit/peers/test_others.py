@@ -269,3 +269,12 @@ async def test_who_is_lost_while_it_is_asked_is_asked_again_and_the_others_are_n
     lost.silent, lost.has = False, "too"
     assert await others.every("it", lambda peer: cast("Any", peer).tell(), missing=0) == {"v2": "it", "v3": "too"}
     assert (back.asked, lost.asked) == (2, asked + 1)
+
+
+async def test_who_is_cut_off_from_all_voters_does_not_blame_the_last_one_asked() -> None:
+    others, voters = host()
+    for each in voters.values():
+        each.silent = True
+    with pytest.raises(StoreUnavailable, match=r"no voter of it is reached \(v\d is silent\)"):
+        await others.near.ask("it", lambda peer: cast("Any", peer).tell(), TASK)
+    assert all(voters[each].asked for each in KEEPERS)
