@@ -147,10 +147,10 @@ def timestamp_ms(params: Json, field: str) -> int | None:
         A2AFault: InvalidParams.
     """
     text = optional(params, field)
-    if text is None:
+    if params.get(field) is None:  # a time has no empty value, as a text has
         return None
     try:
-        return parse_timestamp(text)
+        return parse_timestamp(text or "")
     except ValueError:
         raise invalid(field, "must be an RFC 3339 timestamp such as 2026-11-29T12:00:00Z") from None
 

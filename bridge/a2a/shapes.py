@@ -278,9 +278,9 @@ def _scalar(name: str, member: Any, kind: Any) -> Any:
 
 
 def _whole(member: Any) -> int | None:
-    # ProtoJSON also takes 5.0 and "5".
+    # ProtoJSON also takes 5.0, "5" and "5.0".
     if type(member) is str:
-        member = int(member) if re.fullmatch("-?[0-9]{1,10}", member) else None
+        member = int(float(member)) if re.fullmatch(r"-?[0-9]{1,10}(\.0+)?", member) else None
     elif type(member) is float and member.is_integer():
         member = int(member)
     return member if type(member) is int and member in _INT32 else None

@@ -2,7 +2,7 @@
 
 Hypothesis writes them, and makes one that fails as short as it can. Every step is asked of both sides and
 compared at once. What takes its time is waited for before the next step, so that no answer depends on who was
-faster. Where the two may differ, and why, stands in ``KNOWN_TO_DIFFER``.
+faster. Where the two may differ, and why, stands in ``differences``.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ import copy
 import itertools
 import re
 import time
-from collections.abc import Callable, Mapping
-from typing import Any, ClassVar, Final, NamedTuple
+from collections.abc import Mapping
+from typing import Any, ClassVar, Final
 
 import httpx
 from hypothesis import reject
@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, multiple, rule
 
 from sidecar.testing.processes import CARD_PATH
+from tests.conformance.differences import KNOWN_TO_DIFFER, is_guessed_at
 from tests.conformance.sides import Side
 from tests.conformance.wire import Binding, Json
 
@@ -45,60 +46,6 @@ _numbers = itertools.count()
 def _some(**fields: Any) -> Json:
     """What has a value."""
     return {name: value for name, value in fields.items() if value is not None}
-
-
-class Difference(NamedTuple):
-    """What is answered differently on purpose.
-
-    Attributes:
-        why: the reason.
-        fits: whether it is that, by operation, parameters and both answers.
-    """
-
-    why: str
-    fits: Callable[[str, Json, Any, Any], bool]
-
-
-def _without_secrets(config: Any) -> Any:
-    if not isinstance(config, dict):
-        return config
-    if "configs" in config:
-        return {**config, "configs": [_without_secrets(each) for each in config["configs"]]}
-    scheme = {"scheme": config["authentication"]["scheme"]} if "authentication" in config else None
-    return _some(**{**config, "token": None, "authentication": scheme})
-
-
-def _refused(answer: Any) -> bool:
-    return isinstance(answer, tuple) and answer[1] == 400 and answer[-1] in ("INVALID_PARAMS", "INVALID_REQUEST")
-
-
-KNOWN_TO_DIFFER: Final = (
-    Difference(
-        "over HTTP+JSON, 400 has two reasons for what does not fit: which, depends on who looks at what first",
-        lambda _operation, _params, agent, sidecar: _refused(agent) and _refused(sidecar),
-    ),
-    Difference(
-        "a sidecar does not show the secrets of a webhook again: who may read a task need not know them",
-        lambda operation, _, agent, sidecar: "Push" in operation and _without_secrets(agent) == sidecar,
-    ),
-    Difference(
-        "a flag in a query that is neither true nor false is refused; the SDK's server takes it for no flag",
-        lambda operation, params, _, sidecar: (
-            operation == "ListTasks"
-            and not isinstance(params.get("includeArtifacts"), bool | None)
-            and _refused(sidecar)
-        ),
-    ),
-    Difference(
-        "a state that there is not is refused; the SDK's server lists as if none had been named",
-        lambda operation, params, _, sidecar: (
-            operation == "ListTasks"
-            and params.get("status") not in STATES
-            and isinstance(sidecar, tuple)
-            and sidecar[-1] == "INVALID_PARAMS"
-        ),
-    ),
-)
 
 
 class Program(RuleBasedStateMachine):
@@ -247,7 +194,13 @@ class Program(RuleBasedStateMachine):
         value = data.draw(ODD)
         if binding != "JSONRPC" and place in (("id",), ("taskId",)) and not re.fullmatch("[a-z1]+", str(value)):
             return  # it stands in the path, which would be another one
-        self.ask(binding, operation, replaced(params, place, value), frames_max=1)
+        params = replaced(params, place, value)
+        if operation == "SendMessage" and is_guessed_at(params):
+            # The agent is not asked: the task that it may make would stand in all its later lists.
+            answer = self.sides[1].ask(binding, operation, params)
+            assert answer[-1] in ("INVALID_PARAMS", "INVALID_REQUEST"), answer
+        else:
+            self.ask(binding, operation, params, frames_max=1)
 
     def proper(self, task: str) -> list[tuple[str, Json]]:
         """Requests, one for each operation, with all their members."""

@@ -77,9 +77,7 @@ class Side:
             return value
         if TIME.fullmatch(value):
             return "<time>"
-        if MADE_ID.fullmatch(value):
-            return self._names.setdefault(value, f"<{len(self._names) + 1}>")
-        return value
+        return MADE_ID.sub(lambda made: self._names.setdefault(made[0], f"<{len(self._names) + 1}>"), value)
 
     def _meant(self, value: Any) -> Any:
         if isinstance(value, dict):

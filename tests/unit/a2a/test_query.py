@@ -32,6 +32,7 @@ def theirs(operation: str, query: str) -> Any:
     [
         ("GetTask", ""),
         ("GetTask", "historyLength=0"),
+        ("GetTask", "historyLength=5.0"),
         ("GetTask", "historyLength=-1&unknown=1&history_length=5"),
         ("GetTask", "historyLength=1&historyLength=2"),
         ("ListTasks", "contextId=a%20b%2Fc+d&pageToken=&pageSize=100"),

@@ -97,6 +97,7 @@ def test_list_queries() -> None:
         {"status": 99},
         {"historyLength": -1},
         {"statusTimestampAfter": "yesterday"},
+        {"statusTimestampAfter": ""},
         {"contextId": 5},
         {"includeArtifacts": "yes"},
         {"pageToken": "!"},
