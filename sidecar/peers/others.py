@@ -84,10 +84,11 @@ class Others:
         clock = asyncio.get_running_loop().time
         until = clock() + BACK_S
         while True:
-            said = [*self._mine]
-            found = await self._first(task, self.near.reached(task), ask, said, NEXT_S)
+            said, keepers = [*self._mine], self.near.reached(task)
+            found = await self._first(task, keepers, ask, said, NEXT_S)
             if found is None and not self._told(task, said):
-                more = [link for link in self._links if link.connected and link.voter and link.voter not in said]
+                asked = {*said, *(link.voter for link in keepers)}  # a silent one is not waited for twice
+                more = [link for link in self._links if link.connected and link.voter and link.voter not in asked]
                 found = await self._first(task, more, ask, said, 0.0)
             if found is not None or self._told(task, said):
                 return found

@@ -278,3 +278,13 @@ async def test_who_is_cut_off_from_all_voters_does_not_blame_the_last_one_asked(
     with pytest.raises(StoreUnavailable, match=r"no voter of it is reached \(v\d is silent\)"):
         await others.near.ask("it", lambda peer: cast("Any", peer).tell(), TASK)
     assert all(voters[each].asked for each in KEEPERS)
+
+
+async def test_a_silent_voter_is_not_waited_for_twice_in_one_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each wait is two seconds, of the five that a stock client has."""
+    monkeypatch.setattr(module, "BACK_S", 0.0)
+    others, voters = host(members=IDS[:3])
+    voters["v2"].silent, voters["v3"].connected = True, False
+    with pytest.raises(StoreUnavailable, match="2 of 3 voters do not answer"):
+        await find(others)
+    assert voters["v2"].asked == 1
