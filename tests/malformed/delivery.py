@@ -117,7 +117,7 @@ def chunked(request: bytes, dice: Random, *, bad: bool) -> bytes:
             b"zz\r\n",
             b"-1\r\n\r\n",
             b"fffffffffffffffff\r\n",
-            b"5\r\nx\r\n",
+            b"5\r\nx\r\nzzzz",  # too short, and what follows cannot make a chunk of it
             b"\r\n",
             b"1\nx\n",
             b"0x1\r\nx\r\n",

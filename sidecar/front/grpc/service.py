@@ -187,7 +187,10 @@ class Service:
         found: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         async def working() -> None:
-            found.set_result(await work)
+            try:
+                found.set_result(await work)
+            except grpc.aio.InternalError:  # a write to who has hung up fails before the call is cancelled
+                raise asyncio.CancelledError from None
 
         outcome = Outcome.DONE
         try:

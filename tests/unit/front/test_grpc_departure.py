@@ -1,0 +1,22 @@
+"""A gRPC client that hangs up while it is written to has left; that is no fault of the sidecar."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import Mock
+
+import grpc
+import pytest
+
+from sidecar.front.attend import Attendance
+from sidecar.front.grpc.service import Service
+
+
+async def test_a_write_that_fails_before_the_call_is_cancelled_is_a_departure() -> None:
+    async def write() -> None:
+        raise grpc.aio.InternalError
+
+    service = Mock(_attendance=Attendance())
+    with pytest.raises(asyncio.CancelledError):
+        await Service._attended(service, "front.streams", write())
+    service._observer.count.assert_called_once_with("front.streams", outcome="client_left")
