@@ -97,6 +97,9 @@ class Heard:
         at = self.now_ms() - age_ms
         if known is None or known.heard_ms < at:
             self._note(card, at)
+        elif age_ms >= self.ttl_ms + self.margin_ms:
+            # An earlier answer that was long on its way has made it look younger, and this is told only once.
+            known.heard_ms = at
         known = self._known.get(card.session)
         if released and known is not None and not known.released:
             known.released = True

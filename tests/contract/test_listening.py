@@ -137,6 +137,18 @@ def test_what_was_told_goes_on_to_be_so_while_news_would_come(clock: Clock) -> N
     assert [row.age_ms for row in heard.rows()] == [500 + 100 * TTL]
 
 
+def test_who_is_said_to_be_gone_is_so_however_late_an_earlier_answer_came(clock: Clock) -> None:
+    heard, far = Heard(clock, TTL, MARGIN), SessionCard("far", "s1", 4)
+    clock.ms += 80  # on its way
+    heard.told(far, 0)
+    clock.ms += TTL + MARGIN - 80
+    heard.told(far, TTL + MARGIN)
+    heard.stands(told=True)
+    assert heard.card("s1") is None
+    heard.told(far, 0)
+    assert heard.card("s1") == far, "it was heard of again"
+
+
 # What is told.
 
 
