@@ -83,6 +83,20 @@ def patience_s(hand: Hand, circle: Circle) -> float:
     return max(circle.candidacy_s, SLOW_S) if there else circle.candidacy_s
 
 
+def outvoted(hand: Hand, circle: Circle) -> bool:
+    """Whether only a voter that is away could still grant this fence, where a higher one can do without it.
+
+    Then it is over. Two who want a dead host's handoff may have one of the two other votes each: both would wait
+    for the dead host to decide.
+    """
+    sets, fenced, reached = hand.proposer.sets, hand.standing.fenced, circle.reached()
+    asks = hand.proposer.stage in (Stage.ASKING, Stage.CLAIMING)
+    left = [voter for voter in reached if voter not in fenced]
+    if asks and has_majority(sets, [*reached]) and not has_majority(sets, left):
+        hand.drop(hand.standing.refusal("fenced", max(fenced.values())))
+    return hand.lost is not None
+
+
 def in_vain(hand: Hand) -> bool:
     """Whether no claim is to be made: only a new journal was wanted and there is one. Then it is over."""
     heard = hand.standing.tip

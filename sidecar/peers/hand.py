@@ -29,7 +29,7 @@ from bridge.proposer import Proposer, Stage
 from bridge.quorum import Append, Appended, Granted, Refusal, Refused
 from bridge.voterset import Voters
 from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.peers.candidacy import patience_s
+from sidecar.peers.candidacy import outvoted, patience_s
 from sidecar.peers.circle import Circle
 from sidecar.peers.offered import acknowledged, new_part
 from sidecar.peers.parting import Parting
@@ -262,6 +262,8 @@ class Hand:
     def _tick(self) -> None:
         self._timer = None
         now, stage = self._loop.time(), self.proposer.stage
+        if stage in _CANDIDATE and outvoted(self, self._circle):
+            return
         if stage in _CANDIDATE and now - self._moved_at > patience_s(self, self._circle):
             if self.standing.held:
                 self.drop(self.standing.refusal("held", self.fence))

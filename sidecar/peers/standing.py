@@ -27,7 +27,7 @@ class Standing:
 
     Attributes:
         opened: position of the fence's own ``claimed``; 0 before it is written.
-        fenced: some voter has promised more, and takes nothing under this fence any more.
+        fenced: the voters that have promised more, and what: they take nothing under this fence any more.
         held: some voter says that somebody living owns the handoff. With the others silent that is all there is to
             know, and whoever wants something of it has to leave it for him or for the next one.
         given_up: the owner has written ``orphaned`` or ``resolved``: others may have it before it hears that this
@@ -37,7 +37,8 @@ class Standing:
 
     def __init__(self, task: str, now_ms: int) -> None:
         self.opened = 0
-        self.fenced = self.held = self.given_up = False
+        self.fenced: dict[str, Fence] = {}
+        self.held = self.given_up = False
         self.tip: Granted | Refused | None = None
         self._task = task
         self._proven_ms: dict[str, int] = {}
@@ -61,7 +62,8 @@ class Standing:
         if self.tip is None or (answer.tip.fence, answer.tip.seq) > (self.tip.tip.fence, self.tip.tip.seq):
             self.tip = answer
         if isinstance(answer, Refused):
-            self.fenced |= answer.reason is Refusal.FENCED
+            if answer.reason is Refusal.FENCED:
+                self.fenced[voter] = answer.promised
             self.held |= answer.reason is Refusal.HELD
 
     def acked(self, voter: str) -> int:

@@ -37,7 +37,7 @@ from sidecar.runtime.errands import Errands
 from sidecar.runtime.facts import Facts
 from sidecar.runtime.mail import Mail
 from sidecar.runtime.node import Node
-from sidecar.runtime.orphans import Orphans
+from sidecar.runtime.orphans import Orphans, own_share_first
 from sidecar.runtime.owner import Owner
 from sidecar.runtime.ownership import Known, Ownership
 from sidecar.runtime.requests import Ask, Request
@@ -171,9 +171,9 @@ class Supervisor:
         mine = now - self._own_at > SWEEP_OWN_S
         self._own_at = now if mine else self._own_at
         but_of = living - {node.session} if mine else living
-        for row in await node.store.handoffs_at_work(but_of, promised=node.session):
-            if not self._claimable(row, living):
-                continue
+        at_work = await node.store.handoffs_at_work(but_of, promised=node.session)
+        claimable = [row for row in at_work if self._claimable(row, living)]
+        for row in own_share_first(claimable, [each.name for each in fit], node.name):
             orphans.add(row.task)
             orphaned_ms = self._orphans.waited_ms(row, now)
             if stands_by and row.task not in mailed and orphaned_ms < LEFT_TO_OTHERS_MS and self._others_may(row):

@@ -107,3 +107,17 @@ async def test_a_living_holder_keeps_nobody_from_learning_that_it_has_ended(clus
     late.log = await late.quorum.read(TASK, 0, 100)
     assert isinstance(await late.write(Kind.CLAIMED), Appended)
     assert await cluster.agree(5) == late.log
+
+
+@pytest.mark.parametrize("dead", [True, False])
+async def test_a_split_vote_waits_for_a_slow_voter_and_not_for_a_dead_one(cluster: Cluster, dead: bool) -> None:
+    await cluster.locals[1].claim(Claim(TASK, Fence(5, "rival"), "rival"))
+    candidate = cluster.sidecar("b")
+    candidate.circle.reached = lambda: cluster.names[:2] if dead else cluster.names
+    candidate.wires[2].dead, candidate.wires[2].delay_s = dead, (0.3, 0.3)
+    answer = await candidate.claim(2)
+    if dead:
+        assert isinstance(answer, Refused)
+        assert (answer.reason, answer.promised.n) == (Refusal.FENCED, 5)
+    else:
+        assert isinstance(answer, Granted)

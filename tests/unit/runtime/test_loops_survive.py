@@ -95,7 +95,7 @@ async def test_case_21_what_this_session_owns_is_looked_at_again_soon_after_a_lo
         return []
 
     world: Any = World()
-    session = SimpleNamespace(session="s", ready=True, draining=False, group="")
+    session = SimpleNamespace(session="s", name="s", ready=True, draining=False, group="")
     world.alive = lambda _: [session]
     world.store = SimpleNamespace(
         sessions=SimpleNamespace(list=nothing), inbox_waiting=nothing, handoffs_at_work=at_work, step_back=list
