@@ -162,12 +162,14 @@ class Intake:
 def _sent(task: str, after: int, before: HandoffRow, key: MessageKey, row: KeyRow, *, attached: bool) -> Sent:
     """A later message that stands behind a position; or (0) behind one that nobody knows yet.
 
-    Then it stands somewhere after what was there before it. A client that was shown that once more would answer
-    the same question twice.
+    Then it is looked for by its id: a client that was shown what came before would answer the same question twice.
+    An earlier try may have put it among what a voter has already, so the search begins at the start; only where
+    the id was used before, behind what is committed.
     """
     if after:
         return Sent(task, after, attached, key.message_id, row)
-    return Sent(task, before.voter.tip.seq, attached, key.message_id, row, since=key.message_id)
+    start = before.voter.committed if row.generation else 0
+    return Sent(task, start, attached, key.message_id, row, since=key.message_id)
 
 
 async def _hashed(hash_of: Callable[[Any], str], value: Any, size: int) -> str:

@@ -132,7 +132,7 @@ class RuntimeTasks:
         await self._node.store.in_reach(task_id)
         # From before the owner is told: it may have ended the task by the time that this sidecar looks.
         row = await self._node.store.handoff_row(task_id)
-        after = row.voter.tip.seq if row else 0
+        after = row.voter.committed if row else 0  # its end may be written, and not yet committed
         body = {"by": caller.principal, "metadata": params.get("metadata") or {}, **kept(self._node, headers)}
         if not await self._ownership.cancel(task_id, body):
             await self._ended_elsewhere(task_id, after)
