@@ -224,6 +224,25 @@ def rank(standbys: Sequence[str], task_id: str) -> list[str]:
     return sorted(standbys, key=lambda name: (sha256(f"{task_id}\0{name}".encode()).digest(), name))
 
 
+def own_share_first(tasks: Sequence[str], standbys: Sequence[str], name: str) -> list[str]:
+    """The order in which one standby looks at orphans: its share, then those of the others from their far end.
+
+    A dead host's handoffs take longer than any standby waits for another. In one order for all, they would
+    contend for each.
+
+    Args:
+        tasks: ids of what can be claimed.
+        standbys: names of the sidecars that could run it.
+        name: of the one that looks.
+    """
+    if name not in standbys:
+        return [*tasks]
+    place = {task: rank(standbys, task).index(name) for task in tasks}
+    own = sorted(task for task in tasks if not place[task])
+    others = [task for task in tasks if place[task]]
+    return own + sorted(others, key=lambda task: (-place[task], task), reverse=True)
+
+
 def my_delay_ms(rank: int, stagger_ms: int = STAGGER_MS) -> int:
     """How long the standby at this rank leaves a claimable handoff to those before it."""
     return rank * stagger_ms

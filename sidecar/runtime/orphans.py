@@ -6,30 +6,10 @@ anybody could know that it is so.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 
-from bridge.recovery import rank
 from sidecar.runtime.claims import untold
 from sidecar.store import HandoffRow
-
-
-def own_share_first(rows: Sequence[HandoffRow], standbys: Sequence[str], name: str) -> list[HandoffRow]:
-    """The order in which one standby looks at orphans: its share, then those of the others from their far end.
-
-    A dead host's handoffs take longer than any standby waits for another. In one order for all, they would
-    contend for each.
-
-    Args:
-        rows: what can be claimed.
-        standbys: names of the sidecars that could run it.
-        name: of the one that looks.
-    """
-    if name not in standbys:
-        return [*rows]
-    place = {row.task: rank(standbys, row.task).index(name) for row in rows}
-    own = sorted((row for row in rows if not place[row.task]), key=lambda row: row.task)
-    others = [row for row in rows if place[row.task]]
-    return own + sorted(others, key=lambda row: (-place[row.task], row.task), reverse=True)
 
 
 class Orphans:

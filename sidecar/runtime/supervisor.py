@@ -27,6 +27,7 @@ from bridge.recovery import (
     Review,
     Wait,
     decide,
+    own_share_first,
 )
 from bridge.states import FINAL, State
 from sidecar.errors import StoreError
@@ -37,7 +38,7 @@ from sidecar.runtime.errands import Errands
 from sidecar.runtime.facts import Facts
 from sidecar.runtime.mail import Mail
 from sidecar.runtime.node import Node
-from sidecar.runtime.orphans import Orphans, own_share_first
+from sidecar.runtime.orphans import Orphans
 from sidecar.runtime.owner import Owner
 from sidecar.runtime.ownership import Known, Ownership
 from sidecar.runtime.requests import Ask, Request
@@ -172,8 +173,9 @@ class Supervisor:
         self._own_at = now if mine else self._own_at
         but_of = living - {node.session} if mine else living
         at_work = await node.store.handoffs_at_work(but_of, promised=node.session)
-        claimable = [row for row in at_work if self._claimable(row, living)]
-        for row in own_share_first(claimable, [each.name for each in fit], node.name):
+        claimable = {row.task: row for row in at_work if self._claimable(row, living)}
+        for task in own_share_first([*claimable], [each.name for each in fit], node.name):
+            row = claimable[task]
             orphans.add(row.task)
             orphaned_ms = self._orphans.waited_ms(row, now)
             if stands_by and row.task not in mailed and orphaned_ms < LEFT_TO_OTHERS_MS and self._others_may(row):

@@ -22,6 +22,7 @@ from bridge.recovery import (
     after_end,
     decide,
     my_delay_ms,
+    own_share_first,
     rank,
 )
 from bridge.states import FINAL, State
@@ -199,3 +200,11 @@ def test_nothing_is_to_be_done_for_what_is_not_there_or_has_ended(state: State) 
     none = Handoff.absent(TASK)
     none.state = state
     assert decide(none, NORTH) == Wait(state.value)
+
+
+def test_two_standbys_work_towards_each_other_and_leave_nothing_out() -> None:
+    tasks = [f"t{n}" for n in range(100)]
+    first, second = (own_share_first(tasks, ["a", "b"], name) for name in "ab")
+    assert sorted(first) == sorted(tasks)
+    assert first == second[::-1]
+    assert own_share_first(tasks, ["a", "b"], "gateway") == tasks
