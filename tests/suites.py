@@ -2,7 +2,8 @@
 
 Budgets are generous, but machines differ, are noisy, and share their cores: a suite that took longer is told of,
 so that whoever made it slow sees it before everybody waits; one that takes six times as long is stopped.
-What comes behind a suite that failed is run all the same: one run tells everything that is wrong.
+What comes behind a suite that failed is run all the same: one run tells everything that is wrong, and says at
+its end once more where each test failed: of a long log often no more is kept. Reports (JUnit) are in build/tests.
 
     .venv/bin/python tests/suites.py            all suites
     .venv/bin/python tests/suites.py unit       some of them
@@ -11,13 +12,17 @@ What comes behind a suite that failed is run all the same: one run tells everyth
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import time
 from pathlib import Path
 from typing import NamedTuple
+from xml.etree import ElementTree as ET
 
 ROOT = Path(__file__).resolve().parent.parent
+REPORTS = ROOT / "build" / "tests"
+LINES_RETOLD = 20
 
 
 class Suite(NamedTuple):
@@ -77,14 +82,29 @@ def main(names: list[str]) -> int:
         sys.stdout.flush()
         if wrong:
             failed.append(suite.name)
+    retold = [line for name in failed for line in failures(REPORTS / f"{name}.xml")]
     verdict = f"failed: {', '.join(failed)}" if failed else "every suite passed:"
-    sys.stdout.write("\n".join(["", verdict, *lines, ""]))
+    sys.stdout.write("\n".join(["", verdict, *lines, *retold, ""]))
     return int(bool(failed))
+
+
+def failures(report: Path) -> list[str]:
+    """Of each test that failed by a JUnit report: its name, the lines that it stood in, and the error."""
+    if not report.exists():  # its suite was stopped
+        return []
+    lines = []
+    for case in ET.parse(report).iter("testcase"):
+        for fault in (*case.iter("failure"), *case.iter("error")):
+            trace = re.findall(r"^(?:[E>] |\S+\.py:\d+:).{0,300}", fault.text or "", re.MULTILINE)
+            lines += ["", f"{case.get('classname')}::{case.get('name')}", *trace[-LINES_RETOLD:]]
+    return lines
 
 
 def run(suite: Suite) -> tuple[str, str]:
     """Run one suite; what is told of it, and what was wrong, if anything."""
-    command = [sys.executable, "-m", "pytest", "-q", f"tests/{suite.name}", *suite.options]
+    report = REPORTS / f"{suite.name}.xml"
+    report.unlink(missing_ok=True)
+    command = [sys.executable, "-m", "pytest", "-q", f"tests/{suite.name}", f"--junitxml={report}", *suite.options]
     begin = time.monotonic()
     # Hundreds of sidecars start in these tests: each would compile everything where Python may not keep it.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
