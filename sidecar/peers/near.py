@@ -8,6 +8,7 @@ and a sidecar that goes on asking a voter which does not answer.
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import TypeVar
@@ -19,6 +20,8 @@ from sidecar.peers.link import PeerLink
 T = TypeVar("T")
 
 ELSEWHERE_KEPT = 10_000
+SLOW_S = 0.75
+"""Then the next voter is asked too: longer than a trip round the world, and twice is far from a client's 5 s."""
 
 
 class Near:
@@ -71,21 +74,34 @@ class Near:
                 del self._elsewhere[next(iter(self._elsewhere))]
 
     async def ask(self, what: str, ask: Callable[[PeerLink], Awaitable[T]], task: str = "") -> T:
-        """The answer of the voter that is asked, or of another one where that is silent.
+        """The answer of the voter that is asked, or of another one where that is silent or slow.
 
         Raises:
             StoreUnavailable: nobody answers.
         """
         why, last = "no voter of it is reached" if task else "no voter is reached", ""
-        for _ in self._links:
-            link = self.link(task)
-            if link is None:
-                break
-            try:
-                return await ask(link)
-            except PeerUnavailable as error:
-                last = f" ({error})"
-                self.leave(link)
+        tried: set[PeerLink] = set()
+        asked: dict[asyncio.Future[T], PeerLink] = {}
+        try:
+            while (link := next((each for each in self.reached(task) if each not in tried), None)) or asked:
+                if link is not None:
+                    tried.add(link)
+                    asked[asyncio.ensure_future(ask(link))] = link
+                done, _ = await asyncio.wait(asked, timeout=SLOW_S, return_when=asyncio.FIRST_COMPLETED)
+                for answer in done:
+                    link = asked.pop(answer)
+                    try:
+                        found = answer.result()
+                    except PeerUnavailable as error:
+                        last = f" ({error})"
+                        self.leave(link)
+                        continue
+                    for slower in asked.values():
+                        self.leave(slower, to=link)
+                    return found
+        finally:
+            for answer in asked:
+                answer.cancel()
         raise StoreUnavailable(f"{what} cannot be read: {why}{last}", "ask again in a moment")
 
     def _place(self, link: PeerLink) -> float:

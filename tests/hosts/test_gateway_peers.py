@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 from functools import partial
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 from bridge.jsontext import parse
 from tests.hosts.peers import cluster, verify
+from tests.hosts.test_join import joined_gateway
 from tests.integration.stage import AgentProcess, SidecarProcess, Stage, wait_for
 from tests.integration.test_followups import asked
 from tests.integration.test_takeover import as_if_nothing_had_happened, steps, whole
@@ -81,3 +83,16 @@ async def test_what_a_client_does_at_a_gateway_reaches_the_owner(stage: Stage) -
     passed = await stage.web.get(f"{gateway.url}/their/own/page?x=1")
     assert (passed.status_code, passed.text) == (404, "Not Found")  # the agents' own words
     await verify(stage, everyone)
+
+
+async def test_a_gateway_lists_in_time_whichever_two_voters_stand_still(stage: Stage) -> None:
+    hosts = cluster(stage, [stage.agent("long") for _ in range(3)])
+    gateways = [joined_gateway(stage, hosts, f"gate-{number}") for number in range(2)]  # each has its own order
+    await stage.ready()
+    seen = stage.send(hosts[0], "steps=12 pace=0.01 hold=6")
+    await seen.at_least(5)
+    for each in hosts[1:]:
+        each.signal(signal.SIGSTOP)
+    async with asyncio.timeout(4):
+        answers = await asyncio.gather(*(stage.rpc(each, "ListTasks", {}) for each in gateways))
+    assert [[task["id"] for task in each["tasks"]] for each in answers] == [[seen.task_id]] * 2

@@ -1,0 +1,35 @@
+"""The voter that is asked may stand still, with its connection open."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, cast
+
+from sidecar.errors import PeerUnavailable
+from tests.unit.peers.test_others import TASK, Voter, host
+
+
+async def test_two_voters_that_stand_still_do_not_use_up_a_clients_patience() -> None:
+    others, _ = host()
+    first, second, third = [cast("Voter", each) for each in others.near.reached(TASK)]
+    first.slow, second.slow, third.has = True, True, "it"
+    async with asyncio.timeout(4):
+        for _ in range(3):
+            assert await others.near.ask("it", lambda peer: cast("Any", peer).tell(), TASK) == "it"
+    assert (first.asked, second.asked, third.asked) == (1, 1, 3)
+
+
+async def test_a_slow_voter_is_heard_where_no_other_answers() -> None:
+    others, _ = host()
+    first, *rest = [cast("Voter", each) for each in others.near.reached(TASK)]
+    all_asked = asyncio.Event()
+
+    async def ask(peer: Any) -> str:
+        if peer is rest[-1]:
+            all_asked.set()
+        if peer is not first:
+            raise PeerUnavailable("it is away")
+        await all_asked.wait()
+        return "it"
+
+    assert await asyncio.wait_for(others.near.ask("it", ask, TASK), 4) == "it"
