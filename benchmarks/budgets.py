@@ -102,7 +102,7 @@ BUDGETS = (
            lambda f: max(f.samples("writers.longest", "8 writers"), default=None)),
     *(_beside(call) for call in CALLS),
     *(_flat(call, "long", "short", "many of its handoff before it") for call in CALLS if "checkpoint" in call),
-    *(_flat(call, "many", "new", "many handoffs beside it") for call in CALLS),
+    *(_flat(call, "many", "few", "many handoffs beside it") for call in CALLS),
 )  # fmt: skip
 """Where something is to cost nothing, its budget is what the noise of a measurement comes to."""
 

@@ -35,7 +35,7 @@ class Side:
         other.figures = self.figures
         return other
 
-    def dispatch(self, _=None):
+    def dispatch(self):
         self._count += 1
         inputs = {"target": 50, "number": [time.time_ns(), self._count]}
         return self.dhp.dispatch(self.store, "count", inputs, SCHEMA, BUDGET)
@@ -54,10 +54,10 @@ class Side:
     def timed(self, name, call, items):
         """Calls a second, and what each costs of a processor."""
         items, cpu, began = [*items], time.process_time(), time.perf_counter()
-        results = [call(item) for item in items]
+        for item in items:
+            call(item)
         took, spent = time.perf_counter() - began, time.process_time() - cpu
         self.figures[name + ".rate"], self.figures[name + ".cpu"] = len(items) / took, spent / len(items) * 1e6
-        return results
 
     def timed_in_turn(self, calls, items):
         """The same of calls by name that are made in turn: what the machine does besides meets all of them."""
@@ -89,22 +89,24 @@ def bare(side, calls):
     connection.close()
 
 
-def one(side, given, where="new."):
-    """One worker: a handoff's three calls, then checkpoints, beside whatever the store has."""
+def life(side, given):
+    """What one worker does, as (name, call, how often): a handoff's three calls, then checkpoints."""
     side.warm()
-    handoffs = side.timed(where + "dispatch", side.dispatch, range(given["handoffs"]))
-    claimed = side.timed(where + "claim", side.claim, handoffs)
-    side.timed(where + "complete", lambda work: work.complete({"counted": 1}), claimed)
+    handoffs, claimed = [], []
+    yield "dispatch", lambda _: handoffs.append(side.dispatch()), given["handoffs"]
+    yield "claim", lambda number: claimed.append(side.claim(handoffs[number])), given["handoffs"]
+    yield "complete", lambda number: claimed[number].complete({"counted": 1}), given["handoffs"]
     for size in given["sizes"]:
         work = side.claim()
         write = lambda number, size=size: work.checkpoint(state(size, number))  # noqa: B023, E731
-        side.timed(f"{where}checkpoint.{size}", write, range(given["checkpoints"]))
+        yield f"checkpoint.{size}", write, given["checkpoints"]
 
 
 def alone(side, given):
-    """``one`` on a store that has nothing else, after the floor under it."""
+    """``life`` on a store that has nothing else, after the floor under it."""
     bare(side, given["handoffs"])
-    one(side, given)
+    for name, call, count in life(side, given):
+        side.timed(f"new.{name}", call, range(count))
 
 
 def fill(side, given):
@@ -129,7 +131,7 @@ def fill(side, given):
 
 
 def grown(side, given):
-    """Checkpoints where ``fill`` has made many, in turn with those at a new store; then the same as ``one``."""
+    """Checkpoints where ``fill`` has made many, in turn with those at a new store; then ``life``, likewise."""
     for size, handoff in given["filled"].items():
         long, short = side.beside(f"long-{size}"), side.beside(f"short-{size}")
         owned = {"long": long.claim(handoff), "short": short.claim()}
@@ -143,7 +145,9 @@ def grown(side, given):
             for call in calls.values():
                 call(number)
         side.timed_in_turn(calls, range(given["few"]))
-    one(side.beside("many"), given, "many.")
+    lives = life(side.beside("many"), given), life(side.beside("few"), given)
+    for (name, many, count), (_, few, _) in zip(*lives, strict=True):
+        side.timed_in_turn({f"many.{name}": many, f"few.{name}": few}, range(count))
 
 
 def several(side, given):

@@ -41,6 +41,7 @@ WHERE = {
     "long": ", after {:,} others of its handoff",
     "short": ", in turn with those on a new handoff",
     "many": ", beside {:,} handoffs",
+    "few": ", in turn with those at a new store",
 }
 _SIDE = Path(__file__).with_name("worker_side.py")
 _VERSION = "from importlib.metadata import version; print(version('dhp-protocol'))"

@@ -14,7 +14,7 @@ from tests.tour.test_benchmarks import measures
 ONE = {f"{call}.{unit}" for call in workers.CALLS for unit in ("rate", "cpu")}
 GROUPS = {
     "calls": {f"worker.new.{name}" for name in ONE} | {"worker.new.bare.rate", "worker.new.bare.cpu"},
-    "grown": {f"worker.many.{name}" for name in ONE}
+    "grown": {f"worker.{where}.{name}" for where in ("many", "few") for name in ONE}
     | {
         f"worker.{where}.checkpoint.{size}.{unit}"
         for where in ("long", "short")
