@@ -6,7 +6,9 @@ Only what was started here is ever signalled. This file must not know what the p
 from __future__ import annotations
 
 import asyncio
+import functools
 import inspect
+import itertools
 import os
 import random
 import signal
@@ -15,7 +17,7 @@ import subprocess
 import sys
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, ClassVar, Protocol
@@ -25,6 +27,7 @@ import httpx
 DEADLINE_S = 30.0
 """When something is taken for a hang: how fast it has to be is for the test to say."""
 CARD_PATH = "/.well-known/agent-card.json"
+PORTS = range(12_000, 32_000)
 PORTS_KEPT = 64
 
 _kept: deque[socket.socket] = deque()
@@ -58,10 +61,12 @@ def free_port() -> int:
     """A port that nobody listens on, below those that the kernel gives to clients.
 
     Whoever is started again on it finds it as it was left. Until its user listens, its number is kept from every
-    other process that asks here, by a UDP socket of the same number.
+    other process that asks here, by a UDP socket of the same number. This process gets a number again only after
+    all others: gRPC's channels to one address share their connection, so a new channel would be told at once that
+    an old one was refused there.
     """
     while True:
-        port = random.randrange(12_000, 32_000)  # noqa: S311 - not a secret
+        port = next(_ports())
         kept = socket.socket(type=socket.SOCK_DGRAM)
         with socket.socket() as probe, suppress(OSError):
             kept.bind(("127.0.0.1", port))
@@ -71,6 +76,12 @@ def free_port() -> int:
                 _kept.popleft().close()
             return port
         kept.close()
+
+
+@functools.cache
+def _ports() -> Iterator[int]:
+    # Not by the module's generator: tests seed that, and processes would try the same numbers in step.
+    return itertools.cycle(random.Random().sample(PORTS, len(PORTS)))  # noqa: S311 - not a secret
 
 
 class Running(Protocol):

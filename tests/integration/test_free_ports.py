@@ -1,0 +1,19 @@
+"""Ports for tests: a test finds nothing at its port that an earlier one has left there."""
+
+from __future__ import annotations
+
+import random
+
+from sidecar.testing import free_port
+
+
+def test_a_process_is_not_given_a_port_twice() -> None:
+    """A gRPC channel that was refused at a port fails those that are made for it later, whoever listens then."""
+    ports = [free_port() for _ in range(2000)]
+    assert len(set(ports)) == len(ports)
+
+
+def test_ports_owe_nothing_to_the_seed_of_a_test() -> None:
+    before = random.getstate()
+    free_port()
+    assert random.getstate() == before
