@@ -46,7 +46,7 @@ lint: $(READY) ## format, lint, types and import contracts; changes nothing
 format: $(READY) ## write the sources as the formatter wants them, and what pages draw from tables
 	@$(BIN)/ruff format $(SOURCES)
 	@$(BIN)/ruff check --fix $(SOURCES)
-	@$(BIN)/python -m tests.architecture.readme
+	@$(BIN)/python -m tests.architecture.options_table
 	@$(BIN)/python -m tests.architecture.drawings
 
 lock: $(READY) ## write the lock files from pyproject.toml; newer releases with ARGS=--upgrade

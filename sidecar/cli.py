@@ -248,7 +248,7 @@ def _run_parser(commands: argparse._SubParsersAction[Parser]) -> None:
         epilog="every option can also be a variable (--control-port is DHP_SIDECAR_CONTROL_PORT) or a key of the\n"
         "file that --config names; a flag wins over a variable, a variable over the file.\n\n"
         f"options without a flag (a.b_c is DHP_SIDECAR_A__B_C, or b_c in the file's table [a]):\n{knobs}\n\n"
-        "README.md says of each what smaller and larger values cost.",
+        "docs/options.md says of each what smaller and larger values cost.",
     )  # fmt: skip
     for row in OPTIONS:
         if row.flag:

@@ -1,7 +1,7 @@
 """The one table of options: every setting, its default, its formula and what either direction costs.
 
 The dataclasses below *are* the table: flags, ``DHP_SIDECAR_*`` variables, keys of the TOML file, ``--help`` and
-the README's list all come from it. Flag over variable over file over default. Nothing else of the product reads
+docs/options.md all come from it. Flag over variable over file over default. Nothing else of the product reads
 the environment. The failure it prevents: two places that disagree about what a setting is called or defaults to.
 """
 

@@ -43,7 +43,7 @@ class Option:
         shape: ``text``, ``url``, ``urls``, ``address``, ``port`` or ``store``: what the value must look like.
         at_least: the smallest number that makes sense.
         alias: a second, shorter name (``agent`` for ``agent.url``).
-        shown: how help and README write a default that is found out at run time.
+        shown: how help and docs write a default that is found out at run time.
         in_file: False for what only a flag or a variable can say.
         secret: never shown, not even in a traceback.
     """

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import re
-import textwrap
 import tomllib
 
 import pytest
@@ -14,20 +13,22 @@ from bridge.a2a import extension
 from bridge.a2a.extension import URI
 from sidecar.cli import COMMANDS, build
 from sidecar.config import OPTIONS
-from tests.architecture.readme import README, with_table
+from tests.architecture import options_table
 from tests.architecture.sources import ROOT
 from tests.suites import SUITES
 
-TEXT = README.read_text(encoding="utf-8")
+GUIDES = ("README.md", *(f"docs/{name}.md" for name in ("agents", "chaos", "hosts", "operations", "push")))
+TEXT = "\n".join((ROOT / name).read_text(encoding="utf-8") for name in GUIDES)
 PAGES = sorted(
     [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("bridge/**/*.md"), *ROOT.glob("tests/**/*.md")]
 )
 
 
 def test_the_table_of_options_is_current() -> None:
-    assert with_table(TEXT) == TEXT, "run make format"
+    page = options_table.PAGE.read_text(encoding="utf-8")
+    assert options_table.with_table(page) == page, "run make format"
     for row in OPTIONS:
-        assert f"| `{row.flag or row.name}` |" in TEXT
+        assert f"| `{row.flag or row.name}` |" in page
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -40,7 +41,12 @@ def test_links_lead_somewhere(page: object) -> None:
     assert not missing
 
 
-def test_the_commands_in_the_readme_exist() -> None:
+def test_the_readme_leads_to_every_page() -> None:
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    assert not [page.name for page in ROOT.glob("docs/*.md") if f"](docs/{page.name})" not in readme]
+
+
+def test_the_commands_in_the_guides_exist() -> None:
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
     for target in re.findall(r"\bmake ([a-z]+)", TEXT):
         if target != "the":
@@ -56,8 +62,7 @@ def test_the_example_in_the_readme_keeps_checkpoints() -> None:
     """Without the declaration it would run, and be run from the start after every death."""
     from sidecar import worker
 
-    (example,) = (each for each in re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL) if "durable_run" in each)
-    code = textwrap.dedent("  " + example.lstrip(" "))
+    (code,) = (each for each in re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL) if "durable_run" in each)
     compile(code, "README.md", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     assert "card = declare_durable(card)" in code
     (imported,) = re.findall(r"from sidecar\.worker import (.*)", code)
@@ -65,7 +70,7 @@ def test_the_example_in_the_readme_keeps_checkpoints() -> None:
     assert "card = declare_durable(card)" in str(worker.__doc__)
 
 
-def test_one_spelling_of_the_command_in_the_readme() -> None:
+def test_one_spelling_of_the_command_in_the_guides() -> None:
     assert not re.findall(r"^\$ dhp-sidecar.*", TEXT, re.MULTILINE), "say .venv/bin/dhp-sidecar"
 
 

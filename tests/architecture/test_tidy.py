@@ -102,7 +102,7 @@ def test_nothing_refers_to_machines_that_built_it() -> None:
 
 @pytest.mark.parametrize("source", PRODUCT_ONLY, ids=lambda source: source.name)
 def test_a_log_line_about_a_task_carries_its_id(source: Source) -> None:
-    """README promises it: such a line is found by ``task``, not by reading messages."""
+    """docs/operations.md promises it: such a line is found by ``task``, not by reading messages."""
     calls = [node for node in ast.walk(source.tree) if isinstance(node, ast.Call) and node.args]
     about = [
         call for call in calls

@@ -46,7 +46,7 @@ KNOWN: Final[tuple[Known, ...]] = (
     Known("test_no_version_is_0_3", "over gRPC no version is 1.0, as the name of the service says", "", ("GRPC",)),
 )
 
-#: Tests that the agent passes, and a sidecar and a gateway fail (README, Limits); with what they do instead.
+#: Tests that the agent passes, and a sidecar and a gateway fail (docs/limits.md); with what they do instead.
 LACKING: Final[dict[str, str]] = {
     "test_connections_are_encrypted": "it has no TLS towards clients: what stands before it has to end TLS",
     "test_a_stranger_gets_at_no_task": "it reads, lists, cancels and configures push for whoever reaches it",

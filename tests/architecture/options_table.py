@@ -1,4 +1,4 @@
-"""The README table of options, written from the one in ``sidecar/config.py``."""
+"""The table of docs/options.md, written from the one in ``sidecar/config.py``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from sidecar.config import OPTIONS
 from sidecar.options import Option
 from tests.architecture.sources import ROOT
 
-README = ROOT / "README.md"
+PAGE = ROOT / "docs" / "options.md"
 PLACE = re.compile(r"(<!-- options: [^\n]* -->\n).*?(<!-- /options -->)", re.DOTALL)
 HEAD = "| option | default | what it decides | smaller / larger costs |\n|---|---|---|---|\n"
 
@@ -22,10 +22,10 @@ def line(row: Option) -> str:
 
 
 def with_table(text: str) -> str:
-    """The README with the table as it must be."""
+    """The page with the table as it must be."""
     table = HEAD + "".join(map(line, OPTIONS))
     return PLACE.sub(lambda found: f"{found[1]}{table}{found[2]}", text)
 
 
 if __name__ == "__main__":
-    README.write_text(with_table(README.read_text(encoding="utf-8")), encoding="utf-8")
+    PAGE.write_text(with_table(PAGE.read_text(encoding="utf-8")), encoding="utf-8")
