@@ -141,4 +141,5 @@ async def hand_on(node: Node, handoff: Handoff, caller: Caller, task: str) -> Js
         await node.store.inbox_put(task, "push", write(setting(id_, receiver.host, receiver.sealed)))
     await node.store.inbox_put(task, "input", write(given))
     node.kick.set()
-    return {"task": task, "after": row.voter.tip.seq if row else 0}
+    # Nothing follows the tip of a task that has ended meanwhile: that one is shown from its beginning.
+    return {"task": task, "after": row.voter.tip.seq if row and not row.terminal else 0}

@@ -148,8 +148,12 @@ class Intake:
             # Also where the task has ended since: the repeat asks for what the message has led to.
             after = await repeats.position(node.store, public, key.message_id, wanted)
             return _sent(public, after, before, key, same, attached=True)
-        if view.task_state in TERMINAL_STATES:
-            raise has_ended(public, view.task_state)
+        state = view.task_state
+        if before.terminal and state not in TERMINAL_STATES:
+            # It has ended since the first look, and nothing would follow ``before``; or its end is not committed.
+            _, _, state = await self._reading.snapshot(public, call.caller)
+        if state in TERMINAL_STATES:
+            raise has_ended(public, state)
         generation = rows[-1].generation + 1 if rows else 0
         row = KeyRow(digest, generation, public, wanted, False)
         if call.receiver is not None:

@@ -130,12 +130,9 @@ class RuntimeTasks:
         if view.task_state in TERMINAL_STATES:
             raise A2AFault("TaskNotCancelable", f"Task {task_id} is {view.task_state}", {"taskId": task_id})
         await self._node.store.in_reach(task_id)
-        # From before the owner is told: it may have ended the task by the time that this sidecar looks.
-        row = await self._node.store.handoff_row(task_id)
-        after = row.voter.committed if row else 0  # its end may be written, and not yet committed
         body = {"by": caller.principal, "metadata": params.get("metadata") or {}, **kept(self._node, headers)}
         if not await self._ownership.cancel(task_id, body):
-            await self._ended_elsewhere(task_id, after)
+            await self._ended_elsewhere(task_id, caller)
         _, task, state = await self._reading.snapshot(task_id, caller)
         if state != CANCELED:
             raise A2AFault("TaskNotCancelable", f"Task {task_id} is {state}", {"taskId": task_id})
@@ -145,7 +142,11 @@ class RuntimeTasks:
         """Take in a task that only the agent knows; see ``Adoption.adopt``."""
         return await self._adoption.adopt(task_id, caller, headers)
 
-    async def _ended_elsewhere(self, task_id: str, after: int) -> None:
+    async def _ended_elsewhere(self, task_id: str, caller: Caller) -> None:
+        # State and position are one read: a task that ended between two would be waited for in vain.
+        after, _, state = await self._reading.snapshot(task_id, caller)
+        if state in TERMINAL_STATES:
+            return
         try:
             async with asyncio.timeout(CANCEL_ELSEWHERE_S):
                 async for batch in self._node.hub.tail(task_id, after, past_questions=True):

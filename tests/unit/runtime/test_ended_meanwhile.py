@@ -1,0 +1,112 @@
+"""A task ends at another sidecar while a request about it is read: nobody waits for an end that is behind them."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any, NoReturn, cast
+
+import pytest
+
+from bridge.a2a.dialect import COMPLETED
+from bridge.a2a.faults import A2AFault
+from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
+from bridge.jsontext import write
+from bridge.quorum import VoterView
+from sidecar.records import Caller, KeyRow, SendCall, TaskView
+from sidecar.runtime.contexts import hand_on
+from sidecar.runtime.hub import Hub
+from sidecar.runtime.tasks import RuntimeTasks
+from sidecar.store import HandoffRow
+
+ME, FENCE, WORKING = Caller(), Fence(1, "s"), "TASK_STATE_WORKING"
+BEGUN = {"task": {"id": "t", "contextId": "c", "status": {"state": WORKING}}}
+END = {"statusUpdate": {"taskId": "t", "contextId": "c", "status": {"state": COMPLETED}}}
+DRAFTS = [Draft(Kind.EVENT, write({"event": BEGUN})), Draft(Kind.COMPLETED, write({"event": END}))]
+JOURNAL = chain(genesis("t"), FENCE, 1, DRAFTS)
+MESSAGE = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": "more"}]}
+LOOKS = range(1, 5)
+
+
+class Elsewhere:
+    """Store and ownership of a sidecar that does not own the task. The row for reads lags, as a voter's may.
+
+    Args:
+        ends_at: the look at the store from which on the task has ended; at the latest when its owner is told.
+    """
+
+    def __init__(self, ends_at: int) -> None:
+        self.owners: dict[str, Any] = {}
+        self._looks_left = ends_at
+
+    def _journal(self) -> list[Entry]:
+        self._looks_left -= 1
+        return JOURNAL[:1] if self._looks_left > 0 else JOURNAL
+
+    async def view(self, task: str) -> TaskView:
+        return TaskView(task, "", ME.principal, "c", "running", WORKING, 1, True)
+
+    async def handoff_row(self, task: str) -> HandoffRow:
+        journal = self._journal()
+        voter = VoterView(FENCE, tip_of(task, journal), len(journal))
+        return HandoffRow(task, voter, "s", False, journal == JOURNAL, state="", task_state="", status_at=0)
+
+    async def entries(self, task: str, after: int, *limits: int) -> list[Entry]:
+        return self._journal()[after:]
+
+    async def keys(self, digest: str) -> list[KeyRow]:
+        return [KeyRow(digest, 0, "t", "another intent", answered=True)]
+
+    async def in_reach(self, task: str) -> None:
+        self._journal()
+
+    async def cancel(self, *what: object) -> bool:
+        self._looks_left = 0
+        return False
+
+    async def deliver_input(self, *what: object) -> int:
+        self._looks_left = 0
+        return 0
+
+    inbox_put = deliver_input
+
+
+def tasks_of(there: Elsewhere) -> RuntimeTasks:
+    def watch(task: str, after: int) -> NoReturn:
+        pytest.fail("the client waits for the end of a task that has ended")
+
+    config = SimpleNamespace(agent=SimpleNamespace(keep_credentials=False))
+    node = SimpleNamespace(store=there, hub=Hub(there.entries, watch), link=None, draining=False, config=config)
+    return RuntimeTasks(*cast("Any", (node, there, None, None)))
+
+
+async def shown(tasks: RuntimeTasks, after: int, since: str = "") -> str:
+    return str([frame.event async for batch in tasks.tail("t", after, since=since) for frame in batch])
+
+
+@pytest.mark.parametrize("ends_at", LOOKS)
+async def test_a_cancel_is_told_that_it_came_too_late(ends_at: int) -> None:
+    with pytest.raises(A2AFault, match=COMPLETED) as raised:
+        await tasks_of(Elsewhere(ends_at)).cancel("t", ME, {}, {})
+    assert raised.value.name == "TaskNotCancelable"
+
+
+@pytest.mark.parametrize("ends_at", LOOKS)
+async def test_a_message_under_an_id_that_was_used_before_is_told_of_the_end(ends_at: int) -> None:
+    tasks = tasks_of(Elsewhere(ends_at))
+    try:
+        sent = await tasks.send(SendCall({"message": MESSAGE | {"taskId": "t"}}, ME, (), {}, 100, "1.0"))
+    except A2AFault as fault:
+        told = str(fault)
+    else:
+        told = await shown(tasks, sent.after, sent.since)
+    assert COMPLETED in told
+
+
+@pytest.mark.parametrize("ends_at", LOOKS)
+async def test_who_is_answered_within_this_task_is_told_of_its_end(ends_at: int) -> None:
+    there = Elsewhere(ends_at)
+    node = SimpleNamespace(store=there, kick=asyncio.Event())
+    other = SimpleNamespace(dispatched={"intent": {"inputs": {"message": MESSAGE}}}, push=None)
+    where = await hand_on(cast("Any", node), cast("Any", other), ME, "t")
+    assert COMPLETED in await shown(tasks_of(there), where["after"])
