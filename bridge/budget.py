@@ -8,7 +8,7 @@ has failed and stays whole. This file must not know who counts the time or how a
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final
 
 from bridge.errors import BadBudget
@@ -56,8 +56,7 @@ class Used:
 
     def plus(self, noted: Mapping[str, Any]) -> Used:
         """With what the body of an entry says was used: ``steps``, ``usd``, ``ms``."""
-        return replace(
-            self,
+        return Used(
             steps=self.steps + noted.get("steps", 0),
             usd=round(self.usd + noted.get("usd", 0), _CENT_PARTS),
             ms=self.ms + noted.get("ms", 0),

@@ -33,6 +33,7 @@ class InPlace:
     def __init__(self, path: Path, *, replaceable: bool = True) -> None:
         self.log: Seen | None = None
         self._path, self._log = path, beside(path, "wal")
+        self._path_bytes, self._log_bytes = bytes(self._path), bytes(self._log)
         self._replaceable = replaceable
         self._database: tuple[int, int] | None = None
         self._opened: tuple[int, int] | None = None
@@ -45,7 +46,7 @@ class InPlace:
             OSError: there is none.
             StoreUnavailable: it is, and that may not be.
         """
-        place = place_of(self._path)
+        place = place_of(self._path_bytes)
         if place == self._database:
             return False
         if self._database is not None and not self._replaceable:
@@ -85,7 +86,7 @@ class InPlace:
 
     def _there(self) -> tuple[int, int] | None:
         try:
-            self.log = look(self._log)
+            self.log = look(self._log_bytes)
         except FileNotFoundError:
             self.log = None
         return self.log and self.log.place

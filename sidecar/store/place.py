@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 _HERE, _WANTED = -100, 0x100 | 0x200  # AT_FDCWD; STATX_INO | STATX_SIZE: nothing that changes with a write
-_BUFFER_BYTES, _FIELDS = 256, struct.Struct("=32xQQ88xII")  # inode, size; the device's two numbers
+_BUFFER, _FIELDS = ctypes.c_char * 256, struct.Struct("=32xQQ88xII")  # inode, size; the device's two numbers
 _statx: Final = getattr(ctypes.CDLL(None), "statx", None)
 
 
@@ -31,21 +31,21 @@ class Seen(NamedTuple):
         return self.device, self.inode
 
 
-def look(path: Path) -> Seen:
-    """Look at the file under a path.
+def look(path: Path | bytes) -> Seen:
+    """Look at the file under a path; who does so at each commit has it encoded once.
 
     Raises:
         OSError: there is none, or it cannot be seen.
     """
-    buffer = ctypes.create_string_buffer(_BUFFER_BYTES)
-    if _statx is None or _statx(_HERE, os.fsencode(path), 0, _WANTED, buffer):
+    buffer = _BUFFER()
+    if _statx is None or _statx(_HERE, bytes(path), 0, _WANTED, buffer):
         # There is none, or the C library or a container's sandbox does not know the call: this one tells.
-        found = path.stat()
+        found = Path(os.fsdecode(path)).stat()
         return Seen(found.st_dev, found.st_ino, found.st_size)
     inode, size, major, minor = _FIELDS.unpack_from(buffer)
     return Seen(os.makedev(major, minor), inode, size)
 
 
-def place_of(path: Path) -> tuple[int, int]:
+def place_of(path: Path | bytes) -> tuple[int, int]:
     """Which file stands under a path: (device, inode). Errors as ``look``."""
     return look(path).place

@@ -260,17 +260,18 @@ class Rows:
         """Write everything; the transaction is ready to commit."""
         self.flush_entries()
         connection = self.connection
-        rows: list[list[Any]] = [[] for _ in _HANDOFFS]
+        rows: dict[Bulk, list[Any]] = {}
         for held in self._dirty.values():
             row, changed = to_write(held, self._boot)
-            rows[changed] += row
-        for bulk, values in zip(_HANDOFFS, rows, strict=True):
+            rows.setdefault(_HANDOFFS[changed], []).extend(row)
+        for bulk, values in rows.items():
             bulk.run(connection, values)
-        views = self._views
-        _TASKS.run(connection, [value for id_, view in views.items() for value in _task_row(id_, view)])
-        ended = [(id_, view.finished) for id_, view in views.items() if view.finished is not None]
-        _FINISHED.run(connection, [value for row in ended for value in row])
-        _KEYS.run(connection, [value for row in self._keys.values() for value in _key_row(row)])
+        if views := self._views:
+            _TASKS.run(connection, [value for id_, view in views.items() for value in _task_row(id_, view)])
+            ended = [(id_, view.finished) for id_, view in views.items() if view.finished is not None]
+            _FINISHED.run(connection, [value for row in ended for value in row])
+        if self._keys:
+            _KEYS.run(connection, [value for row in self._keys.values() for value in _key_row(row)])
         if self._inbox_done:
             connection.executemany("DELETE FROM inbox WHERE id = ?", [(id_,) for id_ in self._inbox_done])
         if self._inbox_new:
