@@ -68,7 +68,7 @@ async def agents_killed(stand: Stand, scale: Scale, figures: Figures, chance: ra
     """The agent of one host is killed; the agent of another host goes on."""
     _open(figures)
     hosts = await cluster(stand, [stand.sdk("steady"), stand.sdk("steady")])
-    for _ in range(scale.takeovers):
+    for _ in range(scale.takeovers * scale.rounds):  # it is brief enough for any neighbour's noise to double it
         executing, standby, client = await started(hosts.pairs, hosts.gateway, chance)
         await measured(figures, AGENT, executing[:1], standby[0], client, "hosts")
         executing[0].start()

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from bridge.errors import BrokenChain
-from bridge.journal import Entry, Kind, Tip, check_link, genesis
+from bridge.journal import Entry, Kind, Tip, check_link, genesis, tip_of
 from bridge.proposal import PrefixRead, ReadPrefix
 from bridge.quorum import VoterView
 
@@ -72,6 +72,13 @@ class Prefix:
         self._start = genesis(task)
         self._at = self._start
         self._sources = list(sources)
+
+    @classmethod
+    def known(cls, task: str, entries: Sequence[Entry]) -> Prefix:
+        """What the candidate has verified before. Its last hash stands for all of it: no voter's is another."""
+        prefix = cls(task, tip_of(task, entries), ())
+        prefix.entries, prefix._at = [*entries], prefix.tip
+        return prefix
 
     @property
     def complete(self) -> bool:

@@ -89,9 +89,11 @@ class Began:
 
     Attributes:
         seen: the newest fence of an entry of it that was seen (``quorum.Claim``).
+        read: its journal from the start, as far as it was read and verified; no voter is asked for the same.
     """
 
     seen: Fence = NO_FENCE
+    read: Sequence[Entry] = ()
 
 
 @dataclass(frozen=True, slots=True)

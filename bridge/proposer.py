@@ -152,7 +152,7 @@ class Proposer:
             return []
         match event:
             case Began():
-                self._seen = event.seen
+                self._seen, self._prefix = event.seen, Prefix.known(self.task, event.read)
                 return self._ask(Stage.ASKING)
             case PreVoted():
                 return self._counted(event.voter, event.answer, lambda: self._ask(Stage.CLAIMING))

@@ -32,7 +32,14 @@ class Voter(Protocol):
     back to back share one commit; awaiting is only for the answer.
     """
 
-    async def claim(self, claim: Claim) -> Granted | Refused: ...
+    async def claim(self, claim: Claim, read: Sequence[Entry] = ()) -> Granted | Refused:
+        """Ask for a handoff.
+
+        Args:
+            claim: for which, under which fence.
+            read: its journal as far as the candidate has verified it: if that is granted, it is not read again.
+        """
+        ...
 
     async def dispatch(self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()) -> Appended | Refused:
         """Claim a journal that does not exist yet and write its first entries, in one transaction.

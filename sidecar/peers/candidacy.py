@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from bridge.journal import NO_FENCE, Fence, genesis
+from bridge.journal import NO_FENCE, Entry, Fence, genesis
 from bridge.proposal import Began, PreVoted
 from bridge.proposer import Stage
 from bridge.quorum import Claim, Granted, Refusal, Refused
@@ -27,14 +27,15 @@ SLOW_S = 4.0
 """How long voters that are connected may take to answer: a busy host is no dead one."""
 
 
-def begin(hand: Hand, seen: Fence) -> None:
+def begin(hand: Hand, seen: Fence, read: Sequence[Entry] = ()) -> None:
     """Stand for a handoff: ask first, which disturbs nobody.
 
     Args:
         hand: that stands.
         seen: the newest fence of an entry that this sidecar has seen (``quorum.Claim``).
+        read: the journal as far as this sidecar has it, verified.
     """
-    hand.tell(Began(seen))
+    hand.tell(Began(seen, read))
     hand.arm()
 
 

@@ -79,7 +79,7 @@ class QuorumVoter:
 
     # --- ports.Voter ------------------------------------------------------------------------------------------
 
-    async def claim(self, claim: Claim) -> Granted | Refused:
+    async def claim(self, claim: Claim, read: Sequence[Entry] = ()) -> Granted | Refused:
         """Stand for a handoff, up to the adopted journal; ``read`` shows it, and the first append opens the fence.
 
         Raises:
@@ -96,7 +96,7 @@ class QuorumVoter:
         if refused is not None:
             return refused
         hand = self._hand(task, claim.fence, sets)
-        begin(hand, claim.seen)
+        begin(hand, claim.seen, read)
         return await self._decided(hand)
 
     async def dispatch(self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()) -> Appended | Refused:

@@ -15,7 +15,7 @@ from bridge.a2a.fold import TaskFold
 from bridge.a2a.refold import advance
 from bridge.a2a.shown import Shown
 from bridge.handoff import Handoff
-from bridge.journal import Draft, Entry, Fence, Kind, chain
+from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain
 from bridge.jsontext import write
 from bridge.quorum import Append, Claim, Granted, Refusal, Refused
 from bridge.states import State
@@ -123,7 +123,7 @@ class Ownership:
             if row is None or (not reason and row.owner != self._node.session):
                 return None
             if known is None or known.handoff.tip != row.voter.tip:
-                entries = await self.journal(task)
+                entries = await self.journal(task, row.voter.tip)
                 known = Known(Handoff.fold(task, entries), entries)
             handoff, entries = known
             if not entries and not reason:
@@ -138,12 +138,14 @@ class Ownership:
             seen = max(handoff.fence, row.voter.tip.fence)
             return await self._claim(handoff, entries, seen, reason) if reason else None
 
-    async def journal(self, task: str) -> list[Entry]:
-        """The whole committed journal of a task."""
+    async def journal(self, task: str, tip: Tip | None = None) -> list[Entry]:
+        """The whole committed journal of a task; nothing is looked for behind a ``tip`` that was just seen."""
         entries: list[Entry] = []
         # Another host sends as much as fits into one message: a short answer is not the end.
         while more := await self._node.store.entries(task, entries[-1].seq if entries else 0, READ_CHUNK):
             entries.extend(more)
+            if tip is not None and more[-1].hash == tip.hash:
+                break
         return entries
 
     def let_go(self) -> None:
@@ -176,7 +178,7 @@ class Ownership:
         n = handoff.fence.n + 1
         for _ in range(CLAIM_TRIES):
             fence = Fence(n, node.session)
-            answer = await node.store.voter.claim(Claim(task, fence, node.session, seen))
+            answer = await node.store.voter.claim(Claim(task, fence, node.session, seen), entries)
             if isinstance(answer, Granted):
                 reach("claim.granted")
                 return await self._adopt(handoff, entries, fence, answer, reason)
@@ -207,6 +209,7 @@ class Ownership:
         view = row_of(handoff, fold, caller, context, told_at(entries))
         reach("claim.before_commit")
         answer = node.store.voter.append_soon(Append(task, fence, tip.seq, tip.hash, claimed, tip.seq), view)
+        await asyncio.sleep(0)  # it leaves for the voters
         shown = Shown.fold(entries)  # while the disks write
         if isinstance(await answer, Refused):
             return None

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 
 from bridge.gist import WORKING
 from bridge.handoff import Handoff
@@ -88,13 +89,11 @@ class Supervisor:
         """Sweep until cancelled."""
         node = self._node
         while True:
-            try:
+            # Whatever comes in this moment is met by one sweep, not by one each; a lone kick is met at once.
+            await asyncio.sleep(SWEEP_GAP_S)
+            with suppress(TimeoutError):
                 async with asyncio.timeout(SWEEP_S):
                     await node.kick.wait()
-            except TimeoutError:
-                pass
-            # Whatever comes in this moment is met by one sweep, not by one each.
-            await asyncio.sleep(SWEEP_GAP_S)
             node.kick.clear()
             try:
                 self._look_after_owners()
@@ -221,7 +220,7 @@ class Supervisor:
     async def _take(self, row: HandoffRow, standbys: list[str], orphaned_ms: int) -> None:
         node = self._node
         since = node.clock.monotonic() - orphaned_ms / 1000
-        entries = await self._ownership.journal(row.task)
+        entries = await self._ownership.journal(row.task, row.voter.tip)
         handoff = Handoff.fold(row.task, entries)
         ours = handoff.dispatched.get("group", node.group) == node.group
         theirs = node.observes and handoff.owner != node.name

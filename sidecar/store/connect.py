@@ -12,10 +12,13 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import quote
 
-from sqlalchemy import Engine, create_engine, event
+from sqlalchemy import Connection, Engine, create_engine, event
 from sqlalchemy.exc import DisconnectionError
 from sqlalchemy.pool import ConnectionPoolEntry, QueuePool
 
@@ -105,6 +108,42 @@ def reading_engine(path: Path, threads: int) -> Engine:
 
     event.listen(engine, "checkout", checked_out)
     return engine
+
+
+class ReadingConnections:
+    """One connection of a ``reading_engine`` for each thread that reads, kept from one read to the next.
+
+    Taking one from the pool and giving it back costs more than most reads do.
+
+    Args:
+        path: the database file.
+        threads: how many read.
+    """
+
+    def __init__(self, path: Path, threads: int) -> None:
+        self._path, self._engine = path, reading_engine(path, threads)
+        self._kept: dict[int, Connection] = {}
+
+    @contextmanager
+    def of_this_thread(self) -> Iterator[Connection]:
+        """To the file that stands under the path now. After a read that failed it is the pool's to look at."""
+        thread = threading.get_ident()
+        connection = self._kept.pop(thread, None) or self._engine.connect()
+        try:
+            if connection.info["place"] != place_of(self._path):
+                connection.close()
+                connection = self._engine.connect()
+            yield connection
+        except BaseException:
+            connection.close()
+            raise
+        self._kept[thread] = connection
+
+    def close(self) -> None:
+        """Close all of them; nobody reads any more."""
+        while self._kept:
+            self._kept.popitem()[1].close()
+        self._engine.dispose()
 
 
 def writing_engine(path: Path, *, synchronous: str = "FULL") -> Engine:

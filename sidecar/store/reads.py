@@ -15,14 +15,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Select, select, text
+import orjson
+from sqlalchemy import Connection, select, text
 
 from bridge.journal import Entry, Tip
 from bridge.quorum import VoterView
 from sidecar.failpoints import reach
 from sidecar.records import Caller, KeyRow, ListQuery, TaskView
 from sidecar.store import lists
-from sidecar.store.connect import reading_engine
+from sidecar.store.connect import ReadingConnections
 from sidecar.store.faults import translated
 from sidecar.store.held import held_of
 from sidecar.store.pieces import driver, entries, piece
@@ -98,7 +99,7 @@ class Reads:
     def __init__(self, path: Path, boot: str = "") -> None:
         self._path = path
         self._boot = boot
-        self._engine = reading_engine(path, READERS)
+        self._connections = ReadingConnections(path, READERS)
         self._threads = ThreadPoolExecutor(READERS, thread_name_prefix="store-reader")
 
     async def entries(
@@ -145,7 +146,7 @@ class Reads:
         """
         if not but_of:
             return await self.run(lambda connection: _handoffs(connection, self._boot, HANDOFFS_AT_WORK))
-        names = {"but_of": sorted(but_of), "promised": promised}
+        names = {"but_of": orjson.dumps([*but_of]).decode(), "promised": promised}
         return await self.run(lambda connection: _handoffs(connection, self._boot, AT_WORK_OF_OTHERS, **names))
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> lists.Page:
@@ -170,16 +171,12 @@ class Reads:
 
     async def inbox_take(self, task: str) -> list[InboxRow]:
         """What waits for a handoff, oldest first. It stays until an append names its ids."""
-        return await self.run(
-            lambda connection: [
-                InboxRow(row.id, row.task, row.kind, row.body)
-                for row in connection.execute(INBOX_OF_ONE, {"task": task})
-            ]
-        )
+        rows = await self.run(lambda connection: _rows(connection, INBOX_OF_ONE, task=task))
+        return [InboxRow(*row) for row in rows]
 
     async def inbox_waiting(self) -> list[str]:
         """Tasks for which something waits."""
-        return await self.run(lambda connection: list(connection.execute(INBOX_WAITING).scalars()))
+        return [task for (task,) in await self.run(lambda connection: _rows(connection, INBOX_WAITING))]
 
     async def task_ids(self, after: str = "", limit: int = 1000, *, told: bool = False) -> list[str]:
         """Every handoff of which something is committed, by its id, in pages: for verification and export.
@@ -194,7 +191,7 @@ class Reads:
     async def close(self) -> None:
         """Finish running reads and close."""
         await asyncio.to_thread(self._threads.shutdown)
-        self._engine.dispose()
+        self._connections.close()
 
     async def run(self, read: Callable[[Connection], T]) -> T:
         """Run a reading function on a connection of the readers' threads."""
@@ -202,7 +199,7 @@ class Reads:
 
     def _reading(self, read: Callable[[Connection], T]) -> T:
         reach("store.before_read")
-        with translated(f"reading from {self._path}"), self._engine.connect() as connection:
+        with translated(f"reading from {self._path}"), self._connections.of_this_thread() as connection:
             return read(connection)
 
 
@@ -217,7 +214,7 @@ FROM handoffs h JOIN tasks t ON t.handoff = h.id LEFT JOIN finished f ON f.hando
 
 
 def _keys(connection: Connection, key_hash: str) -> list[KeyRow]:
-    rows = connection.exec_driver_sql(_KEYS, (key_hash, KEYS_MOST)).all()
+    rows = driver(connection).execute(_KEYS, (key_hash, KEYS_MOST)).fetchall()
     return [
         KeyRow(of, generation, task, intent, bool(answered))
         for of, generation, task, intent, answered in reversed(rows)
@@ -225,10 +222,10 @@ def _keys(connection: Connection, key_hash: str) -> list[KeyRow]:
 
 
 def _view(connection: Connection, task: str) -> TaskView | None:
-    row = connection.exec_driver_sql(_ONE_VIEW, (task,)).first()
-    if row is None:
+    rows = driver(connection).execute(_ONE_VIEW, (task,)).fetchall()
+    if not rows:
         return None
-    id_, tenant, principal, context, state, task_state, status_at, listed, body = row
+    id_, tenant, principal, context, state, task_state, status_at, listed, body = rows[0]
     return TaskView(id_, tenant, principal, context, state, task_state, status_at, bool(listed), body)
 
 
@@ -248,15 +245,19 @@ def _snapshot(connection: Connection) -> Iterator[None]:
         connection.exec_driver_sql("COMMIT")
 
 
-def _handoffs(connection: Connection, boot: str, statement: Select[Any], **given: object) -> list[HandoffRow]:
+def _rows(connection: Connection, statement: str, **given: object) -> list[Any]:
+    return driver(connection).execute(statement, given).fetchall()
+
+
+def _handoffs(connection: Connection, boot: str, statement: str, **given: object) -> list[HandoffRow]:
     rows: list[HandoffRow] = []
-    for row in connection.execute(statement, given):
+    for *row, task_state, status_at in _rows(connection, statement, **given):
         held = held_of(row, boot)
         rows.append(
             HandoffRow(
                 held.task, held.view, held.view.tip.fence.session, held.gist.released,
                 0 < held.terminal_seq <= held.view.committed,
-                held.gist.word.value, row.task_state or "", row.status_at or 0, held.shown_seq,
+                held.gist.word.value, task_state or "", status_at or 0, held.shown_seq,
             )
         )  # fmt: skip
     return rows

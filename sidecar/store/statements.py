@@ -1,30 +1,40 @@
-"""What is asked of a store again and again, as statements made once.
+"""What is asked of a store again and again, as SQL that is made once, with its parameters by name.
 
-Making a statement costs ten times as much as running it, and a sweep runs for ever. This file must not run one.
+Making a statement costs ten times as much as running it, handing it through SQLAlchemy twice as much, and a sweep
+runs for ever. This file must not run one.
 """
 
 from __future__ import annotations
 
-from sqlalchemy import and_, bindparam, or_, select, text
+from typing import Any
+
+from sqlalchemy import Select, and_, or_, select, text
+from sqlalchemy.dialects import sqlite
 
 from sidecar.store.schema import AT_WORK, OPEN, handoffs, inbox, tasks
+
+
+def _sql(statement: Select[Any]) -> str:
+    return str(statement.compile(dialect=sqlite.dialect(paramstyle="named")))
+
 
 _HANDOFFS = (
     select(handoffs, tasks.c.task_state, tasks.c.status_at)
     .outerjoin(tasks, tasks.c.handoff == handoffs.c.id)
     .order_by(handoffs.c.task)
 )
-ONE_HANDOFF = _HANDOFFS.where(handoffs.c.task == bindparam("task"))
+ONE_HANDOFF = _sql(_HANDOFFS.where(text("handoffs.task = :task")))
 # A handoff that was claimed but never written to is nobody's work: the claim's caller was told nothing yet.
-_BEGUN = handoffs.c.tip_seq > 0
-OPEN_HANDOFFS = _HANDOFFS.where(and_(text(OPEN), _BEGUN))
-HANDOFFS_AT_WORK = _HANDOFFS.where(and_(text(AT_WORK), _BEGUN))
-_PENDING = and_(
-    handoffs.c.promised_session == bindparam("promised"), handoffs.c.tip_session != bindparam("promised")
-)
+_BEGUN = text("handoffs.tip_seq > 0")
+_AT_WORK = _HANDOFFS.where(and_(text(AT_WORK), _BEGUN))
 _OTHERS = or_(
-    handoffs.c.released == 1, handoffs.c.tip_session.not_in(bindparam("but_of", expanding=True)), _PENDING
+    text("handoffs.released = 1"),
+    text("handoffs.tip_session NOT IN (SELECT value FROM json_each(:but_of))"),
+    and_(text("handoffs.promised_session = :promised"), text("handoffs.tip_session != :promised")),
 )
-AT_WORK_OF_OTHERS = HANDOFFS_AT_WORK.where(_OTHERS)
-INBOX_OF_ONE = select(inbox).where(inbox.c.task == bindparam("task")).order_by(inbox.c.id)
-INBOX_WAITING = select(inbox.c.task).distinct().order_by(inbox.c.task)
+OPEN_HANDOFFS = _sql(_HANDOFFS.where(and_(text(OPEN), _BEGUN)))
+HANDOFFS_AT_WORK = _sql(_AT_WORK)
+AT_WORK_OF_OTHERS = _sql(_AT_WORK.where(_OTHERS))
+_INBOX = select(inbox.c.id, inbox.c.task, inbox.c.kind, inbox.c.body)
+INBOX_OF_ONE = _sql(_INBOX.where(text("inbox.task = :task")).order_by(inbox.c.id))
+INBOX_WAITING = _sql(select(inbox.c.task).distinct().order_by(inbox.c.task))

@@ -69,7 +69,11 @@ class SqlVoter:
         self._decide = partial(decide_append, voters=voters)
         self._decide_dispatch = partial(decide_dispatch, voters=voters)
 
-    def claim(self, claim: Claim) -> Coroutine[Any, Any, Granted | Refused]:
+    def claim(
+        self,
+        claim: Claim,
+        read: Sequence[Entry] = (),  # noqa: ARG002 - one voter's candidate adopts by reading what it lacks
+    ) -> Coroutine[Any, Any, Granted | Refused]:
         """Ask for a handoff; queued before this returns, awaiting is for the answer.
 
         Raises:

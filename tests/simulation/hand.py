@@ -96,7 +96,8 @@ class Hand:
 
     def begin(self) -> None:
         """Stand for it."""
-        self.tell(Began(self.car.nearest(self.task).view.tip.fence))
+        view, entries, *_ = self.car.nearest(self.task)
+        self.tell(Began(view.tip.fence, entries[: view.committed]))
         if dispatches(self):
             dispatch(self)
 

@@ -118,6 +118,27 @@ def test_the_most_advanced_granted_journal_is_adopted_by_fence_then_position() -
         ]
 
 
+@pytest.mark.parametrize(
+    ("read", "then"),
+    [
+        (OLD, OpenJournal(tuple(OLD))),
+        (OLD[:2], ReadPrefix("a", OLD_TIP)),
+        ([*OLD[:2], *OTHER_END], ReadPrefix("a", OLD_TIP)),
+        ([*OLD, *chain(OLD_TIP, Fence(1, "s1"), 1, [Draft(Kind.EVENT, b"{}")])], ReadPrefix("a", OLD_TIP)),
+    ],
+    ids=["the same", "shorter", "another end", "longer"],
+)
+def test_what_a_candidate_has_read_is_adopted_only_where_exactly_that_is_granted(
+    read: list[Entry], then: Effect
+) -> None:
+    proposer = Proposer(TASK, FENCE, (ABC,))
+    proposer.handle(Began(read=read))
+    for voter in "ab":
+        proposer.handle(PreVoted(voter, FENCE, yes()))
+    assert proposer.handle(ClaimAnswered("a", FENCE, yes())) == []
+    assert proposer.handle(ClaimAnswered("b", FENCE, yes())) == [then]
+
+
 def test_a_grant_after_the_choice_changes_nothing() -> None:
     proposer = at(Stage.READING)
     later = Tip(Fence(1, "s1"), 9, "later")
