@@ -4,7 +4,7 @@ Owners announce two things of a handoff: that they own it now, and that they do 
 Records merge by the highest fence; at one fence the later word wins; and *ended stays ended*: a higher fence on
 top of an end only seals it. The view may lag and may forget. Who needs to be right asks the handoff's voters.
 
-*Memory is bounded.* Beyond ``records_max`` what is over is forgotten, oldest first. A forgotten record must not
+*Memory is bounded.* Beyond ``OVER_MAX`` what is over is forgotten, oldest first. A forgotten record must not
 come back as news, or it would travel for ever between members that forget at different times. So each owner
 numbers its announcements (``Stamp``), and of each owner a *watermark* is kept, the newest stamp that was
 forgotten: an unknown record at or below it is no news. Two things are exempt and still come to rest. A handoff
@@ -25,6 +25,7 @@ from bridge.gossip.buckets import Buckets
 from bridge.journal import Fence
 
 RECORDS_MAX = 50_000  # about 25 MB; more than this many living handoffs in one cluster cannot all be known
+OVER_MAX = 1_000  # only to tell late news from new: the watermark does that for the older ones
 WATERMARKS_MAX = 5_000
 OWNER_BUCKETS = 256
 
@@ -171,7 +172,7 @@ class OwnerView:
             self.buckets.put(record.task, *record.fence, record.owner, *record.stamp)
         else:
             self._over[record.task] = record
-        if len(self) > self._records_max:
+        if len(self) > self._records_max or len(self._over) > OVER_MAX:
             self._evict()
         return record
 

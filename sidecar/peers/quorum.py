@@ -22,6 +22,7 @@ from bridge.voterset import Voters, remaining
 from sidecar.errors import StoreUnavailable
 from sidecar.peers.candidacy import begin, begin_anew, met_first
 from sidecar.peers.circle import Circle
+from sidecar.peers.fences import UsedFences
 from sidecar.peers.hand import Hand
 from sidecar.records import KeyRow, TaskView
 
@@ -33,8 +34,6 @@ BEGUN_ELSEWHERE_S = (0.01, 0.06)
 
 PLACED_ANEW_S = (0.05, 0.15)
 """While the member list changes, a dispatch is refused where the new one is known: this host hears of it soon."""
-
-FENCES_KEPT = 50_000
 
 
 class Places(Protocol):
@@ -72,8 +71,7 @@ class QuorumVoter:
         self.hands: dict[str, Hand] = {}
         self._circle, self._places, self._read = circle, places, read
         self._loop = asyncio.get_running_loop()
-        self._fences: dict[str, int] = {}
-        self._fences_floor = 0
+        self._fences = UsedFences(self.hands)
         self._not_before: dict[str, float] = {}
         self._closed = False
 
@@ -97,7 +95,11 @@ class QuorumVoter:
             return refused
         hand = self._hand(task, claim.fence, sets)
         begin(hand, claim.seen, read)
-        return await self._decided(hand)
+        answer = await self._decided(hand)
+        if isinstance(answer, Granted) and answer.tip.fence >= claim.fence:  # used, and forgotten (``fences``)
+            answer = Refused(Refusal.FENCED, answer.tip.fence, answer.tip, answer.committed)
+            hand.drop(answer)
+        return answer
 
     async def dispatch(self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()) -> Appended | Refused:
         """Begin a journal, if nobody has.
@@ -148,7 +150,7 @@ class QuorumVoter:
         if hand is not None and hand.fence == append.fence:
             return hand.offer(append, view, keys, inbox)
         answer: asyncio.Future[Appended | Refused] = self._loop.create_future()
-        promised = max(append.fence, Fence(self._highest(append.task), self._circle.session))
+        promised = max(append.fence, Fence(self._fences.highest(append.task), self._circle.session))
         answer.set_result(Refused(Refusal.FENCED, promised, genesis(append.task), 0))
         return answer
 
@@ -238,7 +240,7 @@ class QuorumVoter:
         old = self.hands.get(task)
         if old is not None:
             old.drop(Refused(Refusal.FENCED, fence, genesis(task), 0))
-        self._used(task, fence.n)
+        self._fences.use(task, fence.n)
         hand = self.hands[task] = Hand(self._circle, task, fence, sets, self._dropped)
         self._circle.life.wake()
         return hand
@@ -263,30 +265,22 @@ class QuorumVoter:
         return answer
 
     def _stale(self, task: str, fence: Fence) -> Refused | None:
-        highest = self._highest(task)
+        highest = self._fences.highest(task)
         if fence.n > highest:
             return None
         return Refused(Refusal.FENCED, Fence(highest, self._circle.session), genesis(task), 0)
-
-    def _highest(self, task: str) -> int:
-        return self._fences.get(task, self._fences_floor)
-
-    def _used(self, task: str, n: int) -> None:
-        """Never claim this again, nor anything below it."""
-        self._fences[task] = max(n, self._highest(task))
-        if len(self._fences) > FENCES_KEPT:
-            kept = {each: self._fences[each] for each in self.hands if each in self._fences}
-            self._fences_floor = max(n for each, n in self._fences.items() if each not in kept)
-            self._fences = kept
 
     def _dropped(self, hand: Hand) -> None:
         task, refused = hand.task, hand.lost
         if self.hands.get(task) is hand:
             del self.hands[task]
         if refused is not None:
-            self._used(task, refused.promised.n)
-            if hand.committed and refused.promised == hand.fence:
-                return  # nobody else wanted it
+            self._fences.use(task, refused.promised.n)
+            unopposed = refused.promised == hand.fence
+            if 0 < hand.committed == len(hand.log) and (unopposed or hand.standing.given_up):
+                self._fences.forget(task)
+            if hand.committed and unopposed:
+                return
         now = self._loop.time()
         if len(self._not_before) > len(self.hands) + 100:
             self._not_before = {each: at for each, at in self._not_before.items() if at > now}

@@ -40,7 +40,9 @@ class Tenures:
         before = self._seen.pop(task, (fence, 0))
         self._seen[task] = fence, seq
         if len(self._seen) > SEEN_MAX:
-            del self._seen[next(iter(self._seen))]
+            oldest = next(iter(self._seen))
+            del self._seen[oldest]
+            self._told.discard(oldest)
         tenure = _last(log[before[1] if before[0] == fence else 0 : seq], fence)
         if tenure is Tenure.OWNS:
             self._hold(task)
@@ -53,8 +55,7 @@ class Tenures:
             if task in self._told:
                 self._told.discard(task)
                 self._announce(task, fence, tenure)
-            if tenure is Tenure.ENDED:
-                self._seen.pop(task, None)
+            del self._seen[task]
 
     def _hold(self, task: str) -> None:
         if (timer := self._soon.pop(task, None)) is not None:

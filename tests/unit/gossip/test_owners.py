@@ -6,7 +6,17 @@ import pytest
 from hypothesis import given
 
 from bridge.errors import MalformedGossip
-from bridge.gossip.owners import WATERMARKS_MAX, Owned, OwnerView, Stamp, Tenure, merged, owned_row, read_owned
+from bridge.gossip.owners import (
+    OVER_MAX,
+    WATERMARKS_MAX,
+    Owned,
+    OwnerView,
+    Stamp,
+    Tenure,
+    merged,
+    owned_row,
+    read_owned,
+)
 from bridge.journal import Fence
 from bridge.jsontext import parse, write
 from tests.unit.gossip.records import owned, ownerships
@@ -89,6 +99,14 @@ def test_what_was_forgotten_does_not_come_back() -> None:
     # Another owner's, or this owner's later ones, are news.
     assert hear(seen, owned("t1", 2, "b", 1)) == [owned("t1", 2, "b", 1)]
     assert hear(seen, owned("t9", 1, "a", 9, Tenure.ENDED)) != [None]
+
+
+def test_what_is_over_does_not_fill_the_room_of_the_living() -> None:
+    seen, living = OwnerView("me"), owned("long", 1, "a", 1)
+    ended = [owned(f"t{number}", 1, "a", number + 2, Tenure.ENDED) for number in range(2 * OVER_MAX)]
+    hear(seen, living, *ended)
+    assert (len(seen), seen.living()) == (OVER_MAX + 1, [living])
+    assert hear(seen, ended[0]._replace(tenure=Tenure.OWNS)) == [None]
 
 
 def test_a_handoff_that_its_owner_itself_says_it_has_is_always_news() -> None:

@@ -205,6 +205,7 @@ async def test_only_what_lasts_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     await asyncio.sleep(0.05)
     owner.committed("long", again, more, 6)
     assert told[2:] == [("long", 2, Tenure.OWNS), ("long", 2, Tenure.ENDED)]
+    assert not owner._seen, "a gateway passes on every task"
 
 
 async def test_who_is_suspected_is_looked_after_when_its_lease_has_run_out_and_not_before() -> None:

@@ -1,0 +1,42 @@
+"""Which fences a session may not claim again: voters grant a fence a second time to the session that has it.
+
+A fence under which all that was written is committed needs no memory: whoever is granted it again adopts a journal
+that ends under it, and so finds out. The others are remembered; beyond ``FENCES_KEPT`` one number stands for them,
+and new handoffs begin above it. The failures this prevents: two journals under one fence, and memory that grows
+with every task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+FENCES_KEPT = 50_000
+
+
+class UsedFences:
+    """One session's, by their numbers.
+
+    Args:
+        in_use: the tasks that it wants or owns; it changes.
+    """
+
+    def __init__(self, in_use: Collection[str]) -> None:
+        self._in_use = in_use
+        self._highest: dict[str, int] = {}
+        self._floor = 0
+
+    def highest(self, task: str) -> int:
+        """What a claim has to exceed."""
+        return self._highest.get(task, self._floor)
+
+    def use(self, task: str, n: int) -> None:
+        """Never claim this again, nor anything below it."""
+        self._highest[task] = max(n, self.highest(task))
+        if len(self._highest) > FENCES_KEPT:
+            kept = {each: self._highest[each] for each in self._in_use if each in self._highest}
+            forgotten = (n for each, n in self._highest.items() if each not in kept)
+            self._highest, self._floor = kept, max([self._floor, *forgotten])
+
+    def forget(self, task: str) -> None:
+        """All that was written under its newest fence is committed."""
+        self._highest.pop(task, None)
