@@ -27,12 +27,21 @@ class AgentProcess(processes.AgentProcess):
         env: Mapping[str, str] | None = None,
     ) -> None:  # fmt: skip
         self._journal = directory / f"{name}.jsonl"
+        self._lines: dict[str, list[Json]] = {}
+        self._read_to = 0
         super().__init__(name, port, command, directory, rpc_path, env)
 
     def journal(self, event: str = "exec") -> list[Json]:
-        """Its ``--exec-log`` over all its lives: ``exec``, ``done`` or ``cancel`` lines."""
-        if not self._journal.exists():
-            return []
-        whole = self._journal.read_text("utf-8").rpartition("\n")[0]  # it may be writing a line just now
-        lines = (json.loads(line) for line in whole.splitlines())
-        return [line for line in lines if line["event"] == event]
+        """Its ``--exec-log`` over all its lives: ``exec``, ``done`` or ``cancel`` lines.
+
+        Only what is new is read: whoever waits for a line would take a core from those who are to cause it.
+        """
+        if self._journal.exists():
+            with self._journal.open("rb") as file:
+                file.seek(self._read_to)
+                new = file.read()
+            whole = new[: new.rfind(b"\n") + 1]  # it may be writing a line just now
+            self._read_to += len(whole)
+            for line in map(json.loads, whole.splitlines()):
+                self._lines.setdefault(line["event"], []).append(line)
+        return [*self._lines.get(event, ())]
