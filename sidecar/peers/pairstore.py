@@ -93,6 +93,11 @@ class PairStore(ClusterStore):
             return own
         return await self._there(f"task {task}", lambda peer: peer.row(task)) or own
 
+    async def in_reach(self, task: str) -> None:
+        """See ``Store.in_reach``: where its only voter is the other host, that answers."""
+        await super().in_reach(task)
+        await self.handoff_row(task)
+
     async def keys(self, key_hash: str) -> list[KeyRow]:
         """Dispatches under a message key: both hosts know of each, and its voter whether it was answered."""
         rows: dict[int, KeyRow] = {}

@@ -130,7 +130,6 @@ class RuntimeTasks:
         if view.task_state in TERMINAL_STATES:
             raise A2AFault("TaskNotCancelable", f"Task {task_id} is {view.task_state}", {"taskId": task_id})
         await self._node.store.in_reach(task_id)
-        await self._node.store.handoff_row(task_id)  # fails at once where a pair's other host, its voter, is gone
         body = {"by": caller.principal, "metadata": params.get("metadata") or {}, **kept(self._node, headers)}
         if not await self._ownership.cancel(task_id, body):
             await self._ended_elsewhere(task_id, caller)
