@@ -12,6 +12,7 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable, Collection
+from functools import partial
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
@@ -153,7 +154,8 @@ class PeerPort:
                 self._strangers -= 1
             brisk(ws.get_extra_info("socket"))
             self._sockets[ws] = peer
-            serving = Serving(channel, peer, self._handler, self._observer, self._stop)
+            news = partial(self._news, f"asks of {address}")
+            serving = Serving(channel, peer, self._handler, self._observer, self._stop, news)
             if self._on_met is not None:
                 self._on_met(peer)
             await channel.run(serving.take, self._observer)
@@ -167,15 +169,21 @@ class PeerPort:
                 await serving.close()
             await ws.close()
 
+    def _news(self, address: str, code: str) -> bool:
+        """Whether the log has not heard of this yet: whoever dials again and again must not fill it."""
+        if (address, code) in self._told:
+            return False
+        if len(self._told) >= TOLD_MAX:
+            self._told.clear()
+        self._told.add((address, code))
+        return True
+
     def _refused(self, why: Rejected, address: str) -> None:
         if why.code is Rejection.ITSELF:
             return
         self._observer.count("peers.refused", side="dialled", code=str(why.code))
-        if (address, why.code) in self._told:
+        if not self._news(address, why.code):
             return
-        if len(self._told) >= TOLD_MAX:
-            self._told.clear()
-        self._told.add((address, why.code))
         who = f", which calls itself {why.member}," if why.member else ""
         by = "refuses this sidecar" if why.told else "is refused at the peer port"
         todo = f"; {remedy(why)}" if remedy(why) else ""

@@ -86,6 +86,7 @@ class Serving:
         handler: who answers.
         observer: counts.
         fatal: told of what must stop the process.
+        news: whether the log is to hear of a refusal with this code: it outlasts the connection.
     """
 
     def __init__(
@@ -95,16 +96,16 @@ class Serving:
         handler: Handler,
         observer: Observer,
         fatal: Callable[[BaseException], None],
+        news: Callable[[str], bool],
     ) -> None:
         self._channel, self._peer, self._handler = channel, peer, handler
-        self._observer, self._fatal = observer, fatal
+        self._observer, self._fatal, self._news = observer, fatal, news
         self._loop = asyncio.get_running_loop()
         self._sizes: dict[int, int] = {}
         self._bytes = 0
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._credits: dict[int, asyncio.Semaphore] = {}
         self._bulky = asyncio.Semaphore(BULKY_MAX)
-        self._told: set[str] = set()
         self._closed = False
 
     def take(self, messages: list[Message]) -> None:
@@ -270,8 +271,7 @@ class Serving:
 
     def _malformed(self, ask_id: int, code: str, detail: str) -> None:
         self._observer.count("peers.malformed", code=code)
-        if code not in self._told:
-            self._told.add(code)
+        if self._news(code):
             who = self._peer.identity.member
             log.warning("peer %s at %s asks what is refused: %s: %s", who, self._peer.address, code, detail)
         self._fail(ask_id, code, detail)

@@ -66,7 +66,8 @@ class Errands:
         except SidecarError as error:
             if self._fails(task).wrong(str(error), self._node.clock.monotonic()) is not None:
                 told = "task %s: recovering failed and is tried again until it is done: %s"
-                log.warning(told, task, error, extra=self._extra(task))
+                why = str(error).removeprefix(f"task {task}: ").replace(f"task {task}", "it")
+                log.warning(told, task, why, extra=self._extra(task))
         except Exception:
             self._fails(task)
             log.exception("task %s: recovering failed", task, extra=self._extra(task))

@@ -192,12 +192,12 @@ async def test_entries_that_are_no_chain(stage: Stage) -> None:
     await stage.ready()
     before = await done(stage, a)
     some = entries(3)
-    async with stranger(a) as to:
-        for _ in range(2):
+    for _ in range(2):  # the log hears of it once, however often it dials
+        async with stranger(a) as to:
             with pytest.raises(PeerUnavailable, match="broken_chain: entry 3"):
                 await to.append_soon(append([some[0], some[2]]))
-        assert await to.row(TASK) is None
-        assert to.connected
+            assert await to.row(TASK) is None
+            assert to.connected
     assert await refused(stage, a, "peers_malformed", "broken_chain") == 2
     ((level, told),) = logged(a, "broken_chain")
     assert (level, "north" in told) == ("warning", True)
