@@ -99,7 +99,7 @@ def outvoted(hand: Hand, circle: Circle) -> bool:
 
 
 def in_vain(hand: Hand) -> bool:
-    """Whether no claim is to be made: only a new journal was wanted and there is one. Then it is over."""
+    """Whether nothing more is to be asked: only a new journal was wanted and there is one. Then it is over."""
     heard = hand.standing.tip
     if hand.only_new and heard is not None and heard.tip.seq:
         hand.drop(hand.standing.refusal("fenced", hand.fence))

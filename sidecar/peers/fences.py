@@ -1,16 +1,29 @@
 """Which fences a session may not claim again: voters grant a fence a second time to the session that has it.
 
-A fence under which all that was written is committed needs no memory: whoever is granted it again adopts a journal
-that ends under it, and so finds out. The others are remembered; beyond ``FENCES_KEPT`` one number stands for them,
-and new handoffs begin above it. The failures this prevents: two journals under one fence, and memory that grows
-with every task.
+A fence of which every voter has everything needs no memory: whoever is granted it again adopts a journal that ends
+under it, and so finds out. The others are remembered; beyond ``FENCES_KEPT`` one number stands for them, and new
+handoffs begin above it. The failures this prevents: two journals under one fence, and memory that grows with every
+task.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
+from bridge.journal import Kind
+from sidecar.peers.hand import Hand
+
 FENCES_KEPT = 50_000
+
+
+def beyond_doubt(hand: Hand) -> bool:
+    """Whether everybody who was sent something under its fence has all of it.
+
+    A majority is not enough: an operator may declare it lost. Nor are the newest voters, where they have changed.
+    """
+    end = len(hand.log)
+    everywhere = 0 < hand.committed == end and not hand.standing.behind(hand.proposer.voters, end)
+    return everywhere and all(entry.kind is not Kind.VOTERS for entry in hand.log)
 
 
 class UsedFences:
@@ -38,5 +51,5 @@ class UsedFences:
             self._highest, self._floor = kept, max([self._floor, *forgotten])
 
     def forget(self, task: str) -> None:
-        """All that was written under its newest fence is committed."""
+        """Its newest fence is ``beyond_doubt``."""
         self._highest.pop(task, None)

@@ -22,7 +22,7 @@ from bridge.voterset import Voters, remaining
 from sidecar.errors import StoreUnavailable
 from sidecar.peers.candidacy import begin, begin_anew, met_first
 from sidecar.peers.circle import Circle
-from sidecar.peers.fences import UsedFences
+from sidecar.peers.fences import UsedFences, beyond_doubt
 from sidecar.peers.hand import Hand
 from sidecar.records import KeyRow, TaskView
 
@@ -277,7 +277,7 @@ class QuorumVoter:
         if refused is not None:
             self._fences.use(task, refused.promised.n)
             unopposed = refused.promised == hand.fence
-            if 0 < hand.committed == len(hand.log) and (unopposed or hand.standing.given_up):
+            if (unopposed or hand.standing.given_up) and beyond_doubt(hand):
                 self._fences.forget(task)
             if hand.committed and unopposed:
                 return

@@ -77,8 +77,8 @@ class Sending:
             pipelined: it follows something that the rules believe to be under way.
         """
         way = self._way(effect.voter)
-        if isinstance(effect, SendClaim) and in_vain(self._hand):
-            pass  # a pre-vote has changed nothing
+        if isinstance(effect, SendClaim | ReadPrefix) and in_vain(self._hand):
+            pass  # a pre-vote has changed nothing, and a grant of what was promised already next to nothing
         elif not isinstance(effect, SendAppend):
             self._ask(way, effect)
         elif not effect.append.entries:

@@ -41,8 +41,7 @@ class Tenures:
         self._seen[task] = fence, seq
         if len(self._seen) > SEEN_MAX:
             oldest = next(iter(self._seen))
-            del self._seen[oldest]
-            self._told.discard(oldest)
+            self._over(oldest, self._seen[oldest][0], Tenure.LET_GO)  # its end would go untold
         tenure = _last(log[before[1] if before[0] == fence else 0 : seq], fence)
         if tenure is Tenure.OWNS:
             self._hold(task)
@@ -51,11 +50,14 @@ class Tenures:
             else:
                 self._soon[task] = asyncio.get_running_loop().call_later(AFTER_S, self._owns, task, fence)
         elif tenure is not None:
-            self._hold(task)
-            if task in self._told:
-                self._told.discard(task)
-                self._announce(task, fence, tenure)
-            del self._seen[task]
+            self._over(task, fence, tenure)
+
+    def _over(self, task: str, fence: Fence, tenure: Tenure) -> None:
+        self._hold(task)
+        del self._seen[task]
+        if task in self._told:
+            self._told.discard(task)
+            self._announce(task, fence, tenure)
 
     def _hold(self, task: str) -> None:
         if (timer := self._soon.pop(task, None)) is not None:

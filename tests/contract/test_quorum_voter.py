@@ -275,6 +275,30 @@ async def test_a_fence_under_which_something_is_in_doubt_is_never_forgotten(
     assert isinstance(await owner.claim(2), Refused)
 
 
+async def test_a_fence_that_one_voter_lacks_is_remembered_for_the_day_that_the_others_are_lost(
+    cluster: Cluster,
+) -> None:
+    await rested(cluster.sidecar("bb"))
+    owner = cluster.sidecar("aa")
+    owner.wires[2].dead = True
+    assert await owner.take() == 2
+    owner.circle.lost = lambda _: cluster.names[:2]
+    assert owner.quorum.step_back() == [TASK]
+    for wire in owner.wires:
+        wire.dead = not wire.dead
+    assert isinstance(await owner.claim(2), Refused), "what was sent under it may still be on its way"
+    assert isinstance(await owner.claim(3), Granted)
+
+
+async def test_a_dispatch_that_is_repeated_late_does_not_fetch_the_journal(cluster: Cluster) -> None:
+    owner = cluster.sidecar("aa")
+    await rested(owner)
+    refused = await owner.dispatch()
+    assert isinstance(refused, Refused)
+    assert refused.tip.seq == 2
+    assert not any("read_prefix" in wire.asked for wire in owner.wires)
+
+
 async def until(true: Callable[[], bool]) -> None:
     async with asyncio.timeout(5):
         while not true():

@@ -208,6 +208,17 @@ async def test_only_what_lasts_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     assert not owner._seen, "a gateway passes on every task"
 
 
+async def test_what_there_is_no_room_for_is_taken_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tenures, "AFTER_S", 0.0)
+    monkeypatch.setattr(tenures, "SEEN_MAX", 1)
+    told: asyncio.Queue[tuple[str, Tenure]] = asyncio.Queue()
+    owner, first = Tenures(lambda task, _, tenure: told.put_nowait((task, tenure))), Fence(1, "s")
+    owner.committed("old", first, entries("old", first, Kind.DISPATCHED, Kind.CLAIMED), 2)
+    assert await told.get() == ("old", Tenure.OWNS)
+    owner.committed("new", first, entries("new", first, Kind.DISPATCHED, Kind.CLAIMED), 2)
+    assert [await told.get(), await told.get()] == [("old", Tenure.LET_GO), ("new", Tenure.OWNS)]
+
+
 async def test_who_is_suspected_is_looked_after_when_its_lease_has_run_out_and_not_before() -> None:
     world, looked = World("a"), asyncio.Event()
     lease = SimpleNamespace(ttl_ms=120, margin_ms=30)
