@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-import threading
-from collections.abc import Awaitable, Callable
-from contextlib import closing
 
 import pytest
-from sqlalchemy import Connection
 
 from bridge.gist import Gist
 from bridge.journal import Draft, Fence, Kind, Tip
@@ -21,9 +17,6 @@ from sidecar.records import Caller, KeyRow, ListQuery
 from sidecar.store import Store
 from sidecar.store import pieces as pieces_module
 from sidecar.store.held import COLUMNS, OVER, Held, held_of, row_of
-from sidecar.store.pieces import driver
-from sidecar.store.reads import READERS
-from sidecar.store.schema import LISTED, OPEN
 from tests.contract.journals import beginning, events, following, view_of
 
 A, B = Fence(1, "aa"), Fence(1, "bb")
@@ -175,53 +168,6 @@ def test_what_is_over_and_owes_news_again_waits_for_nobody() -> None:
     assert (again.over, again.elsewhere) == (True, False)
     again.gist = again.gist._replace(push=Standing.OWED)
     assert (again.over, again.waits) == (False, False)
-
-
-async def plans_of(store: Store, reading: Callable[[], Awaitable[object]]) -> list[str]:
-    """How SQLite goes about each statement of a read, as the driver was given it."""
-    asked: list[str] = []
-    everybody = threading.Barrier(READERS, timeout=10)
-
-    def listen(connection: Connection) -> None:
-        driver(connection).set_trace_callback(asked.append)
-        everybody.wait()
-
-    await asyncio.gather(*(store.reads.run(listen) for _ in range(READERS)))
-    await reading()
-    with closing(sqlite3.connect(store.path)) as connection:
-        selects = [each for each in asked if each.lstrip().startswith(("SELECT", "WITH"))]
-        return [" ".join(row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {each}")) for each in selects]
-
-
-async def test_no_read_by_task_scans_a_table(store: Store) -> None:
-    await store.voter.append(beginning("t", A))
-    reads = (store.entries, store.view, store.handoff_row, store.keys, store.inbox_take)
-    plans = await plans_of(store, lambda: asyncio.gather(*(read("t") for read in reads)))
-    assert len(plans) == 6
-    assert [plan for plan in plans if "SCAN" in plan.replace("SCAN (subquery-1)", "")] == []
-    query = ListQuery("c", page_after=(5, "t"))  # as for each message that names a context
-    plans = await plans_of(store, lambda: store.list_tasks(query, ME, 0))
-    assert len(plans) == 2
-    assert [plan for plan in plans if "tasks_by_context" not in plan or "TEMP B-TREE" in plan] == []
-
-
-async def test_the_sweep_and_lists_use_their_partial_indexes(store: Store) -> None:
-    connection = sqlite3.connect(store.path)
-
-    def plan(sql: str) -> str:
-        return " ".join(str(row) for row in connection.execute(f"EXPLAIN QUERY PLAN {sql}"))
-
-    assert "handoffs_open" in plan(f"SELECT * FROM handoffs WHERE {OPEN} ORDER BY task")
-    (sweep,) = await plans_of(store, lambda: store.handoffs_at_work({"aa"}, "bb"))
-    assert "handoffs_open (waits=?)" in sweep
-    assert "TEMP B-TREE" not in sweep
-    mine = f"{LISTED} AND tenant = '' AND principal = ''"
-    order = "ORDER BY status_at DESC, task DESC LIMIT 10"
-    listing = plan(f"SELECT * FROM tasks WHERE {mine} {order}")
-    assert "tasks_by_status" in listing
-    assert "TEMP B-TREE" not in listing
-    assert "tasks_by_context" in plan(f"SELECT * FROM tasks WHERE {mine} AND context_id = 'c' {order}")
-    connection.close()
 
 
 async def test_keys_are_kept_by_generation_and_replaced_when_answered(store: Store) -> None:

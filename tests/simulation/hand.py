@@ -97,7 +97,8 @@ class Hand:
     def begin(self) -> None:
         """Stand for it."""
         view, entries, *_ = self.car.nearest(self.task)
-        self.tell(Began(view.tip.fence, entries[: view.committed]))
+        read = entries[: view.committed] if self.car.world.options.reads_first else ()
+        self.tell(Began(view.tip.fence, read))
         if dispatches(self):
             dispatch(self)
 

@@ -42,6 +42,7 @@ class Options:
         fuse: mean number of effects between kills at an effect.
         retention_ms: voters purge what has ended for so long; 0 for never.
         bounds: of what one message carries of a journal.
+        reads_first: a candidate has the committed journal of its nearest voter when it stands.
         errands: agents also do something outside.
         outage: two of three hosts die and stay dead while everything else is healed.
         suspicion: how often a voter takes a living session for dead, as if its address had refused; only where
@@ -68,6 +69,7 @@ class Options:
     rates: dict[str, float] = field(default_factory=dict)
     errands: bool = False
     outage: bool = False
+    reads_first: bool = True
 
     @property
     def tombstones_ms(self) -> int:

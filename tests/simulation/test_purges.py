@@ -149,7 +149,7 @@ class PurgedWhileRead(Story):
     """The owner is gone; who claims reads the journal entry by entry, and after the first the voter purges it."""
 
     def __init__(self, seed: int) -> None:
-        super().__init__(seed, Options(safety_ms=8_000, bounds=Bounds(entries_max=1)))
+        super().__init__(seed, Options(safety_ms=8_000, bounds=Bounds(entries_max=1), reads_first=False))
         self.reader: Sidecar | None = None
         self.purged = False
 
