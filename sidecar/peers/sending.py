@@ -14,26 +14,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from bridge.journal import tip_of
-from bridge.proposal import (
-    AppendAnswered,
-    ClaimAnswered,
-    Effect,
-    Elapsed,
-    Event,
-    PrefixRead,
-    PreVoted,
-    ReadPrefix,
-    SendAppend,
-    SendClaim,
-    SendPreVote,
-)
+from bridge.proposal import AppendAnswered, Effect, Elapsed, Event, PrefixRead, ReadPrefix, SendAppend, SendClaim
 from bridge.quorum import Append, Appended, Refusal, Refused
-from bridge.tombstone import tombstone_in
 from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.peers.candidacy import in_vain
 from sidecar.peers.circle import Circle
+from sidecar.peers.questions import Question, ask, bury, remote_of
 from sidecar.peers.ways import Way
-from sidecar.ports import RemoteVoter
 from sidecar.records import Riders
 
 if TYPE_CHECKING:
@@ -45,8 +32,6 @@ WORD_S = 0.005
 """How long the word of a new ``committed`` may wait for an entry: its own sidecar shows nothing later for it."""
 
 ENTRY_BYTES = 256
-
-Question = SendPreVote | SendClaim | ReadPrefix
 
 
 def own_last(effects: Sequence[Effect], own: str) -> Sequence[Effect]:
@@ -133,18 +118,12 @@ class Sending:
             way = self._ways[voter] = Way()
         return way
 
-    def _remote(self, voter: str) -> RemoteVoter:
-        remote = self._circle.voters.get(voter)
-        if remote is None:
-            raise PeerUnavailable(f"voter {voter} is not known here yet")
-        return remote
-
     # --- appends ----------------------------------------------------------------------------------------------
 
     def _append(self, voter: str, way: Way, append: Append) -> None:
         way.word = None
         try:
-            remote = self._remote(voter)
+            remote = remote_of(self._circle, voter)
         except PeerUnavailable:
             self._failed(way)
             return
@@ -191,7 +170,7 @@ class Sending:
             way.gap = answer
             return
         else:
-            self._bury(answer)
+            bury(self._circle, hand.task, answer)
         hand.tell(AppendAnswered(voter, hand.fence, answer))
 
     def _look(self, voter: str, way: Way) -> None:
@@ -252,10 +231,9 @@ class Sending:
         asking.add_done_callback(self._asking.discard)
 
     async def _asked(self, way: Way, question: Question) -> None:
-        hand, sent_ms = self._hand, self._circle.now_ms()
         news: Event | None = None
         try:
-            news = await self._answer(question, sent_ms)
+            news = await ask(self._circle, self._hand, question)
             way.answered()
         except StoreError as error:
             self._failed(way, error)
@@ -265,26 +243,4 @@ class Sending:
         finally:
             way.asked -= 1
         if news is not None:
-            hand.tell(news)
-
-    async def _answer(self, question: Question, sent_ms: int) -> Event:
-        hand, voter = self._hand, question.voter
-        remote = self._remote(voter)
-        if isinstance(question, ReadPrefix):
-            entries = await remote.read_prefix(hand.task, question.tip, question.after)
-            return PrefixRead(voter, question.tip, entries, question.after)
-        if isinstance(question, SendPreVote):
-            answer = await remote.pre_vote(question.claim)
-            news: Event = PreVoted(voter, hand.fence, answer)
-        else:
-            answer = await remote.claim(question.claim)
-            news = ClaimAnswered(voter, hand.fence, answer)
-        hand.heard(voter, sent_ms, answer)
-        if isinstance(answer, Refused):
-            self._bury(answer)
-        return news
-
-    def _bury(self, answer: Refused) -> None:
-        stone = tombstone_in(self._hand.task, answer)
-        if stone is not None:
-            self._circle.buried(stone)
+            self._hand.tell(news)
