@@ -1,8 +1,9 @@
 """How one handoff's requests go out to its voters and their answers come back.
 
 Appends are pipelined (``ways`` says how far), the word of a new ``committed`` waits a moment for an entry that it
-can ride on, and whoever does not answer is asked again later, from where it stands. This file must not decide what
-an answer means. The failure it prevents: a request that is believed to be under way and is not.
+can ride on, a voter that the last commit did not need gets a lone entry together with that word (decision 0037),
+and whoever does not answer is asked again later, from where it stands. This file must not decide what an answer
+means. The failure it prevents: a request that is believed to be under way and is not.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -29,7 +31,8 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 WORD_S = 0.005
-"""How long the word of a new ``committed`` may wait for an entry: its own sidecar shows nothing later for it."""
+"""How long the word of a new ``committed`` may wait for an entry: its own sidecar shows nothing later for it.
+So long, too, a commit waits for a spare voter where one that was counted on has stopped answering."""
 
 ENTRY_BYTES = 256
 
@@ -71,6 +74,9 @@ class Sending:
             self._speak_soon()
         elif pipelined and way.full:
             way.stale = True
+        elif pipelined and way.spare and way.idle:
+            way.kept, way.word = effect.append, None
+            self._speak_in(WORD_S)
         else:
             way.stale = False  # from here on the rules know again what is under way
             self._append(effect.voter, way, effect.append)
@@ -121,6 +127,7 @@ class Sending:
     # --- appends ----------------------------------------------------------------------------------------------
 
     def _append(self, voter: str, way: Way, append: Append) -> None:
+        self._send_kept(voter, way)
         way.word = None
         try:
             remote = remote_of(self._circle, voter)
@@ -134,6 +141,11 @@ class Sending:
         sent_ms = self._circle.now_ms()
         future = remote.append_soon(append, riders)
         future.add_done_callback(partial(self._appended, voter, way, size, sent_ms, riders))
+
+    def _send_kept(self, voter: str, way: Way) -> None:
+        kept, way.kept = way.kept, None
+        if kept is not None:
+            self._append(voter, way, replace(kept, committed=self._hand.committed))
 
     def _appended(
         self,
@@ -161,6 +173,8 @@ class Sending:
 
     def _heard(self, voter: str, way: Way, sent_ms: int, riders: Riders, answer: Appended | Refused) -> None:
         hand = self._hand
+        if isinstance(answer, Appended) and answer.seq > hand.standing.acked(voter):
+            way.spare = answer.seq <= hand.committed and voter != self._circle.own
         hand.heard(voter, sent_ms, answer)
         if isinstance(answer, Appended):
             way.proving = False
@@ -205,12 +219,16 @@ class Sending:
         if over and self._words is not None:  # nothing follows that it could ride on, and somebody waits for it
             self._words.cancel()
             self._words = None
+        self._speak_in(0 if over else WORD_S)
+
+    def _speak_in(self, pause_s: float) -> None:
         if self._words is None:
-            self._words = self._loop.call_later(0 if over else WORD_S, self._speak)
+            self._words = self._loop.call_later(pause_s, self._speak)
 
     def _speak(self) -> None:
         self._words = None
         for voter, way in self._ways.items():
+            self._send_kept(voter, way)
             if way.word is not None:
                 self._append(voter, way, way.word)
 

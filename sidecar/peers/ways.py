@@ -34,6 +34,8 @@ class Way:
         gap: the last refusal for a gap, not yet told to the rules.
         word: a position to be told as committed, soon, unless an entry goes before that.
         proving: an append is to prove the ownership to it, though it lacks nothing.
+        spare: what it took last was committed without it.
+        kept: an append that waits for the word of its commit; it counts as under way.
     """
 
     appends: int = 0
@@ -45,12 +47,14 @@ class Way:
     gap: Refused | None = None
     word: Append | None = None
     proving: bool = False
+    spare: bool = False
+    kept: Append | None = None
     _pause: float = 0.0
 
     @property
     def idle(self) -> bool:
         """Nothing is under way."""
-        return not self.appends and not self.asked
+        return not self.appends and not self.asked and self.kept is None
 
     @property
     def full(self) -> bool:

@@ -1,0 +1,73 @@
+"""A voter that a commit does not need is written to once for an entry, not twice; and is there when it is needed."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from bridge.quorum import Appended
+from sidecar.peers import sending
+from tests.contract.cluster import Candidate, Cluster
+
+SLOW_S = 0.1
+
+
+async def with_a_spare(cluster: Cluster) -> Candidate:
+    """An owner whose third voter has answered last."""
+    owner = cluster.sidecar("aa", answer_s=5)
+    owner.wires[2].delay_s = (SLOW_S, SLOW_S)
+    await owner.dispatch()
+    await quiet(owner)
+    return owner
+
+
+async def quiet(owner: Candidate) -> None:
+    async with asyncio.timeout(5):
+        while (hand := owner.quorum.owned("t")) is None or not hand.complete:
+            await asyncio.sleep(0.01)
+    for wire in owner.wires:
+        wire.appends.clear()
+
+
+@pytest.fixture(autouse=True)
+def _words_wait_longer_than_any_commit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sending, "WORD_S", 0.3)
+
+
+async def test_the_spare_gets_an_entry_and_the_word_of_its_commit_in_one_append(cluster: Cluster) -> None:
+    owner = await with_a_spare(cluster)
+    assert isinstance(await owner.write(), Appended)
+    assert [len(wire.appends) for wire in owner.wires] == [1, 1, 0]
+    await cluster.agree(3)
+    assert [(len(append.entries), append.committed) for append, _ in owner.wires[2].appends] == [(1, 3)]
+
+
+async def test_the_spare_steps_in_for_a_voter_that_hangs_and_is_asked_at_once_from_then_on(
+    cluster: Cluster,
+) -> None:
+    owner = await with_a_spare(cluster)
+    owner.wires[1].hanging = True
+    assert isinstance(await owner.write(), Appended)
+    answer = owner.write()
+    assert owner.wires[2].appends[-1][0].entries[-1].seq == 4
+    assert isinstance(await answer, Appended)
+    owner.wires[1].hanging = False
+    await cluster.agree(4)
+
+
+async def test_what_waits_for_the_spare_is_not_overtaken(cluster: Cluster) -> None:
+    owner = await with_a_spare(cluster)
+    await asyncio.gather(*(owner.write() for _ in range(3)))
+    await cluster.agree(5)
+    assert [entry.seq for append, _ in owner.wires[2].appends for entry in append.entries] == [3, 4, 5]
+
+
+async def test_the_own_voter_is_never_spared(cluster: Cluster) -> None:
+    owner = cluster.sidecar("aa", answer_s=5)
+    owner.wires[0].delay_s = (SLOW_S, SLOW_S)
+    await owner.dispatch()
+    await quiet(owner)
+    answer = owner.write()
+    assert len(owner.wires[0].appends) == 1
+    await answer
