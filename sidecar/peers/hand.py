@@ -111,7 +111,7 @@ class Hand:
 
     @property
     def complete(self) -> bool:
-        """Every voter has all of it and knows that it is committed."""
+        """Every voter has all of it, and there is nothing left to tell any of them."""
         settled = self.settled and not self._waits
         return settled and self.standing.complete(self.proposer.voters, len(self.log))
 

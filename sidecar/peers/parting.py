@@ -36,6 +36,7 @@ class Parting:
     def rest(self) -> None:
         """Nobody here has anything to do for it from now on."""
         self.resting = True
+        self.stop()  # an end is kept for whoever may write after it, and now nobody will
         self.look()
 
     def look(self) -> None:
@@ -47,9 +48,10 @@ class Parting:
             self._timer = asyncio.get_running_loop().call_later(pause, self._part, len(hand.log))
 
     def stop(self) -> None:
-        """It is over."""
+        """No time runs for it any more."""
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
 
     def _part(self, end: int) -> None:
         self._timer = None

@@ -75,8 +75,12 @@ class Standing:
         return any(self._acked.get(voter, 0) < end for voter in voters)
 
     def complete(self, voters: Sequence[str], end: int) -> bool:
-        """Whether every voter has everything and knows that it is committed."""
-        return all(self._acked.get(voter, 0) >= end <= self._knows.get(voter, 0) for voter in voters)
+        """Whether every voter has everything and knows that it is committed, or will hear that from another.
+
+        Of what was given up, a voter that has promised more takes no word from here, however long one waits.
+        """
+        untold = [voter for voter in voters if self._knows.get(voter, 0) < end]
+        return not self.behind(voters, end) and all(self.given_up and voter in self.fenced for voter in untold)
 
     def refusal(self, reason: str, promised: Fence) -> Refused:
         """Why the fence is over, as a voter would say it."""

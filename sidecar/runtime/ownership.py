@@ -97,6 +97,8 @@ class Ownership:
                 owner = self._install(handoff, handoff.fence, Shown(), viewer)
                 node.hub.channel(task).base = 0  # whoever follows from there has missed nothing
                 owner.start(Request(Ask.BEGIN, headers=call.headers))
+            else:
+                node.store.let_go(task)
         return True
 
     # --- handoffs that exist ----------------------------------------------------------------------------------

@@ -28,6 +28,7 @@ class Promised:
     def __init__(self, n: int, reason: Refusal = Refusal.FENCED, seq: int = 0, grows: int = 0) -> None:
         self.n, self.reason, self.seq, self.grows = n, reason, seq, grows
         self.asked: list[Append] = []
+        self.let_go: list[str] = []
 
     async def dispatch(self, append: Append, view: TaskView, keys: Sequence[KeyRow]) -> Appended | Refused:
         self.asked.append(append)
@@ -47,7 +48,7 @@ async def dispatched(voter: Promised) -> bool:
 
     node: Any = SimpleNamespace(
         name="n", session="mine", draining=False, link=SimpleNamespace(ready=False), others_ready=others_ready,
-        store=SimpleNamespace(voter=voter), clock=SimpleNamespace(wall_ms=lambda: 1),
+        store=SimpleNamespace(voter=voter, let_go=voter.let_go.append), clock=SimpleNamespace(wall_ms=lambda: 1),
     )  # fmt: skip
     return await Ownership(node).dispatch(TASK, BODY, KEY, SendCall({}, Caller()))
 
@@ -62,10 +63,16 @@ async def test_it_is_begun_above_every_promise_of_which_nothing_came(promised: i
     assert {entry.fence for entry in last.entries} == {last.fence}
 
 
+async def test_what_is_given_up_at_once_is_not_held_for_an_owner_that_it_never_gets() -> None:
+    voter = Promised(0)
+    assert await dispatched(voter)
+    assert voter.let_go == [TASK]
+
+
 async def test_what_others_have_begun_or_hold_is_left_to_them() -> None:
     for voter in (Promised(3, seq=2), Promised(3, Refusal.GRANTED_ELSEWHERE), Promised(3, Refusal.PURGED)):
         assert not await dispatched(voter)
-        assert len(voter.asked) == 1
+        assert (len(voter.asked), voter.let_go) == (1, [])
 
 
 async def test_a_contest_without_end_is_given_up() -> None:

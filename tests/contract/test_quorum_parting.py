@@ -1,0 +1,35 @@
+"""When a sidecar stops holding a journal in memory: as soon as that is of no use to anybody."""
+
+from __future__ import annotations
+
+import asyncio
+
+from bridge.journal import Draft, Fence, Kind
+from bridge.quorum import Appended, Claim, Granted
+from tests.contract.cluster import TASK, Cluster
+from tests.contract.test_quorum_voter import until
+
+GIVEN_UP = Draft(Kind.ORPHANED, b'{"reason":"no_agent_here"}')
+
+
+async def test_an_end_that_everybody_knows_is_kept_only_until_it_is_let_go(cluster: Cluster) -> None:
+    owner = cluster.sidecar("aa")
+    await owner.dispatch()
+    await owner.write(Kind.COMPLETED)
+    await until(lambda: owner.quorum.hands[TASK].complete)
+    owner.quorum.let_go(TASK)
+    await until(lambda: not owner.quorum.hands)
+
+
+async def test_what_was_given_up_does_not_wait_for_a_voter_that_has_gone_over_to_the_next(
+    cluster: Cluster,
+) -> None:
+    owner = cluster.sidecar("aa")
+    assert isinstance(await owner.dispatch(GIVEN_UP), Appended)
+    owner.wires[2].hanging = True  # it has the entries, and the word that they are committed comes too late
+    owner.quorum.let_go(TASK)
+    await asyncio.sleep(0.05)
+    assert owner.quorum.owned(TASK) is not None, "a voter may still want to hear it"
+    assert isinstance(await cluster.locals[2].claim(Claim(TASK, Fence(2, "bb"), "bb")), Granted)
+    owner.wires[2].hanging = False
+    await until(lambda: not owner.quorum.hands)
