@@ -121,7 +121,8 @@ class Calls:
                 subscription.news.clear()
                 await subscription.news.wait()
             if subscription.error is not None:
-                raise subscription.error
+                # Not the one that is kept: that would hold this frame, which holds it.
+                raise PeerUnavailable(subscription.error.message, subscription.error.hint)
         finally:
             if self._subscriptions.pop(ask_id, None) is not None and not self._over:
                 self._channel.send(frames.stop(ask_id), urgent=True)

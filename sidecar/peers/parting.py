@@ -9,6 +9,7 @@ The failure this prevents: memory that grows with every task that this sidecar e
 from __future__ import annotations
 
 import asyncio
+import weakref
 from typing import TYPE_CHECKING
 
 from sidecar.peers.circle import Circle
@@ -30,7 +31,8 @@ class Parting:
 
     def __init__(self, circle: Circle, hand: Hand) -> None:
         self.resting = False
-        self._circle, self._hand = circle, hand
+        self._circle = circle
+        self._hand: Hand = weakref.proxy(hand)  # it holds this; ``stop`` comes before its end
         self._timer: asyncio.TimerHandle | None = None
 
     def rest(self) -> None:

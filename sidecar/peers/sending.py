@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import weakref
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from bridge.journal import tip_of
 from bridge.proposal import AppendAnswered, Effect, Elapsed, Event, PrefixRead, ReadPrefix, SendAppend, SendClaim
@@ -47,15 +48,19 @@ class Sending:
 
     Args:
         circle: who can be asked.
-        hand: hears what they answer.
+        hand: hears what they answer. It is held weakly: in a cycle its journal would wait for the collector.
     """
 
     def __init__(self, circle: Circle, hand: Hand) -> None:
-        self._circle, self._hand = circle, hand
+        self._circle, self._held = circle, weakref.ref(hand)
         self._loop = asyncio.get_running_loop()
         self._ways: dict[str, Way] = {}
         self._asking: set[asyncio.Task[None]] = set()
         self._words: asyncio.TimerHandle | None = None
+
+    @property
+    def _hand(self) -> Hand:
+        return cast("Hand", self._held())  # after ``stop`` only ``_appended`` is still called
 
     def send(self, effect: Question | SendAppend, *, pipelined: bool) -> None:
         """Carry out an effect that is a request.
@@ -158,9 +163,9 @@ class Sending:
     ) -> None:
         way.appends -= 1
         way.size -= size
-        hand = self._hand
+        hand = self._held()
         error = PeerUnavailable("canceled") if future.cancelled() else future.exception()
-        if hand.lost is not None:
+        if hand is None or hand.lost is not None:
             return
         if error is not None:
             hand.baggage.lost(voter)

@@ -153,6 +153,7 @@ class VoterTails:
             tail.ends.cancel()
         if tail.pump is not None:
             tail.pump.cancel()
+            tail.pump = None  # its error holds its frames, which hold the tail and its entries
         if self._tails.get(tail.task) is tail:
             del self._tails[tail.task]
 

@@ -1,0 +1,80 @@
+"""What holds entries of a journal is freed when it is over: in a cycle it would wait for the collector."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from collections.abc import AsyncIterator, Iterator
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from bridge.journal import Entry, Kind
+from sidecar.errors import PeerUnavailable
+from sidecar.peers.calls import Calls
+from sidecar.peers.votertails import VoterTails
+from tests.contract.cluster import TASK, Cluster
+from tests.contract.test_quorum_voter import until
+
+
+@pytest.fixture(autouse=True)
+def no_collector() -> Iterator[None]:
+    gc.disable()
+    yield
+    gc.enable()
+
+
+async def test_a_journal_that_was_owned(cluster: Cluster) -> None:
+    owner = cluster.sidecar("aa")
+    await owner.dispatch()
+    hand = weakref.ref(owner.quorum.hands[TASK])
+    owner.quorum.let_go(TASK)
+    await until(lambda: hand() is None)
+
+
+async def test_a_journal_that_is_lost_while_answers_are_under_way(cluster: Cluster) -> None:
+    owner, troubles = cluster.sidecar("aa"), list[object]()
+    asyncio.get_running_loop().set_exception_handler(lambda _, told: troubles.append(told))
+    owner.wires[2].hanging = True
+    await owner.dispatch()
+    hand = weakref.ref(owner.quorum.hands[TASK])
+    await owner.claim(2)
+    await until(lambda: hand() is None)
+    owner.wires[2].hanging = False
+    await asyncio.sleep(0.05)
+    await owner.write(Kind.CLAIMED)
+    await cluster.agree(3)
+    assert not troubles
+
+
+async def test_the_tail_of_a_task_that_was_followed() -> None:
+    async def pieces(task: str, after: int) -> AsyncIterator[list[Entry]]:
+        await asyncio.Event().wait()
+        yield []
+
+    tails = VoterTails(cast("Any", SimpleNamespace(link=lambda _: SimpleNamespace(tail=pieces))), print)
+    with tails.waiting(TASK, 0):
+        tail = weakref.ref(tails._tails[TASK])
+        await asyncio.sleep(0)
+    tails.close()
+    await until(lambda: tail() is None)
+
+
+async def test_a_subscription_whose_connection_broke() -> None:
+    calls = Calls(cast("Any", SimpleNamespace(send=lambda *_, **__: None)), "b", print)
+    kind: Any = SimpleNamespace(name="tail", urgent=False, asked=SimpleNamespace(pack=lambda _: b""))
+
+    async def follow() -> str:
+        try:
+            return str(await anext(calls.subscribe(kind, None)))
+        except PeerUnavailable as error:
+            return error.message
+
+    following = asyncio.ensure_future(follow())
+    await asyncio.sleep(0)
+    (subscription,) = [weakref.ref(each) for _, each in calls._subscriptions.values()]
+    calls.end("cut")
+    assert await following == "b: cut"
+    assert subscription() is None
