@@ -254,9 +254,10 @@ class Sending:
         asking.add_done_callback(self._asking.discard)
 
     async def _asked(self, way: Way, question: Question) -> None:
+        hand = self._hand  # an answer may be its end
         news: Event | None = None
         try:
-            news = await ask(self._circle, self._hand, question)
+            news = await ask(self._circle, hand, question)
             way.answered()
         except StoreError as error:
             self._failed(way, error)
@@ -266,4 +267,6 @@ class Sending:
         finally:
             way.asked -= 1
         if news is not None:
-            self._hand.tell(news)
+            hand.tell(news)
+        if way.gap is not None and hand.lost is None:  # it has waited for this answer
+            self._look(question.voter, way)

@@ -33,3 +33,16 @@ async def test_what_was_given_up_does_not_wait_for_a_voter_that_has_gone_over_to
     assert isinstance(await cluster.locals[2].claim(Claim(TASK, Fence(2, "bb"), "bb")), Granted)
     owner.wires[2].hanging = False
     await until(lambda: not owner.quorum.hands)
+
+
+async def test_a_gap_that_is_told_before_an_older_answer_is_filled_all_the_same(cluster: Cluster) -> None:
+    first, second = cluster.sidecar("aa"), cluster.sidecar("bb")
+    first.wires[2].dead = True
+    await first.dispatch()
+    second.wires[2].delay_s = (0.2, 0.2)
+    assert isinstance(await second.claim(2), Granted)
+    second.wires[2].delay_s = (0.0, 0.0)  # its answers to the candidacy are still on their way
+    assert isinstance(await second.write(Kind.CLAIMED), Appended)
+    second.quorum.let_go(TASK)
+    await cluster.agree(3, within_s=2)
+    await until(lambda: not second.quorum.hands)
