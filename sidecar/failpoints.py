@@ -65,7 +65,7 @@ POINTS: Mapping[str, str] = {
     "request.before_send": "what is asked of the agent is durable; the agent has not heard of it",
     "claim.granted": "another owner's handoff was granted; its claim is not written",
     "claim.before_commit": "the journal was adopted; the claim is on its way to the store",
-    "claim.after_commit": "the claim is durable; nothing was begun under it",
+    "claim.after_commit": "the claim is durable; the agent has heard nothing under it",
     "inbox.before_commit": "something for another sidecar's handoff was read; it is not written",
     "inbox.after_commit": "it is durable; its owner has not taken it in",
     "members.before_change": "the member list's journal was claimed; nothing of the change is written",

@@ -48,6 +48,11 @@ def dispatched_body(node: Node, task: str, intent: Intent, handoff: str, key: Js
     }
 
 
+def new_run(node: Node) -> Draft:
+    """The ``bound`` of a run that this sidecar's agent is about to be asked for."""
+    return Draft(Kind.BOUND, write({"endpoint": node.endpoint, "task": "", "context": "", "fresh": True}))
+
+
 def first_entries(
     node: Node, body: Json, receiver: Json | None, *, ready: bool, given_up: bool, to: str = ""
 ) -> list[Draft]:
@@ -68,8 +73,7 @@ def first_entries(
     if receiver is not None:
         drafts.append(Outbox().draft(len(drafts) + 1, named(receiver, body["task"])))
     if ready:
-        endpoint = {"endpoint": node.endpoint, "task": "", "context": "", "fresh": True}
-        drafts.append(Draft(Kind.BOUND, write(endpoint)))
+        drafts.append(new_run(node))
     elif given_up:
         why = {"reason": "context", "to": to} if to else {"reason": "no_agent_here"}
         drafts.append(Draft(Kind.ORPHANED, write({**why, "by": node.name})))

@@ -65,6 +65,7 @@ class OwnedJournal:
         on_lost: called when ``lost`` is set.
         on_commit: called after each commit where somebody is told of the task's events by push.
         claim: why it was claimed, until that has led to a run.
+        bound_ahead: the binding of a new run came with the claim, and no request has gone out for it yet.
     """
 
     def __init__(self, node: Node, handoff: Handoff, fence: Fence) -> None:
@@ -73,7 +74,7 @@ class OwnedJournal:
         self.lost = asyncio.Event()
         self.on_lost: Callable[[], None] | None = None
         self.on_commit: Callable[[OwnedJournal], None] | None = None
-        self.claim = ""
+        self.claim, self.bound_ahead = "", False
         self._voter: Voter = node.store.voter
         self._hub, self._clock, self._observer = node.hub, node.clock, node.observer
         self._buffer_bytes_max = node.config.journal.buffered_bytes_max
@@ -101,9 +102,9 @@ class OwnedJournal:
         """What is written now is offered at once: nothing of an outage waits before it."""
         return self._offering is None and not self.lost.is_set()
 
-    def claimed(self, reason: str) -> None:
+    def claimed(self, reason: str, *, bound: bool) -> None:
         """It was claimed by this session just now."""
-        self.claim = reason
+        self.claim, self.bound_ahead = reason, bound
         told = "task %s: claimed under fence %d (%s)"
         log.info(told, self.task_id, self.fence.n, reason, extra=self._extra())
 
@@ -295,5 +296,4 @@ class OwnedJournal:
 
 def _pass(entries: Sequence[Entry], moment: str) -> None:
     if failpoints.ARMED:
-        names = ["terminal" if entry.kind in TERMINAL else entry.kind.value for entry in entries]
-        failpoints.reach_each(names, moment)
+        failpoints.reach_each(["terminal" if e.kind in TERMINAL else e.kind.value for e in entries], moment)

@@ -1,7 +1,7 @@
 """Which handoffs this session owns, and how it comes to own them.
 
-A handoff is claimed under a higher fence, its journal adopted up to the granted tip, and the claim committed: only
-then may anything be done. Everything else in the runtime asks here for an owner and never claims by itself.
+Nothing may be done for a handoff before its claim is committed (``claiming``). Everything else in the runtime asks
+here for an owner and never claims by itself.
 """
 
 from __future__ import annotations
@@ -9,19 +9,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import asdict, replace
-from typing import NamedTuple
 
 from bridge.a2a.fold import TaskFold
 from bridge.a2a.refold import advance
 from bridge.a2a.shown import Shown
 from bridge.handoff import Handoff
-from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain
+from bridge.journal import Entry, Fence, Kind, Tip
 from bridge.jsontext import write
-from bridge.quorum import Append, Claim, Granted, Refusal, Refused
 from bridge.states import State
 from sidecar.failpoints import reach
 from sidecar.records import Json, KeyRow, SendCall, Sent
-from sidecar.runtime.beginning import CLAIM_TRIES, begin, first_entries
+from sidecar.runtime.beginning import begin, first_entries
+from sidecar.runtime.claiming import Known, claim
 from sidecar.runtime.contexts import home_of
 from sidecar.runtime.node import Node
 from sidecar.runtime.oneatatime import OneAtATime
@@ -35,13 +34,6 @@ from sidecar.store import HandoffRow
 READ_CHUNK = 2000
 IDLE_KEPT_S = 5.0
 RESTING_KEPT_S = 1.0
-
-
-class Known(NamedTuple):
-    """A handoff, and all of the journal that it was folded from."""
-
-    handoff: Handoff
-    entries: list[Entry]
 
 
 class Ownership:
@@ -127,7 +119,7 @@ class Ownership:
             if known is None or known.handoff.tip != row.voter.tip:
                 entries = await self.journal(task, row.voter.tip)
                 known = Known(Handoff.fold(task, entries), entries)
-            handoff, entries = known
+            handoff, entries, _ = known
             if not entries and not reason:
                 return None
             # What this session gave up is nobody's: it is claimed anew, under a fence of its own.
@@ -138,7 +130,7 @@ class Ownership:
                 viewer = Viewer(fold, caller, context, self._node.clock, told_at(entries))
                 return self._install(handoff, handoff.fence, Shown.fold(entries), viewer)
             seen = max(handoff.fence, row.voter.tip.fence)
-            return await self._claim(handoff, entries, seen, reason) if reason else None
+            return await self._claim(known, seen, reason) if reason else None
 
     async def journal(self, task: str, tip: Tip | None = None) -> list[Entry]:
         """The whole committed journal of a task; nothing is looked for behind a ``tip`` that was just seen."""
@@ -175,49 +167,12 @@ class Ownership:
         await self.outboxes.close()
         await asyncio.gather(*(owner.close() for owner in list(self.owners.values())))
 
-    async def _claim(self, handoff: Handoff, entries: list[Entry], seen: Fence, reason: str) -> Owner | None:
-        node, task = self._node, handoff.task_id
-        n = handoff.fence.n + 1
-        for _ in range(CLAIM_TRIES):
-            fence = Fence(n, node.session)
-            answer = await node.store.voter.claim(Claim(task, fence, node.session, seen), entries)
-            if isinstance(answer, Granted):
-                reach("claim.granted")
-                return await self._adopt(handoff, entries, fence, answer, reason)
-            if answer.reason is not Refusal.FENCED:
-                return None
-            n = answer.promised.n + 1
-        return None
-
-    async def _adopt(
-        self, handoff: Handoff, entries: list[Entry], fence: Fence, granted: Granted, reason: str
-    ) -> Owner | None:
-        """Bring the fold up to exactly the granted tip, then commit the claim: only now may anything be done."""
-        node = self._node
-        task = handoff.task_id
-        if granted.tip.seq > handoff.tip.seq:
-            more = await node.store.voter.read(task, handoff.tip.seq, granted.tip.seq - handoff.tip.seq)
-            for entry in more:
-                handoff.apply(entry)
-            entries = [*entries, *more]
-        if handoff.tip.seq != granted.tip.seq or handoff.tip.hash != granted.tip.hash or not entries:
-            return None  # nothing is there: it was never accepted
-        body = {"owner": node.name, "attempt": handoff.attempts, "reason": reason}
-        claimed = chain(handoff.tip, fence, node.clock.wall_ms(), [Draft(Kind.CLAIMED, write(body))])
-        tip = handoff.tip
-        for entry in claimed:
-            handoff.apply(entry, trusted=True)
-        caller, context, fold = whose(handoff, entries)
-        view = row_of(handoff, fold, caller, context, told_at(entries))
-        reach("claim.before_commit")
-        answer = node.store.voter.append_soon(Append(task, fence, tip.seq, tip.hash, claimed, tip.seq), view)
-        await asyncio.sleep(0)  # it leaves for the voters
-        shown = Shown.fold(entries)  # while the disks write
-        if isinstance(await answer, Refused):
+    async def _claim(self, known: Known, seen: Fence, reason: str) -> Owner | None:
+        claimed = await claim(self._node, known, seen, reason)
+        if claimed is None:
             return None
-        reach("claim.after_commit")
-        owner = self._install(handoff, fence, shown, Viewer(fold, caller, context, node.clock, told_at(entries)))
-        owner.journal.claimed(reason)
+        owner = self._install(claimed.handoff, claimed.handoff.fence, claimed.shown, claimed.viewer)
+        owner.journal.claimed(reason, bound=claimed.bound)
         return owner
 
     def _install(self, handoff: Handoff, fence: Fence, shown: Shown, viewer: Viewer) -> Owner:

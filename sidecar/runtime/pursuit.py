@@ -16,7 +16,6 @@ from collections.abc import Callable, Mapping
 from bridge.a2a.dialect import FAILED, INPUT_REQUIRED
 from bridge.a2a.faults import ERRORS
 from bridge.a2a.overlap import Overlap
-from bridge.states import State
 from sidecar.errors import AgentError, AgentRefuses, AgentUnavailable
 from sidecar.failpoints import reach
 from sidecar.ports import AgentRun, EndKind, Probe, RunEnd
@@ -122,7 +121,7 @@ class Pursuit:
             return None
         # As it is before the binding, which counts as giving.
         due = {at: body for at, body in self._journal.handoff.due.items() if at != request.position}
-        recorded = ask is Ask.BEGIN and self._journal.handoff.state is State.RUNNING
+        recorded = self._requests.recorded(self._journal, ask)
         if ask is Ask.FOLLOW:
             self.relay.ids.rebind()
         bound = self.relay.expect(fresh=begins)

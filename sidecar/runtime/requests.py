@@ -14,6 +14,7 @@ from bridge.a2a.ids import IdMap
 from bridge.a2a.reconcile import Run
 from bridge.a2a.resume import Attempt, Progress, delivered, first_message, followup_message, resume_message
 from bridge.a2a.shown import Shown
+from bridge.states import State
 from sidecar.records import Json
 from sidecar.runtime.node import Node
 from sidecar.runtime.owned import OwnedJournal
@@ -105,6 +106,11 @@ class Requests:
         """A new run from the cut; None where there may be none, or it has begun too often."""
         handoff, most = journal.handoff, self._node.config.takeover.attempts_max
         return Request(Ask.RESUME) if self._node.may_repeat(handoff) and handoff.attempts < most else None
+
+    def recorded(self, journal: OwnedJournal, ask: Ask) -> bool:
+        """Whether the binding for a request stands already: it came with the dispatch or the claim. Said once."""
+        ahead, journal.bound_ahead = journal.bound_ahead, False
+        return journal.handoff.state is State.RUNNING and (ask is Ask.BEGIN or (ask is Ask.RESUME and ahead))
 
     def going(self, journal: OwnedJournal, request: Request) -> None:
         """A request is about to go out: the first one after a claim is what makes it a takeover."""

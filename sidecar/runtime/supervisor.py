@@ -33,6 +33,8 @@ from bridge.recovery import (
 from bridge.states import FINAL, State
 from sidecar.errors import StoreError
 from sidecar.runtime import lastwords
+from sidecar.runtime.beginning import new_run
+from sidecar.runtime.claiming import Known
 from sidecar.runtime.claims import LEARN_AFTER_MS, learn, move, pass_on, stepped_back, tell, untold
 from sidecar.runtime.endings import Endings
 from sidecar.runtime.errands import Errands
@@ -41,7 +43,7 @@ from sidecar.runtime.mail import Mail
 from sidecar.runtime.node import Node
 from sidecar.runtime.orphans import Orphans
 from sidecar.runtime.owner import Owner
-from sidecar.runtime.ownership import Known, Ownership
+from sidecar.runtime.ownership import Ownership
 from sidecar.runtime.requests import Ask, Request
 from sidecar.store import HandoffRow, SessionRow
 
@@ -239,10 +241,12 @@ class Supervisor:
                 await pass_on(self._ownership, row.task, self._reason(row))
             return
         seq = handoff.tip.seq
-        owner = await self._ownership.own(row.task, self._reason(row), Known(handoff, entries))
+        # Not a first run's: a claim whose outcome stays unknown would use up the only one that it may have.
+        binding = new_run(node) if isinstance(decision, Resume) and handoff.attempts else None
+        owner = await self._ownership.own(row.task, self._reason(row), Known(handoff, entries, binding))
         if owner is None:
             return
-        only_claimed = owner.journal.handoff is handoff and handoff.tip.seq == seq + 1
+        only_claimed = owner.journal.handoff is handoff and handoff.tip.seq == seq + 1 + owner.journal.bound_ahead
         after = () if only_claimed else await self._after(owner, seq)
         news = any(entry.kind is not Kind.CLAIMED for entry in after)
         if news or await self.mail.cancels(row.task):

@@ -1,0 +1,75 @@
+"""What shares the commit of a claim."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, MagicMock
+
+from bridge.a2a.shown import Shown
+from bridge.handoff import Handoff
+from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
+from bridge.jsontext import write
+from bridge.quorum import Append, Appended, Claim, Granted
+from sidecar.records import TaskView
+from sidecar.runtime.beginning import first_entries, new_run
+from sidecar.runtime.claiming import Known
+from sidecar.runtime.owner import Owner
+from sidecar.runtime.ownership import Ownership
+from sidecar.runtime.requests import Ask, Requests
+from tests.unit.runtime.test_beginning import BODY, TASK
+
+OLD = Fence(1, "other")
+
+
+class Granting:
+    """A voter that has a journal and grants it."""
+
+    def __init__(self, journal: list[Entry]) -> None:
+        self.journal = journal
+        self.appended: list[list[Kind]] = []
+
+    async def claim(self, claim: Claim, read: Sequence[Entry]) -> Granted:
+        return Granted(tip_of(TASK, self.journal), len(self.journal))
+
+    async def read(self, task: str, after: int, limit: int) -> list[Entry]:
+        return self.journal[after : after + limit]
+
+    def append_soon(self, append: Append, view: TaskView) -> asyncio.Future[Appended]:
+        self.appended.append([entry.kind for entry in append.entries])
+        last = append.entries[-1]
+        return asyncio.ensure_future(asyncio.sleep(0, Appended(last.fence, last.seq, last.hash)))
+
+
+async def claimed(*meanwhile: Draft) -> tuple[Any, Ownership, Owner]:
+    """An orphan that is to be run again; its journal has more by the time of the claim."""
+    node: Any = MagicMock(session="mine", endpoint="e", superseded=False)
+    node.name, node.clock = "n", SimpleNamespace(wall_ms=lambda: 1, monotonic=lambda: 1.0)
+    drafts = [*first_entries(node, BODY, None, ready=True, given_up=False), Draft(Kind.ORPHANED, b"{}")]
+    journal = chain(genesis(TASK), OLD, 1, [*drafts, *meanwhile])
+    read = journal[: len(drafts)]
+    node.store.voter = Granting(journal)
+    row = SimpleNamespace(released=True, owner="other", voter=SimpleNamespace(tip=tip_of(TASK, read)))
+    node.store.handoff_row = AsyncMock(return_value=row)
+    ownership = Ownership(node)
+    owner = await ownership.own(TASK, "released", Known(Handoff.fold(TASK, read), read, new_run(node)))
+    assert owner is not None
+    return node, ownership, owner
+
+
+async def taken_over(*meanwhile: Draft) -> tuple[list[list[Kind]], list[bool], int]:
+    """The appends, whether a first and a second run find their binding, and the runs that are counted."""
+    node, _, owner = await claimed(*meanwhile)
+    recorded = [Requests(node, Shown()).recorded(owner.journal, Ask.RESUME) for _ in range(2)]
+    return node.store.voter.appended, recorded, owner.journal.handoff.attempts
+
+
+async def test_a_takeover_commits_its_claim_and_the_binding_of_its_run_at_once() -> None:
+    assert await taken_over() == ([[Kind.CLAIMED, Kind.BOUND]], [True, False], 2)
+
+
+async def test_no_run_is_counted_that_was_decided_on_before_the_journal_moved_on() -> None:
+    answered = Draft(Kind.ANSWERED, write({"messageId": "m", "generation": 0}))
+    assert await taken_over(answered) == ([[Kind.CLAIMED]], [False, False], 1)
