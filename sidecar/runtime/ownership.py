@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import asdict, replace
+from weakref import WeakSet
 
 from bridge.a2a.fold import TaskFold
 from bridge.a2a.refold import advance
@@ -50,6 +51,7 @@ class Ownership:
     def __init__(self, node: Node) -> None:
         self._node = node
         self.owners: dict[str, Owner] = {}
+        self._ever: WeakSet[Owner] = WeakSet()  # one that has lost its handoff may still wait for its successor
         self._one_at_a_time = OneAtATime()
         self.outboxes = Outboxes(node, self.owners, self.own)
 
@@ -163,9 +165,9 @@ class Ownership:
         await asyncio.gather(*(owner.hand_over(reason) for owner in list(self.owners.values())))
 
     async def close(self) -> None:
-        """Stop whatever runs for owned handoffs, without a word to their journals."""
+        """Stop whatever runs for handoffs that are or were owned, without a word to their journals."""
         await self.outboxes.close()
-        await asyncio.gather(*(owner.close() for owner in list(self.owners.values())))
+        await asyncio.gather(*(owner.close() for owner in list(self._ever)))
 
     async def _claim(self, known: Known, seen: Fence, reason: str) -> Owner | None:
         claimed = await claim(self._node, known, seen, reason)
@@ -181,6 +183,7 @@ class Ownership:
         owner = Owner(node, journal, Requests(node, shown), viewer, self._idle)
         node.hub.channel(handoff.task_id).open_at(handoff.tip.seq)
         self.owners[handoff.task_id] = owner
+        self._ever.add(owner)
         self.outboxes.follow(journal)
         return owner
 

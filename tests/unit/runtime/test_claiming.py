@@ -1,4 +1,4 @@
-"""What shares the commit of a claim."""
+"""What shares the commit of a claim, and what is left of an owner that has lost it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from sidecar.runtime.beginning import first_entries, new_run
 from sidecar.runtime.claiming import Known
 from sidecar.runtime.owner import Owner
 from sidecar.runtime.ownership import Ownership
-from sidecar.runtime.requests import Ask, Requests
+from sidecar.runtime.requests import Ask, Request, Requests
 from tests.unit.runtime.test_beginning import BODY, TASK
 
 OLD = Fence(1, "other")
@@ -73,3 +73,15 @@ async def test_a_takeover_commits_its_claim_and_the_binding_of_its_run_at_once()
 async def test_no_run_is_counted_that_was_decided_on_before_the_journal_moved_on() -> None:
     answered = Draft(Kind.ANSWERED, write({"messageId": "m", "generation": 0}))
     assert await taken_over(answered) == ([[Kind.CLAIMED]], [False, False], 1)
+
+
+async def test_an_owner_that_was_let_go_while_it_waits_for_its_successor_is_closed_with_the_others() -> None:
+    node, ownership, owner = await claimed()
+    node.store.entries = AsyncMock(return_value=[])
+    owner.journal.abandon()
+    owner.start(Request(Ask.RESUME))
+    await asyncio.sleep(0)
+    ownership.let_go()
+    assert (ownership.owners, owner.working) == ({}, True)
+    await ownership.close()
+    assert not owner.working
