@@ -15,6 +15,7 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
+from bridge.fences import UsedFences, beyond_doubt, used_before
 from bridge.journal import Entry, Fence, genesis
 from bridge.placement import MEMBERS
 from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused
@@ -22,7 +23,6 @@ from bridge.voterset import Voters, remaining
 from sidecar.errors import StoreUnavailable
 from sidecar.peers.candidacy import begin, begin_anew, met_first
 from sidecar.peers.circle import Circle
-from sidecar.peers.fences import UsedFences, beyond_doubt
 from sidecar.peers.hand import Hand
 from sidecar.records import KeyRow, TaskView
 
@@ -96,9 +96,9 @@ class QuorumVoter:
         hand = self._hand(task, claim.fence, sets)
         begin(hand, claim.seen, read)
         answer = await self._decided(hand)
-        if isinstance(answer, Granted) and answer.tip.fence >= claim.fence:  # used, and forgotten (``fences``)
-            answer = Refused(Refusal.FENCED, answer.tip.fence, answer.tip, answer.committed)
-            hand.drop(answer)
+        if isinstance(answer, Granted) and (refused := used_before(claim.fence, answer)) is not None:
+            hand.drop(refused)
+            return refused
         return answer
 
     async def dispatch(self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()) -> Appended | Refused:
@@ -277,7 +277,8 @@ class QuorumVoter:
         if refused is not None:
             self._fences.use(task, refused.promised.n)
             unopposed = refused.promised == hand.fence
-            if (unopposed or hand.standing.given_up) and beyond_doubt(hand):
+            acked = map(hand.standing.acked, hand.proposer.voters)
+            if (unopposed or hand.standing.given_up) and beyond_doubt(hand.log, hand.committed, acked):
                 self._fences.forget(task)
             if hand.committed and unopposed:
                 return

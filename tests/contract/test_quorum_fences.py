@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from bridge import fences
 from bridge.journal import Draft, Fence, Kind
 from bridge.quorum import Appended, Granted, Refusal, Refused
 from sidecar.errors import StoreError, StoreUnavailable
-from sidecar.peers import fences
 from tests.contract.cluster import TASK, Candidate, Cluster
 from tests.contract.journals import BODY
 from tests.contract.test_quorum_voter import until

@@ -8,22 +8,34 @@ task.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
 
-from bridge.journal import Kind
-from sidecar.peers.hand import Hand
+from bridge.journal import Entry, Fence, Kind
+from bridge.quorum import Granted, Refusal, Refused
 
-FENCES_KEPT = 50_000
+FENCES_KEPT: Final = 50_000
 
 
-def beyond_doubt(hand: Hand) -> bool:
-    """Whether everybody who was sent something under its fence has all of it.
+def beyond_doubt(log: Sequence[Entry], committed: int, acked: Iterable[int]) -> bool:
+    """Whether everybody who was sent something under a fence has all of it.
 
     A majority is not enough: an operator may declare it lost. Nor are the newest voters, where they have changed.
+
+    Args:
+        log: the journal as its owner holds it.
+        committed: position up to which the owner knows it to be committed.
+        acked: up to where each of its voters has acknowledged it under this fence.
     """
-    end = len(hand.log)
-    everywhere = 0 < hand.committed == end and not hand.standing.behind(hand.proposer.voters, end)
-    return everywhere and all(entry.kind is not Kind.VOTERS for entry in hand.log)
+    everywhere = 0 < committed == len(log) and all(each >= len(log) for each in acked)
+    return everywhere and all(entry.kind is not Kind.VOTERS for entry in log)
+
+
+def used_before(fence: Fence, granted: Granted) -> Refused | None:
+    """The refusal of a fence that was used and forgotten: the journal that it was granted ends under it."""
+    if granted.tip.fence < fence:
+        return None
+    return Refused(Refusal.FENCED, granted.tip.fence, granted.tip, granted.committed)
 
 
 class UsedFences:
