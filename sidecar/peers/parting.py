@@ -38,7 +38,8 @@ class Parting:
     def rest(self) -> None:
         """Nobody here has anything to do for it from now on."""
         self.resting = True
-        self.stop()  # an end is kept for whoever may write after it, and now nobody will
+        if self._hand.standing.given_up:
+            self.stop()  # an end is kept for what may follow it; of this nobody here writes anything more
         self.look()
 
     def look(self) -> None:

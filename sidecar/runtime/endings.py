@@ -87,7 +87,8 @@ class Endings:
         journal = self._journal
         if journal.lost.is_set() or journal.handoff.state not in of:
             return
-        self._write(Kind.ORPHANED, {"reason": reason, "by": self._node.name, **(said or {})})
+        unsent = {"unsent": True} if journal.bound_ahead else {}
+        self._write(Kind.ORPHANED, {"reason": reason, "by": self._node.name, **unsent, **(said or {})})
         self._node.observer.count("orphaned", reason=reason)
         log.warning("task %s: %s", *self._about(lastwords.orphaned(reason)), extra=self._extra())
 

@@ -29,11 +29,11 @@ class Outboxes:
     Args:
         node: what this sidecar holds in common.
         owners: those in memory, by task id.
-        own: the owner of a task that this session owns, loaded where it is not in memory.
+        own: ``Ownership.own``: the owner of a task, loaded where it is not in memory, or claimed for a reason.
     """
 
     def __init__(
-        self, node: Node, owners: Mapping[str, Owner], own: Callable[[str], Awaitable[Owner | None]]
+        self, node: Node, owners: Mapping[str, Owner], own: Callable[[str, str], Awaitable[Owner | None]]
     ) -> None:
         self._node, self._owners, self._own = node, owners, own
         self._running: dict[str, Running] = {}
@@ -87,7 +87,9 @@ class Outboxes:
 
     async def note(self, task: str, body: Body) -> bool:
         """See ``delivery.Owning``."""
-        owner = await self._own(task)
+        owner = await self._own(task, "")
+        if owner is None and (await self.stands(task)).owned:
+            owner = await self._own(task, "push")  # among several voters what has rested is claimed anew
         if owner is None:
             return False
         return await owner.journal.written(self.change(owner.journal, body))

@@ -241,13 +241,14 @@ class Supervisor:
                 await pass_on(self._ownership, row.task, self._reason(row))
             return
         seq = handoff.tip.seq
-        # Not a first run's: a claim whose outcome stays unknown would use up the only one that it may have.
-        binding = new_run(node) if isinstance(decision, Resume) and handoff.attempts else None
-        owner = await self._ownership.own(row.task, self._reason(row), Known(handoff, entries, binding))
+        # Not the first run nor the last: a claim whose outcome stays unknown could use up the only one left.
+        ahead = isinstance(decision, Resume) and 1 < decision.run < self._limits.attempts_max
+        known = Known(handoff, entries, new_run(node) if ahead else None)
+        owner = await self._ownership.own(row.task, self._reason(row), known)
         if owner is None:
             return
-        only_claimed = owner.journal.handoff is handoff and handoff.tip.seq == seq + 1 + owner.journal.bound_ahead
-        after = () if only_claimed else await self._after(owner, seq)
+        as_decided = owner.journal.handoff is handoff and (owner.journal.bound_ahead or handoff.tip.seq == seq + 1)
+        after = () if as_decided else await self._after(owner, seq)
         news = any(entry.kind is not Kind.CLAIMED for entry in after)
         if news or await self.mail.cancels(row.task):
             # What was decided on is not what was claimed: the next look decides on what is there now.

@@ -12,13 +12,22 @@ from tests.contract.test_quorum_voter import until
 GIVEN_UP = Draft(Kind.ORPHANED, b'{"reason":"no_agent_here"}')
 
 
-async def test_an_end_that_everybody_knows_is_kept_only_until_it_is_let_go(cluster: Cluster) -> None:
+async def test_what_was_given_up_is_kept_only_until_it_is_let_go(cluster: Cluster) -> None:
+    owner = cluster.sidecar("aa")
+    await owner.dispatch(GIVEN_UP)
+    await until(lambda: owner.quorum.hands[TASK].complete)
+    owner.quorum.let_go(TASK)
+    await until(lambda: not owner.quorum.hands)
+
+
+async def test_an_end_is_kept_a_while_longer_for_what_may_follow_it(cluster: Cluster) -> None:
     owner = cluster.sidecar("aa")
     await owner.dispatch()
     await owner.write(Kind.COMPLETED)
     await until(lambda: owner.quorum.hands[TASK].complete)
     owner.quorum.let_go(TASK)
-    await until(lambda: not owner.quorum.hands)
+    await asyncio.sleep(0.05)
+    assert isinstance(await owner.write(Kind.ANSWERED), Appended)
 
 
 async def test_what_was_given_up_does_not_wait_for_a_voter_that_has_gone_over_to_the_next(

@@ -13,12 +13,12 @@ from bridge.handoff import Handoff
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import write
 from bridge.quorum import Append, Appended, Claim, Granted
-from sidecar.records import TaskView
 from sidecar.runtime.beginning import first_entries, new_run
 from sidecar.runtime.claiming import Known
 from sidecar.runtime.owner import Owner
 from sidecar.runtime.ownership import Ownership
 from sidecar.runtime.requests import Ask, Request, Requests
+from tests.contract.test_quorum_voter import until
 from tests.unit.runtime.test_beginning import BODY, TASK
 
 OLD = Fence(1, "other")
@@ -37,7 +37,7 @@ class Granting:
     async def read(self, task: str, after: int, limit: int) -> list[Entry]:
         return self.journal[after : after + limit]
 
-    def append_soon(self, append: Append, view: TaskView) -> asyncio.Future[Appended]:
+    def append_soon(self, append: Append, *_: object, **__: object) -> asyncio.Future[Appended]:
         self.appended.append([entry.kind for entry in append.entries])
         last = append.entries[-1]
         return asyncio.ensure_future(asyncio.sleep(0, Appended(last.fence, last.seq, last.hash)))
@@ -85,3 +85,12 @@ async def test_an_owner_that_was_let_go_while_it_waits_for_its_successor_is_clos
     assert (ownership.owners, owner.working) == ({}, True)
     await ownership.close()
     assert not owner.working
+
+
+async def test_a_run_that_came_with_the_claim_and_finds_no_agent_is_not_counted() -> None:
+    node, _, owner = await claimed()
+    node.link.ready, node.config.agent.absent_timeout_s = False, 4
+    node.others_ready = AsyncMock(return_value=True)
+    owner.start(Request(Ask.RESUME))
+    await until(lambda: not owner.working)
+    assert (node.store.voter.appended[-1], owner.journal.handoff.attempts) == ([Kind.ORPHANED], 1)
