@@ -3,6 +3,7 @@
 Behind it the sidecar's own ceiling shows, and in front of it the load generator's. The message's text decides:
 
     steps=N   a task with N artifact chunks of 64 letters, then completed
+    steps=N in turn   the same, but each chunk waits for a PUT, on whichever connection; that has no answer
     ask       a task that asks a question (input-required)
     hold      a task that works and never says more
     else      a Message
@@ -92,8 +93,8 @@ def card_of(port: int) -> bytes:
 class Canned(asyncio.Protocol):
     """One connection of a client."""
 
-    def __init__(self, card: bytes) -> None:
-        self._card = card
+    def __init__(self, card: bytes, turns: asyncio.Semaphore) -> None:
+        self._card, self._turns = card, turns
         self._received = b""
         self._room = asyncio.Event()
         self._room.set()
@@ -125,6 +126,9 @@ class Canned(asyncio.Protocol):
             self._request(head, body)
 
     def _request(self, head: bytes, body: bytes) -> None:
+        if head.startswith(b"PUT"):
+            self._turns.release()
+            return
         method = METHOD.search(body)
         if head.startswith(b"GET") or method is None:
             self._transport.write(self._card)
@@ -153,7 +157,10 @@ class Canned(asyncio.Protocol):
         write(b"".join(frame(orjson.dumps(each)) for each in opening))
         if steps is not None:
             first, more = (frame(orjson.dumps(chunk_of(task, append=append))) for append in (False, True))
+            in_turn = b" in turn" in body
             for step in range(int(steps[1])):
+                if in_turn:
+                    await self._turns.acquire()
                 write(more if step else first)
                 if step % AT_ONCE == AT_ONCE - 1:
                     await self._room.wait()
@@ -164,9 +171,9 @@ class Canned(asyncio.Protocol):
 
 
 async def serve(port: int) -> None:
-    card = card_of(port)
+    card, turns = card_of(port), asyncio.Semaphore(0)
     loop = asyncio.get_running_loop()
-    server = await loop.create_server(lambda: Canned(card), "127.0.0.1", port, backlog=2048)
+    server = await loop.create_server(lambda: Canned(card, turns), "127.0.0.1", port, backlog=2048)
     await server.serve_forever()
 
 

@@ -12,9 +12,10 @@ import re
 import time
 import uuid
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
 from benchmarks.figures import Figures
-from benchmarks.load import Stream, send_body, stream
+from benchmarks.load import InTurn, Stream, connect, send_body, stream
 from benchmarks.scale import Scale
 from benchmarks.stand import Stand
 from benchmarks.takeovers import Pair, measured, started
@@ -24,6 +25,7 @@ from tests.integration.processes import AgentProcess, SidecarProcess, wait_for
 
 AGENT, HOST, PROVEN, ALL = "another host's agent", "host killed", "host killed, refused is dead", "slowest of all"
 ONE, THREE = "one voter", "three voters"
+IN_TURN = "three voters, each after the last"
 MEMBER, JOINED = "member", "joined"
 CROWD_PACE_S = 2.0
 """Many agents at once, each with something to say now and then: not a test of how many events fit through."""
@@ -151,6 +153,8 @@ async def majority(stand: Stand, scale: Scale, figures: Figures) -> None:
             if not client.complete:
                 raise SystemExit(f"{way}: a stream ended without completing")
             figures.add("majority.stream", way, client.events / (time.perf_counter() - began))
+        for part, seconds in (await commits_in_turn(stand, hosts.pairs[0], scale.paced)).items():
+            figures.add(f"majority.{part}", IN_TURN, seconds * 1e3)
     for each in (alone, hosts.gateway, *(sidecar for _, sidecar in hosts.pairs)):
         each.kill()  # even idle ones want a core now and then
     for _ in range(scale.rounds):
@@ -167,7 +171,23 @@ async def commits(stand: Stand, entrance: SidecarProcess, steps: int) -> dict[st
     before = await _appends(stand, entrance)
     client = await _client(entrance, f"steps={steps} pace={PACE_S} status=0")
     await client.over
-    after = await _appends(stand, entrance)
+    return _quantiles(before, await _appends(stand, entrance))
+
+
+async def commits_in_turn(stand: Stand, host: Pair, steps: int) -> dict[str, float]:
+    """The same for one sequential writer: the canned agent says the next thing once its client has the last."""
+    agent, entrance = host
+    before, url = await _appends(stand, entrance), entrance.url + entrance.rpc_path
+    _, turns = await asyncio.open_connection("127.0.0.1", urlsplit(agent.url).port)
+    body = send_body("SendStreamingMessage", f"steps={steps} in turn", str(uuid.uuid4()))
+    client = InTurn(url, body, turns, steps)
+    await connect(url, client)
+    await client.over
+    turns.close()
+    return _quantiles(before, await _appends(stand, entrance))
+
+
+def _quantiles(before: dict[float, float], after: dict[float, float]) -> dict[str, float]:
     counts = {limit: after[limit] - before.get(limit, 0.0) for limit in after}
     return {"p50": _percentile(counts, 0.5), "p99": _percentile(counts, 0.99)}
 

@@ -231,3 +231,17 @@ async def stream(url: str, body: bytes) -> Stream:
     opened = Stream(url, body)
     await connect(url, opened)
     return opened
+
+
+class InTurn(Stream):
+    """A stream of the canned agent that has it say the next thing when the last one has arrived."""
+
+    def __init__(self, url: str, body: bytes, agent: asyncio.StreamWriter, turns: int) -> None:
+        super().__init__(url, body)
+        self._agent, self._turns, self._given = agent, turns, 0
+
+    def on_body(self, body: bytes) -> None:
+        super().on_body(body)
+        if self._given < min(self.events - 1, self._turns):  # two events come before the first turn
+            self._given += 1
+            self._agent.write(b"PUT /turn HTTP/1.1\r\n\r\n")

@@ -30,7 +30,8 @@ NOTES = (
     (
         "majority.p50",
         """Quantiles of commits are read off the sidecar's own histogram: exact to half a millisecond up to 3 ms,
-  to 10 ms between 50 and 100.""",
+  to 10 ms between 50 and 100. *Each after the last* is one sequential writer: the agent goes on when its client
+  has the event. In the other rows an SDK agent says something every 15 ms, and cores wake from rest for it.""",
     ),
     (
         "link.resumed",
