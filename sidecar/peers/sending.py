@@ -1,7 +1,7 @@
 """How one handoff's requests go out to its voters and their answers come back.
 
 Appends are pipelined (``ways`` says how far), the word of a new ``committed`` waits a moment for an entry that it
-can ride on, a voter that the last commit did not need gets a lone entry together with that word (decision 0037),
+can ride on, a voter that the last commit did not need gets its entries together with that word (decision 0037),
 and whoever does not answer is asked again later, from where it stands. This file must not decide what an answer
 means. The failure it prevents: a request that is believed to be under way and is not.
 """
@@ -23,7 +23,7 @@ from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.peers.candidacy import in_vain
 from sidecar.peers.circle import Circle
 from sidecar.peers.questions import Question, ask, bury, remote_of
-from sidecar.peers.ways import Way
+from sidecar.peers.ways import Way, size_of
 from sidecar.records import Riders
 
 if TYPE_CHECKING:
@@ -34,8 +34,6 @@ log = logging.getLogger(__name__)
 WORD_S = 0.005
 """How long the word of a new ``committed`` may wait for an entry: its own sidecar shows nothing later for it.
 So long, too, a commit waits for a spare voter where one that was counted on has stopped answering."""
-
-ENTRY_BYTES = 256
 
 
 def own_last(effects: Sequence[Effect], own: str) -> Sequence[Effect]:
@@ -79,8 +77,10 @@ class Sending:
             self._speak_soon()
         elif pipelined and way.full:
             way.stale = True
-        elif pipelined and way.spare and way.idle:
-            way.kept, way.word = effect.append, None
+        elif pipelined and way.spare:
+            if not way.has_room_for(effect.append):
+                self._send_kept(effect.voter, way)
+            way.keep(effect.append)
             self._speak_in(WORD_S)
         else:
             way.stale = False  # from here on the rules know again what is under way
@@ -140,7 +140,7 @@ class Sending:
             self._failed(way)
             return
         riders = self._hand.baggage.to(voter, append)
-        size = ENTRY_BYTES + sum([ENTRY_BYTES + len(entry.body or b"") for entry in append.entries])
+        size = size_of(append)
         way.appends += 1
         way.size += size
         sent_ms = self._circle.now_ms()

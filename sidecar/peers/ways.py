@@ -12,13 +12,19 @@ grows, and a storm of catch-ups after one lost append.
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from bridge.quorum import Append, Refused
 
 WINDOW_BYTES = 1 << 20
 WINDOW_APPENDS = 512
+KEPT_BYTES, ENTRY_BYTES = 64 << 10, 256
 PAUSE_FIRST_S, PAUSE_NEEDED_S, PAUSE_MOST_S = 0.04, 0.4, 2.0
+
+
+def size_of(append: Append) -> int:
+    """About how many bytes it is on its way."""
+    return ENTRY_BYTES + sum([ENTRY_BYTES + len(entry.body or b"") for entry in append.entries])
 
 
 @dataclass(slots=True)
@@ -35,7 +41,7 @@ class Way:
         word: a position to be told as committed, soon, unless an entry goes before that.
         proving: an append is to prove the ownership to it, though it lacks nothing.
         spare: what it took last was committed without it.
-        kept: an append that waits for the word of its commit; it counts as under way.
+        kept: appends that wait for the word of their commit, as one; it counts as under way.
     """
 
     appends: int = 0
@@ -49,6 +55,7 @@ class Way:
     proving: bool = False
     spare: bool = False
     kept: Append | None = None
+    _kept_bytes: int = 0
     _pause: float = 0.0
 
     @property
@@ -65,6 +72,21 @@ class Way:
     def wants(self) -> bool:
         """The voter may lack something, and nothing under way will show it."""
         return (self.stale or self.failing or self.proving) and self.idle
+
+    def has_room_for(self, append: Append) -> bool:
+        """Whether it can go as one with what is kept."""
+        kept = self.kept
+        follows = kept is not None and kept.after_seq + len(kept.entries) == append.after_seq
+        return follows and self._kept_bytes + size_of(append) <= KEPT_BYTES
+
+    def keep(self, append: Append) -> None:
+        """Hold an append back, behind what is kept: that must have room for it."""
+        if self.kept is None:
+            self.kept, self._kept_bytes = append, 0
+        else:
+            self.kept = replace(self.kept, entries=[*self.kept.entries, *append.entries])
+        self._kept_bytes += size_of(append)
+        self.word = None
 
     def failed(self, now: float, *, needed: bool) -> None:
         """What was sent was not answered.

@@ -8,6 +8,7 @@ import pytest
 
 from bridge.quorum import Appended
 from sidecar.peers import sending
+from sidecar.peers.ways import KEPT_BYTES
 from tests.contract.cluster import Candidate, Cluster
 
 SLOW_S = 0.1
@@ -56,11 +57,15 @@ async def test_the_spare_steps_in_for_a_voter_that_hangs_and_is_asked_at_once_fr
     await cluster.agree(4)
 
 
-async def test_what_waits_for_the_spare_is_not_overtaken(cluster: Cluster) -> None:
+@pytest.mark.parametrize(("letters", "appends"), [(10, [[3, 4, 5]]), (KEPT_BYTES * 2 // 5, [[3, 4], [5]])])
+async def test_what_waits_for_the_spare_goes_in_order_and_as_one_up_to_a_bound(
+    cluster: Cluster, letters: int, appends: list[list[int]]
+) -> None:
     owner = await with_a_spare(cluster)
-    await asyncio.gather(*(owner.write() for _ in range(3)))
+    await asyncio.gather(*(owner.write(body=b'{"a":"%b"}' % (b"x" * letters)) for _ in range(3)))
     await cluster.agree(5)
-    assert [entry.seq for append, _ in owner.wires[2].appends for entry in append.entries] == [3, 4, 5]
+    sent = [append.entries for append, _ in owner.wires[2].appends if append.entries]
+    assert [[entry.seq for entry in each] for each in sent] == appends
 
 
 async def test_the_own_voter_is_never_spared(cluster: Cluster) -> None:
