@@ -153,32 +153,39 @@ class Others:
 
     async def _back(self) -> None:
         """Give those that are missing a moment, and have them dialled."""
+        self._dial()
+        await asyncio.sleep(NEXT_S)
+
+    def _dial(self) -> None:
         for link in self._links:
             if not link.connected:
                 link.needed()
-        await asyncio.sleep(NEXT_S)
 
     async def _collect(
         self, ask: Callable[[PeerLink], Awaitable[T]], members: Sequence[str], answers: dict[str, T], missing: int
     ) -> None:
-        """Ask those that are reached and have not answered yet."""
-        asked = {
-            asyncio.ensure_future(ask(link)): link.voter
-            for link in self._links
-            if link.connected and link.voter in members and link.voter not in answers
-        }
-        waiting = set(asked)
+        """Ask those that have not answered yet, once each: who is reached, and who is back while others hang."""
+        clock = asyncio.get_running_loop().time
+        asked, waiting, until = dict[asyncio.Future[T], str](), set[asyncio.Future[T]](), clock() + BACK_S
         try:
-            while waiting:
+            while True:
                 enough = len(answers) + missing >= len(members)
+                for link in self._links if not asked or (clock() < until and not enough) else ():
+                    if link.connected and link.voter in members and link.voter not in (*answers, *asked.values()):
+                        waiting.add(asking := asyncio.ensure_future(ask(link)))
+                        asked[asking] = link.voter
+                if not waiting:
+                    break
                 done, waiting = await asyncio.wait(
-                    waiting, timeout=ALL_S if enough else None, return_when=asyncio.FIRST_COMPLETED
+                    waiting, timeout=ALL_S if enough else NEXT_S, return_when=asyncio.FIRST_COMPLETED
                 )
                 for each in done:
                     with suppress(PeerUnavailable):
                         answers[asked[each]] = each.result()
                 if enough and not done:
                     break
+                if not done:
+                    self._dial()
         finally:
             for each in waiting:
                 each.cancel()
