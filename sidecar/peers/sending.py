@@ -35,6 +35,10 @@ WORD_S = 0.005
 """How long the word of a new ``committed`` may wait for an entry: its own sidecar shows nothing later for it.
 So long, too, a commit waits for a spare voter where one that was counted on has stopped answering."""
 
+PUT_OFF_MAX = 4
+"""How often in a row that wait begins anew while entries come and are committed: a dense stream's words ride on
+its entries, and its spare voter writes once for many of them."""
+
 
 def own_last(effects: Sequence[Effect], own: str) -> Sequence[Effect]:
     """The same, the own disk last: its thread would want the interpreter while frames are made for the others."""
@@ -81,7 +85,7 @@ class Sending:
             if not way.has_room_for(effect.append):
                 self._send_kept(effect.voter, way)
             way.keep(effect.append)
-            self._speak_in(WORD_S)
+            self._speak_later()
         else:
             way.stale = False  # from here on the rules know again what is under way
             self._append(effect.voter, way, effect.append)
@@ -221,14 +225,24 @@ class Sending:
         if self._hand.lost is not None:
             return
         over = self._hand.proposer.ended or self._hand.standing.given_up
-        if over and self._words is not None:  # nothing follows that it could ride on, and somebody waits for it
+        if not over:
+            self._speak_later()
+            return
+        if self._words is not None:  # nothing follows that it could ride on, and somebody waits for it
             self._words.cancel()
-            self._words = None
-        self._speak_in(0 if over else WORD_S)
+        self._words = self._loop.call_later(0, self._speak)
 
-    def _speak_in(self, pause_s: float) -> None:
+    def _speak_later(self, put_off: int = 0) -> None:
         if self._words is None:
-            self._words = self._loop.call_later(pause_s, self._speak)
+            hand = self._hand
+            self._words = self._loop.call_later(WORD_S, self._waited, len(hand.log), hand.committed, put_off)
+
+    def _waited(self, written: int, committed: int, put_off: int) -> None:
+        self._words, hand = None, self._hand
+        if put_off < PUT_OFF_MAX and len(hand.log) > written and hand.committed > committed:
+            self._speak_later(put_off + 1)
+        else:
+            self._speak()
 
     def _speak(self) -> None:
         self._words = None

@@ -68,6 +68,28 @@ async def test_what_waits_for_the_spare_goes_in_order_and_as_one_up_to_a_bound(
     assert [[entry.seq for entry in each] for each in sent] == appends
 
 
+async def test_while_commits_follow_each_other_the_spare_waits_longer_but_not_for_ever(cluster: Cluster) -> None:
+    owner = await with_a_spare(cluster)
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    async with asyncio.timeout((sending.PUT_OFF_MAX + 3) * sending.WORD_S):
+        while not owner.wires[2].appends:
+            assert isinstance(await owner.write(), Appended)
+            await asyncio.sleep(sending.WORD_S / 20)
+    assert clock() - began > sending.PUT_OFF_MAX * sending.WORD_S
+
+
+async def test_the_spare_is_not_put_off_for_entries_that_only_it_can_commit(cluster: Cluster) -> None:
+    owner = await with_a_spare(cluster)
+    owner.wires[1].hanging = True
+    answers = [owner.write()]
+    async with asyncio.timeout(sending.PUT_OFF_MAX * sending.WORD_S):
+        while not owner.wires[2].appends:
+            await asyncio.sleep(sending.WORD_S / 20)
+            answers.append(owner.write())
+    assert all(isinstance(answer, Appended) for answer in await asyncio.gather(*answers))
+
+
 async def test_the_own_voter_is_never_spared(cluster: Cluster) -> None:
     owner = cluster.sidecar("aa", answer_s=5)
     owner.wires[0].delay_s = (SLOW_S, SLOW_S)
