@@ -211,6 +211,15 @@ def _nothing_to_do(handoff: Handoff, seen: Situation) -> Wait | None:
     return None
 
 
+def binds_with_claim(decision: Decision, limits: Limits = _NO_LIMITS_GIVEN) -> bool:
+    """Whether the ``bound`` of the run that was decided on may share the commit of the claim.
+
+    A claim whose outcome stays unknown may then count a run that never began. So neither a task's first run does,
+    which may be its only one, nor the last that it may have.
+    """
+    return isinstance(decision, Resume) and 1 < decision.run < limits.attempts_max
+
+
 def rank(standbys: Sequence[str], task_id: str) -> list[str]:
     """Standbys in the order in which they should try, by rendezvous hash (Thaler and Ravishankar, 1998).
 

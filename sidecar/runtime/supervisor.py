@@ -27,6 +27,7 @@ from bridge.recovery import (
     Resume,
     Review,
     Wait,
+    binds_with_claim,
     decide,
     own_share_first,
 )
@@ -241,9 +242,7 @@ class Supervisor:
                 await pass_on(self._ownership, row.task, self._reason(row))
             return
         seq = handoff.tip.seq
-        # Not the first run nor the last: a claim whose outcome stays unknown could use up the only one left.
-        ahead = isinstance(decision, Resume) and 1 < decision.run < self._limits.attempts_max
-        known = Known(handoff, entries, new_run(node) if ahead else None)
+        known = Known(handoff, entries, new_run(node) if binds_with_claim(decision, self._limits) else None)
         owner = await self._ownership.own(row.task, self._reason(row), known)
         if owner is None:
             return

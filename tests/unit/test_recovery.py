@@ -20,6 +20,7 @@ from bridge.recovery import (
     Situation,
     Wait,
     after_end,
+    binds_with_claim,
     decide,
     my_delay_ms,
     own_share_first,
@@ -43,6 +44,12 @@ def handoff(*kinds: Any) -> Handoff:
 def but(seen: Situation, **changes: Any) -> Situation:
     names = Situation.__dataclass_fields__
     return Situation(**({name: getattr(seen, name) for name in names} | changes))
+
+
+def test_neither_the_first_run_nor_the_last_is_bound_with_its_claim() -> None:
+    limits = Limits(attempts_max=4)
+    assert [run for run in range(1, 5) if binds_with_claim(Resume(0, run), limits)] == [2, 3]
+    assert not binds_with_claim(Reattach(BOUND), limits)
 
 
 def test_a_living_run_is_not_run_twice() -> None:
