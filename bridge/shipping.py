@@ -10,12 +10,12 @@ What an acknowledgement is worth (whose count together, and from which entry on)
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from bridge.catchup import Bounds, chunk
 from bridge.errors import InvariantViolation
-from bridge.journal import Entry, Fence, Tip, genesis, tip_of
+from bridge.journal import Entry, Fence, genesis
 from bridge.proposal import SendAppend
 from bridge.quorum import Append, Appended, Granted, Refused
 
@@ -42,6 +42,7 @@ class Shipping:
     def __init__(self, task: str, fence: Fence, log: list[Entry], bounds: Bounds) -> None:
         self._task, self._fence, self._log, self._bounds = task, fence, log, bounds
         self._copies: dict[str, _Copy] = {}
+        self._made: tuple[tuple[int, int, int], Append] | None = None
 
     def begin(self, voter: str, granted: Granted | None) -> None:
         """Take a voter in; without its grant its journal is believed to be all that was adopted."""
@@ -65,7 +66,7 @@ class Shipping:
         Raises:
             InvariantViolation: it acknowledges something that this owner did not send.
         """
-        known = answer.seq <= len(self._log) and self._tip_at(answer.seq).hash == answer.hash
+        known = answer.seq <= len(self._log) and self._hash_at(answer.seq) == answer.hash
         if answer.fence != self._fence or not known:
             raise InvariantViolation(f"{self._task}: {voter} acknowledged entry {answer.seq}, which is not ours")
         copy = self._copies[voter]
@@ -113,15 +114,17 @@ class Shipping:
     def _meets(self, answer: Granted | Refused) -> int:
         # Its tip where that is an entry of ours; else what it knows to be committed, on which all journals agree.
         tip, end = answer.tip, len(self._log)
-        same = tip.seq <= end and self._tip_at(tip.seq).hash == tip.hash
+        same = tip.seq <= end and self._hash_at(tip.seq) == tip.hash
         return max(tip.seq if same else 0, min(answer.committed, end))
 
-    def _tip_at(self, seq: int) -> Tip:
-        return tip_of(self._task, self._log[seq - 1 : seq]) if seq else genesis(self._task)
+    def _hash_at(self, seq: int) -> str:
+        return self._log[seq - 1].hash if seq else genesis(self._task).hash
 
     def _send(self, voter: str, after: int, committed: int) -> SendAppend:
-        entries: Sequence[Entry] = chunk(self._log, after, self._bounds)
-        copy = self._copies[voter]
-        copy.sent, copy.told = after + len(entries), committed
-        after_hash = self._tip_at(after).hash
-        return SendAppend(voter, Append(self._task, self._fence, after, after_hash, entries, committed))
+        asked = after, len(self._log), committed
+        if self._made is None or self._made[0] != asked:  # voters that keep up are all sent the same
+            entries = chunk(self._log, after, self._bounds)
+            self._made = asked, Append(self._task, self._fence, after, self._hash_at(after), entries, committed)
+        append, copy = self._made[1], self._copies[voter]
+        copy.sent, copy.told = after + len(append.entries), committed
+        return SendAppend(voter, append)

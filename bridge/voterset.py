@@ -28,7 +28,7 @@ Voters = tuple[str, ...]
 
 def has_majority(sets: Sequence[Voters], yes: Sequence[str]) -> bool:
     """Whether ``yes`` holds a majority of every voter set."""
-    return all(2 * sum(voter in yes for voter in voters) > len(voters) for voters in sets)
+    return all(2 * sum(map(yes.__contains__, voters)) > len(voters) for voters in sets)
 
 
 def everyone(sets: Sequence[Voters]) -> Voters:
@@ -103,6 +103,8 @@ class VoterSets:
     def needed(self, committed: int) -> tuple[Voters, ...]:
         """The sets whose majorities every claim and commit needs, when this much is known to be committed."""
         over = self.since and self.since <= committed
+        if over and not self._lost:
+            return (self.newest,)  # asked at every commit
         return remaining((self.newest,) if over else (*self._before, self.newest), self._lost)
 
     def check_change(self, drafts: Sequence[Draft | Entry], committed: int, *, owning: bool) -> None:

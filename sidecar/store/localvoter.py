@@ -110,7 +110,8 @@ class LocalVoter:
         """
         future: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
         if asked is not None:
-            refused, riders = self._misdirected(append.task, asked), replace(riders, inbox=())
+            refused = self._misdirected(append.task, asked)
+            riders = replace(riders, inbox=()) if riders.inbox else riders
             if refused is not None:
                 future.set_result(refused)
                 return future
@@ -131,7 +132,7 @@ class LocalVoter:
         self._heard.released(renewal)
 
     def _misdirected(self, task: str, asked: str | None) -> Refused | None:
-        return None if asked is None else misdirected(VoterView.empty(task), asked, self.voter)
+        return None if asked is None or asked == self.voter else misdirected(VoterView.empty(task), asked, self.voter)
 
     def _claiming(self, claim: Claim, asked: str | None, *, ask: bool) -> Coroutine[Any, Any, Granted | Refused]:
         future: asyncio.Future[Granted | Refused] = asyncio.get_running_loop().create_future()

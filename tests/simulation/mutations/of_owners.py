@@ -89,7 +89,7 @@ OWNERS = (
             Edit(PROPOSER, "return event.fence != self.fence or event.voter", "return event.voter"),
             Edit(
                 SHIPPING,
-                "known = answer.seq <= len(self._log) and self._tip_at(answer.seq).hash == answer.hash\n"
+                "known = answer.seq <= len(self._log) and self._hash_at(answer.seq) == answer.hash\n"
                 "        if answer.fence != self._fence or not known:",
                 "if answer.seq > len(self._log):",
             ),
@@ -119,7 +119,7 @@ OWNERS = (
         "every task finishes",
         (
             Edit(SHIPPING, "return copy.told < committed and copy.heard < committed", "return False"),
-            Edit(SHIPPING, "after_hash, entries, committed))", "after_hash, entries, 0))"),
+            Edit(SHIPPING, "(after), entries, committed)", "(after), entries, 0)"),
         ),
         THREE,
     ),
