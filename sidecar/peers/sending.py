@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 WORD_S = 0.005
 """How long the word of a new ``committed`` may wait for an entry: its own sidecar shows nothing later for it.
-So long, too, a commit waits for a spare voter where one that was counted on has stopped answering."""
+Twice as long at most a commit waits for a spare voter where one that was counted on has stopped answering."""
 
 PUT_OFF_MAX = 4
 """How often in a row that wait begins anew while entries come and are committed: a dense stream's words ride on
