@@ -32,12 +32,12 @@ class Voter(Protocol):
     back to back share one commit; awaiting is only for the answer.
     """
 
-    async def claim(self, claim: Claim, read: Sequence[Entry] = ()) -> Granted | Refused:
+    async def claim(self, claim: Claim, known: Sequence[Entry] = ()) -> Granted | Refused:
         """Ask for a handoff.
 
         Args:
             claim: for which, under which fence.
-            read: its journal as far as the candidate has verified it: if that is granted, it is not read again.
+            known: its journal as far as the candidate has verified it: if that is granted, it is not read again.
         """
         ...
 

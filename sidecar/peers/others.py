@@ -161,6 +161,9 @@ class Others:
             if not link.connected:
                 link.needed()
 
+    def _reached(self, members: Sequence[str]) -> list[PeerLink]:
+        return [link for link in self._links if link.connected and link.voter in members]
+
     async def _collect(
         self, ask: Callable[[PeerLink], Awaitable[T]], members: Sequence[str], answers: dict[str, T], missing: int
     ) -> None:
@@ -170,9 +173,11 @@ class Others:
         try:
             while True:
                 enough = len(answers) + missing >= len(members)
-                for link in self._links if not asked or (clock() < until and not enough) else ():
-                    if link.connected and link.voter in members and link.voter not in (*answers, *asked.values()):
-                        waiting.add(asking := asyncio.ensure_future(ask(link)))
+                wants_more = not asked or (clock() < until and not enough)
+                for link in self._reached(members) if wants_more else ():
+                    if link.voter not in (*answers, *asked.values()):
+                        asking = asyncio.ensure_future(ask(link))
+                        waiting.add(asking)
                         asked[asking] = link.voter
                 if not waiting:
                     break

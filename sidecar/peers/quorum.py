@@ -77,7 +77,7 @@ class QuorumVoter:
 
     # --- ports.Voter ------------------------------------------------------------------------------------------
 
-    async def claim(self, claim: Claim, read: Sequence[Entry] = ()) -> Granted | Refused:
+    async def claim(self, claim: Claim, known: Sequence[Entry] = ()) -> Granted | Refused:
         """Stand for a handoff, up to the adopted journal; ``read`` shows it, and the first append opens the fence.
 
         Raises:
@@ -94,7 +94,7 @@ class QuorumVoter:
         if refused is not None:
             return refused
         hand = self._hand(task, claim.fence, sets)
-        begin(hand, claim.seen, read)
+        begin(hand, claim.seen, known)
         answer = await self._decided(hand)
         if isinstance(answer, Granted) and (refused := used_before(claim.fence, answer)) is not None:
             hand.drop(refused)

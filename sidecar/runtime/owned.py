@@ -14,10 +14,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
 
 from bridge.handoff import Handoff
 from bridge.journal import TERMINAL, Draft, Entry, Fence, Tip, chain
@@ -26,11 +25,10 @@ from sidecar import failpoints
 from sidecar.errors import StoreError, StoreUnavailable
 from sidecar.ports import Voter
 from sidecar.records import KeyRow, TaskView
+from sidecar.runtime.intime import InTime
 from sidecar.runtime.lastwords import tell_end
 from sidecar.runtime.node import Node
 from sidecar.runtime.notes import notes_of
-
-T = TypeVar("T")
 
 log = logging.getLogger(__name__)
 
@@ -62,6 +60,7 @@ class OwnedJournal:
     Attributes:
         lost: set once another session owns the handoff; nothing is written any more.
         committed: position up to which the journal is known to be durable.
+        in_time: what waits for this journal on behalf of clients.
         on_lost: called when ``lost`` is set.
         on_commit: called after each commit where somebody is told of the task's events by push.
         claim: why it was claimed, until that has led to a run.
@@ -72,6 +71,7 @@ class OwnedJournal:
         self.handoff = handoff
         self.fence = fence
         self.lost = asyncio.Event()
+        self.in_time = InTime()
         self.on_lost: Callable[[], None] | None = None
         self.on_commit: Callable[[OwnedJournal], None] | None = None
         self.claim, self.bound_ahead = "", False
@@ -84,8 +84,6 @@ class OwnedJournal:
         self.committed = handoff.tip.seq
         self._offering: asyncio.Task[None] | None = None
         self._progress: asyncio.Future[None] | None = None
-        self._told = asyncio.Event()
-        self._beside: dict[str, asyncio.Future[Any]] = {}
 
     @property
     def task_id(self) -> str:
@@ -145,39 +143,17 @@ class OwnedJournal:
             self._offer(batch, may_wait=may_wait)
         return self.handoff.tip.seq
 
+    def use_binding(self) -> bool:
+        """A request is about to go out: whether its binding came with the claim. True once at most."""
+        ahead, self.bound_ahead = self.bound_ahead, False
+        return ahead
+
     async def written(self, seq: int | None = None) -> bool:
         """Wait until a position (default: the newest) is committed; False if the journal was lost first."""
         goal = self.handoff.tip.seq if seq is None else seq
         while self.committed < goal and not self.lost.is_set():
             await self._moved()
         return self.committed >= goal
-
-    async def in_time(self, what: str, work: Coroutine[Any, Any, T]) -> T:
-        """Do what waits for this journal on behalf of a client, who is told of an outage before it gives up.
-
-        Args:
-            what: names the wish. A repeat joins the work for it that is still waiting.
-            work: what is to be done.
-
-        Raises:
-            StoreUnavailable: the journal cannot be written; the work goes on beside, and its outcome is unknown.
-        """
-        working = self._beside.get(what)
-        if working is None:
-            working = self._beside[what] = asyncio.ensure_future(work)
-            working.add_done_callback(lambda _: self._beside.pop(what))
-        else:
-            work.close()
-        telling = asyncio.ensure_future(self._told.wait())
-        try:
-            await asyncio.wait((working, telling), return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            telling.cancel()
-        if not working.done():
-            text = "The journal cannot be written, the outcome is unknown"
-            raise StoreUnavailable(text, "ask the same again later")
-        done: T = working.result()
-        return done
 
     async def room(self) -> None:
         """Give everybody else a turn, and wait while too much is on its way to the store.
@@ -276,8 +252,8 @@ class OwnedJournal:
             try:
                 answer = await self._voter.append(append, batch.view, batch.keys, batch.inbox)
             except StoreError as error:
-                if not self._told.is_set() and self._clock.monotonic() - began > OUTAGE_TOLD_AFTER_S:
-                    self._told.set()
+                if not self.in_time.outage.is_set() and self._clock.monotonic() - began > OUTAGE_TOLD_AFTER_S:
+                    self.in_time.outage.set()
                     self._hub.fail(self.task_id, StoreUnavailable(f"The journal cannot be written: {error}"))
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, RETRY_MOST_S)
@@ -287,7 +263,7 @@ class OwnedJournal:
                 self._sent = Tip(batch.entries[-1].fence, batch.entries[-1].seq, batch.entries[-1].hash)
             else:
                 self._refused(answer)
-        self._told.clear()
+        self.in_time.outage.clear()
         self._offering = None
 
     def _extra(self) -> dict[str, object]:
@@ -296,4 +272,5 @@ class OwnedJournal:
 
 def _pass(entries: Sequence[Entry], moment: str) -> None:
     if failpoints.ARMED:
-        failpoints.reach_each(["terminal" if e.kind in TERMINAL else e.kind.value for e in entries], moment)
+        kinds = ["terminal" if entry.kind in TERMINAL else entry.kind.value for entry in entries]
+        failpoints.reach_each(kinds, moment)

@@ -217,7 +217,7 @@ class Ownership:
         owner = await self.own(task, "input" if waits and await self.may_run() else "")
         if owner is not None:
             what = f"input {key.key_hash} {key.intent}"
-            position = await owner.journal.in_time(what, owner.take_input(body, key, headers))
+            position = await owner.journal.in_time.do(what, owner.take_input(body, key, headers))
             if position is not None:
                 return position
         return await self.leave(task, "input", {"input": body, "key": asdict(key)})
@@ -225,7 +225,7 @@ class Ownership:
     async def cancel(self, task: str, body: Json) -> bool:
         """Have a task canceled by whoever owns it; False where that is another session, which was told."""
         owner = await self.own(task, "cancel")
-        if owner is not None and await owner.journal.in_time("cancel", owner.cancel(body)):
+        if owner is not None and await owner.journal.in_time.do("cancel", owner.cancel(body)):
             return owner.ended
         await self.leave(task, "cancel", body)
         return False

@@ -137,7 +137,7 @@ class TaskReceivers:
         if owner is not None:
             self._check(owner.journal.handoff.push, change)
             position = self._ownership.outboxes.change(owner.journal, change)
-            if await owner.journal.in_time(f"push {change}", owner.journal.written(position)):
+            if await owner.journal.in_time.do(f"push {change}", owner.journal.written(position)):
                 return owner.journal.handoff
         handoff = Handoff.fold(task, await self._ownership.journal(task))
         self._check(handoff.push, change)

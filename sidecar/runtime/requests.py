@@ -109,7 +109,7 @@ class Requests:
 
     def recorded(self, journal: OwnedJournal, ask: Ask) -> bool:
         """Whether the binding for a request stands already: it came with the dispatch or the claim. Said once."""
-        ahead, journal.bound_ahead = journal.bound_ahead, False
+        ahead = journal.use_binding()
         return journal.handoff.state is State.RUNNING and (ask is Ask.BEGIN or (ask is Ask.RESUME and ahead))
 
     def going(self, journal: OwnedJournal, request: Request) -> None:

@@ -132,7 +132,9 @@ class LocalVoter:
         self._heard.released(renewal)
 
     def _misdirected(self, task: str, asked: str | None) -> Refused | None:
-        return None if asked is None or asked == self.voter else misdirected(VoterView.empty(task), asked, self.voter)
+        return (
+            None if asked is None or asked == self.voter else misdirected(VoterView.empty(task), asked, self.voter)
+        )
 
     def _claiming(self, claim: Claim, asked: str | None, *, ask: bool) -> Coroutine[Any, Any, Granted | Refused]:
         future: asyncio.Future[Granted | Refused] = asyncio.get_running_loop().create_future()

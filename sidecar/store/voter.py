@@ -72,7 +72,7 @@ class SqlVoter:
     def claim(
         self,
         claim: Claim,
-        read: Sequence[Entry] = (),  # noqa: ARG002 - one voter's candidate adopts by reading what it lacks
+        known: Sequence[Entry] = (),  # noqa: ARG002 - one voter's candidate adopts by reading what it lacks
     ) -> Coroutine[Any, Any, Granted | Refused]:
         """Ask for a handoff; queued before this returns, awaiting is for the answer.
 

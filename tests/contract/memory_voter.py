@@ -30,7 +30,7 @@ class MemoryVoter:
         self._journals: dict[str, list[Entry]] = {}
         self._released: set[str] = set()
 
-    async def claim(self, claim: Claim, read: Sequence[Entry] = ()) -> Granted | Refused:
+    async def claim(self, claim: Claim, known: Sequence[Entry] = ()) -> Granted | Refused:
         view = self._views.get(claim.task, VoterView.empty(claim.task))
         holder = view.tip.fence.session
         blocks = (

@@ -31,7 +31,7 @@ class Granting:
         self.journal = journal
         self.appended: list[list[Kind]] = []
 
-    async def claim(self, claim: Claim, read: Sequence[Entry]) -> Granted:
+    async def claim(self, claim: Claim, known: Sequence[Entry]) -> Granted:
         return Granted(tip_of(TASK, self.journal), len(self.journal))
 
     async def read(self, task: str, after: int, limit: int) -> list[Entry]:
