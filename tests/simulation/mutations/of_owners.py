@@ -108,7 +108,7 @@ OWNERS = (
         (
             Edit(
                 "bridge.voterset",
-                "2 * sum(voter in yes for voter in voters) > len(voters)",
+                "2 * sum(map(yes.__contains__, voters)) > len(voters)",
                 "any(voter in yes for voter in voters)",
             ),
         ),
