@@ -75,7 +75,7 @@ async def test_while_commits_follow_each_other_the_spare_waits_longer_but_not_fo
     async with asyncio.timeout((sending.PUT_OFF_MAX + 3) * sending.WORD_S):
         while not owner.wires[2].appends:
             assert isinstance(await owner.write(), Appended)
-            await asyncio.sleep(sending.WORD_S / 20)
+            await asyncio.sleep(sending.WORD_S / 8)  # so few that KEPT_BYTES does not end the wait
     assert clock() - began > sending.PUT_OFF_MAX * sending.WORD_S
 
 
