@@ -7,6 +7,7 @@ second; how long something takes is measured where it matters (``tests/alone``, 
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from asyncio.selector_events import BaseSelectorEventLoop
 from collections.abc import Iterator
@@ -14,6 +15,9 @@ from typing import Any
 
 import pytest
 from hypothesis import settings
+
+# The SDK's built-in tracing warns on import that it is deprecated, and warnings are errors here.
+os.environ["OTEL_INSTRUMENTATION_A2A_SDK_ENABLED"] = "false"
 
 settings.register_profile("patient", deadline=None)
 settings.load_profile("patient")
