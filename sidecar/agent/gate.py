@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from bridge.a2a.dialect import V10
 from bridge.a2a.interfaces import interfaces
+from bridge.a2a.source import CardSource, split
 from sidecar.agent.passthrough import Passed
 from sidecar.records import Json
 
@@ -52,15 +53,29 @@ class AgentGate:
 
     def __init__(self, link: Reached) -> None:
         self._link = link
+        self._seen: Json | None = None
+        self._split: tuple[Json | None, CardSource] = (None, CardSource())
 
     @property
     def card(self) -> Json | None:
         """The last card that was read."""
-        return self._link.card
+        return self._current()[0]
+
+    @property
+    def source(self) -> CardSource:
+        """Where that card was found, and whether it needed credentials."""
+        return self._current()[1]
+
+    def _current(self) -> tuple[Json | None, CardSource]:
+        card = self._link.card
+        if card is not self._seen and card is not None:
+            self._seen, self._split = card, split(card)
+        return self._split
 
     def speaks(self, binding: str) -> bool:
-        """Whether the agent's card has this binding in version 1.0."""
-        return (binding, V10) in {(each.binding, each.version) for each in interfaces(self._link.card or {})}
+        """Whether the agent understands this binding in version 1.0, by a probe or else by its card."""
+        offered = self.source.speaks or [(each.binding, each.version) for each in interfaces(self.card or {})]
+        return (binding, V10) in offered
 
     async def extended(self, headers: Mapping[str, str], tenant: str) -> Json | None:
         """The extended card, asked for by the interface that the link uses."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from bridge.a2a.source import CardSource
 from sidecar.front.asgi import Receive, Scope, Send
 from sidecar.records import Json
 
@@ -17,10 +18,14 @@ class AgentSide(Protocol):
 
     Attributes:
         card: its card, the same object until it changes; None while it was never seen.
+        source: where the card was found and who may read it; ``card`` is a new object when it changes.
     """
 
     @property
     def card(self) -> Json | None: ...  # noqa: D102
+
+    @property
+    def source(self) -> CardSource: ...  # noqa: D102
 
     def speaks(self, binding: str) -> bool:
         """Whether a request of A2A 1.0 over this binding is understood where it is passed on as it came."""

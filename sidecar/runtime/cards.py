@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 
+from bridge.a2a.source import default_group
 from bridge.jsontext import parse, write
 from sidecar.errors import StoreError
 from sidecar.runtime.node import Node
@@ -63,4 +64,4 @@ class Cards:
             log.warning("the agent's card could not be kept: %s", error)
 
     def _take_name(self) -> None:
-        self._node.group = str((self._node.link.card or {}).get("name") or "")
+        self._node.group = default_group(self._node.link.card or {})

@@ -14,6 +14,7 @@ from typing import Any
 import httpx
 import uvicorn
 
+from bridge.a2a.source import CardSource
 from sidecar.front import Front, FrontSettings
 from sidecar.front.asgi import Receive, Scope, Send, read_body, respond
 from sidecar.testing import free_port
@@ -51,6 +52,8 @@ class FakeAgent:
     card: Json | None = field(default_factory=agent_card)
     answer: tuple[int, bytes] = (200, b'{"passed":true}')
     seen: list[tuple[str, str, bytes]] = field(default_factory=list)
+
+    source = CardSource()
 
     def speaks(self, binding: str) -> bool:
         return binding != "GRPC"

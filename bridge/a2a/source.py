@@ -1,0 +1,102 @@
+"""What the sidecar learned about an agent's card besides its content: where it is, and who may read it.
+
+These facts are stored inside the card, under one private member, so that they reach gateways and survive a
+restart with it. ``split`` removes the member before the card is served.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+from bridge.a2a.interfaces import interfaces
+
+Json = dict[str, Any]
+
+MEMBER = "x-dhp-source"
+WELL_KNOWN = "/.well-known/agent-card.json"
+WELL_KNOWN_OLD = "/.well-known/agent.json"
+"""The card's path before A2A 0.3."""
+
+
+@dataclass(frozen=True, slots=True)
+class CardSource:
+    """Where a card came from.
+
+    Attributes:
+        path: at which the agent serves it, without the query.
+        private: the agent shows it only to authenticated callers.
+        cache_control: the agent's ``Cache-Control`` header, "" for none.
+        query: the parameters that select the card, as (name, digest of the value). A value may be a key.
+        speaks: the (binding, version) pairs that the endpoint answered a probe in; empty before any probe.
+    """
+
+    path: str = WELL_KNOWN
+    private: bool = False
+    cache_control: str = ""
+    query: tuple[tuple[str, str], ...] = ()
+    speaks: tuple[tuple[str, str], ...] = ()
+
+    def names_another(self, query: str) -> bool:
+        """Whether a request's query gives one of the selecting parameters a different value."""
+        names = {name for name, _ in self.query}
+        return any(pair[0] in names and pair not in self.query for pair in digested(query))
+
+
+def digest(text: str) -> str:
+    """A short fingerprint of text that must not be stored in clear."""
+    return sha256(text.encode(errors="replace")).hexdigest()[:16]
+
+
+def digested(query: str) -> tuple[tuple[str, str], ...]:
+    """The parameters of a query, with each value replaced by its digest."""
+    return tuple((name, digest(value)) for name, value in parse_qsl(query, keep_blank_values=True))
+
+
+def attach(card: Json, source: CardSource) -> Json:
+    """The card with its source. A member of that name which the agent wrote itself is dropped."""
+    facts = {
+        "path": source.path if source.path != WELL_KNOWN else "",
+        "private": source.private,
+        "cacheControl": source.cache_control,
+        "query": [list(pair) for pair in source.query],
+        "speaks": [list(pair) for pair in source.speaks],
+    }
+    stated = {name: value for name, value in facts.items() if value}
+    bare, _ = split(card)
+    return {**bare, MEMBER: stated} if stated else bare
+
+
+def split(card: Json) -> tuple[Json, CardSource]:
+    """The card without its source, and the source. Returns the same object if the card has none."""
+    if MEMBER not in card:
+        return card, CardSource()
+    facts = card[MEMBER] if isinstance(card[MEMBER], dict) else {}
+    source = CardSource(
+        path=str(facts.get("path") or WELL_KNOWN),
+        private=bool(facts.get("private")),
+        cache_control=str(facts.get("cacheControl") or ""),
+        query=_pairs(facts.get("query")),
+        speaks=_pairs(facts.get("speaks")),
+    )
+    return {name: value for name, value in card.items() if name != MEMBER}, source
+
+
+def default_group(card: Json) -> str:
+    """The group of a sidecar that was given none: the card's name.
+
+    Agents that one server tells apart by a query often share a name, so their endpoint is added to it. A card
+    without a name is identified by its endpoint, description and skills.
+    """
+    endpoint = urlsplit(next((each.url for each in interfaces(card)), ""))
+    place = endpoint.path + (f"?{digest(endpoint.query)}" if endpoint.query else "")
+    if not card.get("name"):
+        return "unnamed-" + digest(repr((place, card.get("description"), card.get("skills"))))
+    return f"{card['name']} at {place or '/'}" if split(card)[1].query else str(card["name"])
+
+
+def _pairs(value: Any) -> tuple[tuple[str, str], ...]:
+    listed = value if isinstance(value, list) else []
+    return tuple((str(each[0]), str(each[1])) for each in listed if isinstance(each, list) and len(each) == 2)
