@@ -49,7 +49,7 @@ CALLS: dict[str, str] = {
 #: HTTP+JSON: the paths of 1.0 below this one, save for these.
 PREFIX = "/v1"
 _ELSEWHERE = {"GetExtendedAgentCard": "/card"}
-_ABSENT = ("ListTasks", "DeleteTaskPushNotificationConfig")
+_ABSENT = ("ListTasks",)
 
 PATHS: tuple[Operation, ...] = tuple(
     each._replace(path=PREFIX + _ELSEWHERE.get(each.name, each.path))

@@ -153,6 +153,7 @@ def of_receiver(body: bytes, task: str) -> Json:
     """
 
     def convert(given: Any) -> Message:
+        given.parent = "tasks/-"  # the body need not name the task: the path does
         config = proto_utils.FromProto.task_push_notification_config_request(given)
         return conversions.to_core_task_push_notification_config(config.model_copy(update={"task_id": task}))
 

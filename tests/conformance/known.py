@@ -35,12 +35,6 @@ KNOWN: Final[tuple[Known, ...]] = (
     Known("test_a_version_in_a_query", "it looks for the version in the headers only", "agent", ("HTTP+JSON",)),
     Known("test_a_webhook_at_a_private_address", "it posts anywhere unless told to look", "agent"),
     Known("test_a_request_has_its_limits", "it has none", "agent", HTTP),
-    Known(
-        "test_no_more_history_than_asked_for",
-        "its lists have an empty history where none is asked for",
-        "agent",
-        HTTP,
-    ),
     Known("test_waiting_for_authorization", "its streams end where authorization is needed", "agent"),
     Known("test_versions_that_are_not_spoken", "over gRPC it reads no version", "agent", ("GRPC",)),
     Known("test_no_version_is_0_3", "over gRPC no version is 1.0, as the name of the service says", "", ("GRPC",)),

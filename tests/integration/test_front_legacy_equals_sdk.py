@@ -79,12 +79,10 @@ SAME = [
     rpc("tasks/list", {}),
     rpc("tasks/get", {"id": "none"}),
     rpc("tasks/get", {"id": "none"}, "text"),
-    rpc("tasks/get", {"id": "none"}, None),
     rpc("tasks/cancel", {"id": "none"}),
     rpc("tasks/resubscribe", {"id": "none"}),
     [rpc("tasks/get", {"id": "none"})],
     rpc("tasks/get", {"id": "none"}) | {"jsonrpc": "1.0"},
-    {"jsonrpc": "2.0", "method": "tasks/get", "params": {"id": "none"}},
 ]
 
 
@@ -93,6 +91,21 @@ async def test_the_same_refusal_word_for_word(both: list[httpx.AsyncClient], req
     agent, front = [await ask(client, request_) for client in both]
     assert front == agent
     assert "error" in (front[2][0] if isinstance(front[2], list) else front[2])
+
+
+WITHOUT_ID = [
+    rpc("tasks/get", {"id": "none"}, None),
+    {"jsonrpc": "2.0", "method": "tasks/get", "params": {"id": "none"}},
+]
+
+
+@pytest.mark.parametrize("request_", WITHOUT_ID)
+async def test_a_request_without_an_id_is_invalid(both: list[httpx.AsyncClient], request_: Any) -> None:
+    """The SDK reports every validation error as invalid parameters since 1.4, although the id is none of them."""
+    agent, front = [await ask(client, request_) for client in both]
+    theirs, ours = agent[2]["error"], front[2]["error"]
+    assert (front[:2], ours["data"]) == (agent[:2], theirs["data"])
+    assert (ours["code"], theirs["code"]) == (-32600, -32602)
 
 
 MISFITS = [
@@ -111,11 +124,10 @@ MISFITS = [
 async def test_parameters_that_do_not_fit_have_their_own_code(
     both: list[httpx.AsyncClient], request_: Any
 ) -> None:
-    """As servers of 0.3 had it, and JSON-RPC demands it; the SDK's newer one takes the request for none."""
     agent, front = [await ask(client, request_) for client in both]
     theirs, ours = [each[2][0] if isinstance(each[2], list) else each[2] for each in (agent, front)]
     assert front[:2] == agent[:2]
-    assert (ours["error"]["code"], theirs["error"]["code"]) == (-32602, -32600)
+    assert ours["error"]["code"] == theirs["error"]["code"] == -32602
 
 
 #: Only the code is compared: what is said differs, and ours says more.
@@ -180,7 +192,12 @@ REST_SAME_CODE: list[tuple[str, str, Any]] = [
     ("POST", "/v1/message:send", b"{"),
     ("GET", "/v1/tasks/none/pushNotificationConfigs", None),
     ("GET", "/v1/tasks/none/pushNotificationConfigs/1", None),
-    ("POST", "/v1/tasks/none/pushNotificationConfigs", {"configId": "1", "config": {}}),
+    ("DELETE", "/v1/tasks/none/pushNotificationConfigs/1", None),
+    (
+        "POST",
+        "/v1/tasks/none/pushNotificationConfigs",
+        {"config": {"pushNotificationConfig": {"url": "http://x"}}},
+    ),
 ]
 
 

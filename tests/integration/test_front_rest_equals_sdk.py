@@ -52,7 +52,22 @@ async def ask(
 ) -> Answer:
     content = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
     answer = await client.request(verb, path, content=content, headers=headers)
-    return answer.status_code, answer.headers["content-type"], answer.json()
+    return answer.status_code, media_of(answer), answer.json()
+
+
+def media_of(answer: httpx.Response) -> str:
+    """The media type, with the two types of an error taken as one.
+
+    The SDK labels errors application/a2a+json since 1.4. The sidecar keeps application/json: the TCK needs it.
+    """
+    media = answer.headers["content-type"]
+    return "application/json" if answer.is_error and media == "application/a2a+json" else media
+
+
+@pytest.mark.parametrize(("verb", "path"), [("GET", "/tasks/none"), ("POST", "/message:stream")])
+async def test_errors_are_labelled_as_plain_json(both: list[Any], verb: str, path: str) -> None:
+    answer = await both[1].request(verb, path, headers=V1)
+    assert (answer.is_error, answer.headers["content-type"]) == (True, "application/json")
 
 
 SAME = [

@@ -14,11 +14,12 @@ from typing import Any
 from a2a.client import create_client
 from a2a.types import a2a_pb2 as pb
 
-from tests.integration.agent_card import REST_PATH
+from tests.integration.agent_card import NEW, OLD, REST_PATH
 from tests.integration.agents import free_port
 from tests.integration.over_grpc import Asked
 from tests.integration.receiving import receiving
 from tests.integration.stage import V1, Stage, message, wait_for
+from tests.integration.test_front_rest_equals_sdk import media_of
 from tests.integration.test_grpc import address
 from tests.integration.test_push import LOCAL
 
@@ -96,11 +97,31 @@ async def test_the_same_answers_over_http(stage: Stage) -> None:
         ):
             response = await stage.web.request(verb, at + path, json=content, headers=V1)
             answer = named(response.json(), task, "T")
-            found.append([response.status_code, response.headers["content-type"], answer])
+            found.append([response.status_code, media_of(response), answer])
         answers.append(found)
     theirs, ours = answers
     for asked, its, mine in zip([*ASKED, *REFUSED, *range(5)], theirs, ours, strict=True):
         assert mine == hidden(its), asked
+
+
+async def test_a_0_3_client_sets_and_deletes_a_configuration_over_http_json(stage: Stage) -> None:
+    agent = stage.agent("long", "--push", "--offer", f"{NEW},{OLD}")
+    sidecar = stage.sidecar(agent, **LOCAL)
+    await stage.ready()
+    answers: list[list[Any]] = []
+    for where in (agent, sidecar):
+        sent = await stage.web.post(f"{where.url}{REST_PATH}/message:send", json=message("steps=1"), headers=V1)
+        task = sent.json()["task"]["id"]
+        at = f"{where.url}{REST_PATH}/v1/tasks/{task}/pushNotificationConfigs"
+        responses = [
+            await stage.web.post(at, json={"config": {"pushNotificationConfig": {"id": "r", "url": URL}}}),
+            await stage.web.get(f"{at}/r"),
+            await stage.web.delete(f"{at}/r"),
+            await stage.web.get(f"{at}/r"),
+        ]
+        assert [each.status_code for each in responses] == [200, 200, 200, 404]
+        answers.append([named(each.json(), task, "T") for each in responses])
+    assert answers[0] == answers[1]
 
 
 async def test_the_same_answers_over_grpc(stage: Stage) -> None:

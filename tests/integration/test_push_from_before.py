@@ -91,12 +91,8 @@ async def test_an_agent_is_asked_as_its_card_says(stage: Stage, way: str) -> Non
     named, link = await begun(stage, agent), HttpAgentLink(agent.url)
     try:
         assert await link.receivers(named["taskId"], {}) == {"old": {"url": URL}}
-        if way == "HTTP+JSON 0.3":  # it has no way to delete
-            with pytest.raises(AgentError, match="still has"):
-                await link.delete_receiver(named["taskId"], "old", {})
-        else:
-            await link.delete_receiver(named["taskId"], "old", {})
-            assert await listed(stage, agent, named) == []
+        await link.delete_receiver(named["taskId"], "old", {})
+        assert await listed(stage, agent, named) == []
     finally:
         await link.close()
 
