@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
+from bridge.attempts import Phase, Tally
 from bridge.errors import BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, TERMINAL, Entry, Fence, Kind, Tip, check_link, genesis
 from bridge.jsontext import parse_stored
@@ -33,7 +34,8 @@ class Handoff:
         fence: of the owner; entries of any other fence are refused until its ``claimed``.
         owner: name of the sidecar that claimed last, "" before the first claim.
         attempts: how many runs agents were asked to begin; reattaching to a run begins none, and a request that
-            never left did not ask.
+            never left did not ask. It is also the number of the newest run; limits apply to ``charged``.
+        tally: the runs that do not count against a limit.
         cut: position of the last ``step``, 0 where there is none: a new run resumes from here.
         step: body of that step.
         bound: body of the last ``bound``: which agent has, or had, the run.
@@ -45,6 +47,8 @@ class Handoff:
         answered: messageIds whose response was written out.
         push: who is told of its events elsewhere; None where nobody ever was.
         size: bytes of all bodies but those of steps, which replace each other.
+        exempt: how many of those bytes are not ``output``.
+        rewound_run: number of the last run that replaced something that clients had seen.
     """
 
     task_id: str
@@ -55,6 +59,7 @@ class Handoff:
     fence: Fence = NO_FENCE
     owner: str = ""
     attempts: int = 0
+    tally: Tally = field(default_factory=Tally)
     cut: int = 0
     step: Body | None = None
     bound: Body | None = None
@@ -66,6 +71,8 @@ class Handoff:
     answered: dict[str, bool] = field(default_factory=dict)
     push: Outbox | None = None
     size: int = field(default=0, compare=False)
+    exempt: int = field(default=0, compare=False)
+    rewound_run: int = field(default=0, compare=False)
 
     @classmethod
     def absent(cls, task_id: str) -> Handoff:
@@ -91,6 +98,20 @@ class Handoff:
     def cancel_pending(self) -> bool:
         """Whether a client's wish to cancel waits for an owner to carry it out."""
         return self.cancel is not None and self.terminal is None
+
+    @property
+    def charged(self) -> int:
+        """How many runs count against the limit of attempts: see ``bridge.attempts``."""
+        return max(0, self.attempts - self.tally.excused)
+
+    @property
+    def output(self) -> int:
+        """Bytes that count against the task's size limit.
+
+        The client's messages do not count, nor does one echo of each. A run that replaces the output of earlier
+        runs is measured from there.
+        """
+        return max(0, self.size - self.exempt)
 
     def apply(self, entry: Entry, body: Body | None = None, *, trusted: bool = False) -> None:
         """Move on by one entry, or raise and change nothing.
@@ -123,9 +144,15 @@ class Handoff:
         if change is None:
             if entry.body is None and body is None:
                 raise BrokenChain(entry.seq, f"the body of a {kind} is missing")
+            if kind is Kind.REWOUND and self.rewound_run != self.attempts:
+                self.exempt, self.rewound_run = max(self.exempt, self.size), self.attempts
+            elif self.tally.phase is Phase.SOUGHT and kind is Kind.EVENT:
+                self.tally = self.tally.went_on()
         else:
+            body = _body_of(entry) if body is None else body
             # Everything that can be refused is refused in here before the first assignment.
-            change(self, entry, _body_of(entry) if body is None else body)
+            change(self, entry, body)
+            self.tally = self.tally.after(kind, body, running=self.state is State.RUNNING)
         if self.push is not None:
             self.push = self.push.passed(entry.seq, kind)
         self.tip, self.state = tip, state
@@ -170,6 +197,7 @@ def _dispatched(handoff: Handoff, entry: Entry, body: Body) -> None:
     if _text(entry, body, "task") != handoff.task_id:
         raise BrokenChain(entry.seq, "it dispatches another task")
     handoff.handoff_id, handoff.dispatched, handoff.fence = handoff_id, body, entry.fence
+    handoff.exempt += 2 * len(entry.body or b"")
 
 
 def _claimed(handoff: Handoff, entry: Entry, body: Body) -> None:
@@ -188,6 +216,7 @@ def _orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:
 def _input(handoff: Handoff, entry: Entry, body: Body) -> None:
     _text(entry, body, "id")
     handoff.inputs.append(body)
+    handoff.exempt += 2 * len(entry.body or b"")
     handoff.due = {**handoff.due, entry.seq: body}
 
 

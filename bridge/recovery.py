@@ -11,7 +11,7 @@ This file must not know how the facts were found (probes, leases, gossip) or how
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from hashlib import sha256
 from typing import Any
@@ -53,10 +53,12 @@ class Resume:
     Attributes:
         cut: journal position of the checkpoint to resume from; 0 to begin at the beginning.
         run: number of the new run, from 1.
+        excused: how many of the earlier runs do not count against the limit of attempts.
     """
 
     cut: int
     run: int
+    excused: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +146,7 @@ class Limits:
     """Bounds that an operator sets.
 
     Attributes:
-        attempts_max: runs of one handoff across all owners.
+        attempts_max: runs of one handoff across all owners, apart from those that ``bridge.attempts`` excuses.
         stagger_ms: how long each standby waits for the one ranked before it.
         dispatch_max_ms: a dispatch whose client was never answered does not run after this long.
         absent_max_ms: nor is it left waiting for longer than this where nobody has an agent.
@@ -183,7 +185,7 @@ def decide(handoff: Handoff, seen: Situation, limits: Limits = _NO_LIMITS_GIVEN)
         return DeadLetter("unacknowledged")
     if not seen.repeatable:
         return DeadLetter("not_repeatable")
-    if handoff.attempts >= limits.attempts_max:
+    if handoff.charged >= limits.attempts_max:
         return DeadLetter("attempts")
     if seen.unknown_effects:
         return Review("unknown_effect")
@@ -191,7 +193,7 @@ def decide(handoff: Handoff, seen: Situation, limits: Limits = _NO_LIMITS_GIVEN)
         # Its client waits, and can send it again: it is better told than left until it gives up.
         waited_ms = min(seen.unacknowledged_ms, seen.absent_ms) if handoff.attempts == 0 else 0
         return DeadLetter("no_agent") if waited_ms > limits.absent_max_ms else Wait("no_agent")
-    return Resume(handoff.cut, handoff.attempts + 1)
+    return Resume(handoff.cut, handoff.attempts + 1, handoff.tally.excused)
 
 
 def _nothing_to_do(handoff: Handoff, seen: Situation) -> Wait | None:
@@ -217,7 +219,7 @@ def binds_with_claim(decision: Decision, limits: Limits = _NO_LIMITS_GIVEN) -> b
     A claim whose outcome stays unknown may then count a run that never began. So neither a task's first run does,
     which may be its only one, nor the last that it may have.
     """
-    return isinstance(decision, Resume) and 1 < decision.run < limits.attempts_max
+    return isinstance(decision, Resume) and 1 < decision.run < limits.attempts_max + decision.excused
 
 
 def rank(standbys: Sequence[str], task_id: str) -> list[str]:

@@ -162,7 +162,7 @@ class Work:
     def over(self) -> str:
         """The cap that is passed, or ``max_attempts`` where no further attempt may begin; "" if neither."""
         spent = exhausted(self.budget, self.used)
-        return spent or ("max_attempts" if self.handoff.attempts >= self.budget.attempts else "")
+        return spent or ("max_attempts" if self.handoff.charged >= self.budget.attempts else "")
 
     def after(self, noted: Mapping[str, Any]) -> str:
         """The cap that is passed once this is noted as well, "" if none."""

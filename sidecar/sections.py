@@ -115,7 +115,8 @@ class TakeoverOptions:
     """Who continues an orphan, and when."""
 
     attempts_max: int = option(
-        5, "runs of one task, over all owners, before it becomes a dead letter", at_least=1,
+        5, "lost runs of one task, over all owners, before it becomes a dead letter; a run that is moved, "
+        "drained, or lost while it waits for its client does not count", at_least=1,
         less="a short outage ends tasks", more="a task that kills agents kills more of them"
     )
     stagger_ms: int = option(

@@ -53,6 +53,8 @@ async def _goes_on(node: Node, ownership: Ownership, responses: Callable[[], int
     try:
         if not node.superseded:
             if not await node.others_ready():
+                for owner in list(ownership.owners.values()):
+                    owner.note_stopping()
                 return node.link.ready and any(each.working for each in ownership.owners.values())
             await ownership.release_all("drain")
     except StoreError as error:

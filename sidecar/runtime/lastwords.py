@@ -26,6 +26,7 @@ _NEXT = {
     "resume_failed": f"its agent did not go on with it; {_RETRY}",
     "owner_failed": f"this program failed over it; {_RETRY}",
     "drain": "this sidecar shuts down; given up for another one",
+    "operator": "an operator moves it; given up for the next owner",
 }
 _HOW = {
     "agent_gone": "the agent died",
@@ -34,6 +35,7 @@ _HOW = {
     "run_forgotten": "the agent forgot it",
     "owner_failed": "the sidecar failed",
     "drain": "the sidecar shut down",
+    "operator": "an operator moved it",
 }
 _ERROR = b'{"error":'
 

@@ -14,6 +14,7 @@ from dataclasses import replace
 
 from bridge.a2a.dialect import AUTH_REQUIRED, CANCELED, FAILED
 from bridge.a2a.faults import A2AFault
+from bridge.attempts import STOPPING
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.states import State
@@ -61,6 +62,7 @@ class Owner:
         self._work: asyncio.Task[None] | None = None
         self.idle_since = node.clock.monotonic()
         self._answered: set[KeyRow] = set()
+        self._stopping = False
         journal.on_lost = self._pursuit.stop_following
         self._pursuit.on_rerun = lambda owed: [self._asides.start(self._forward(each)) for each in owed]
 
@@ -220,12 +222,18 @@ class Owner:
 
     def check(self, limit_s: float, bytes_max: int) -> None:
         """A run that shows nothing for too long is set aside for an operator; one that never ends is ended."""
-        if self.working and self.journal.handoff.size > bytes_max:
+        if self.working and self.journal.handoff.output > bytes_max:
             self._node.observer.count("oversized")
             self._asides.start(self.tell_to_stop())
             self._pursuit.interrupt(lambda _: self.relay.say(FAILED, lastwords.ENDLESS))
         elif self.working and self.silent_s > limit_s and self.viewer.fold.state != AUTH_REQUIRED:
             self._pursuit.interrupt(lambda endings: endings.review("no_progress"))
+
+    def note_stopping(self) -> None:
+        """Record, once, that this sidecar shuts down: if the run is lost with it, that uses no attempt."""
+        if self.working and not self.over and not self._stopping:
+            self._stopping = True
+            self.write([Draft(Kind.ANSWERED, write(STOPPING))])
 
     async def hand_over(self, reason: str, said: Json | None = None) -> None:
         """Give the handoff up, so that another sidecar may claim it at once; tell the agent's run to stop."""

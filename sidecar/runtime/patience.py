@@ -45,4 +45,4 @@ class Patience:
 
     async def before_again(self) -> None:
         """After a run that its agent did not go on with: others may try at once, here it is given time."""
-        await asyncio.sleep(min(AGAIN_FIRST_S * 2**self._journal.handoff.attempts, AGAIN_MOST_S))
+        await asyncio.sleep(min(AGAIN_FIRST_S * 2**self._journal.handoff.charged, AGAIN_MOST_S))

@@ -105,7 +105,7 @@ class Requests:
     def again(self, journal: OwnedJournal) -> Request | None:
         """A new run from the cut; None where there may be none, or it has begun too often."""
         handoff, most = journal.handoff, self._node.config.takeover.attempts_max
-        return Request(Ask.RESUME) if self._node.may_repeat(handoff) and handoff.attempts < most else None
+        return Request(Ask.RESUME) if self._node.may_repeat(handoff) and handoff.charged < most else None
 
     def recorded(self, journal: OwnedJournal, ask: Ask) -> bool:
         """Whether the binding for a request stands already: it came with the dispatch or the claim. Said once."""

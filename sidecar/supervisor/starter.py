@@ -61,6 +61,10 @@ class Starter:
         self._running[handoff] = process
         return {"event": STARTED, "handoff": handoff, "pid": process.pid}
 
+    def forget(self, handoff: str) -> None:
+        """Reset the back-off of a handoff whose last worker did not fail."""
+        self._tries.pop(handoff, None)
+
     def ended(self) -> list[Json]:
         """What is to be told of those that have ended since the last time."""
         now, told = time.monotonic(), list[Json]()

@@ -13,6 +13,7 @@ from heapq import heappop, heappush
 from time import time
 from typing import Any, Final, NamedTuple
 
+from bridge.attempts import PLANNED
 from sidecar.errors import SidecarError
 from sidecar.store.lookout import Lookout
 from sidecar.supervisor.orphans import ORPHANED, Finding, settle
@@ -110,6 +111,8 @@ class Watch:
         if finding.event == ORPHANED:
             self._told[task] = Told(finding.seq, finding)
             self._remember(task, finding.deadline)
+            if finding.reason in PLANNED:
+                self._starter.forget(finding.handoff)
         told = finding._asdict()
         del told["seq"]
         yield {**told, "task": task}

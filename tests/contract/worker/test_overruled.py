@@ -122,3 +122,16 @@ def test_what_was_erased_is_not_taken_in_again(store: Store, work: TaskContext) 
     order(store, "erase", work.handoff)
     with pytest.raises(NotNow, match="erased"):
         receive(store, exported)
+
+
+def test_an_operators_release_uses_no_attempt(store: Store, opened: OpenStore) -> None:
+    desk, handoff = opened(), dispatch(store, "moved", {}, budget={"max_attempts": 1})
+    for number in (1, 2, 3):
+        work = claim(store, handoff, "w")
+        assert work.attempt == number
+        order(desk, "release", handoff)
+        with pytest.raises(Fenced):
+            work.checkpoint(1)
+    claim(store, handoff, "w").release()
+    with pytest.raises(BudgetExhausted):
+        claim(store, handoff, "w")

@@ -1,0 +1,91 @@
+"""Which runs of a handoff count against its limit of attempts.
+
+The limit exists to stop a task that keeps killing its agents, so a run counts from the moment it begins. It stops
+counting if it is interrupted for a reason that is not the task's fault: an operator moves it, its sidecar is shut
+down, or it waits for its client. If that same run turns out to go on, it counts again.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+from bridge.journal import Kind
+
+OPERATOR: Final = "operator"
+
+PLANNED: Final = frozenset({"drain", OPERATOR})
+"""Reasons of ``orphaned`` entries that give up a healthy run on purpose."""
+
+STOPPING: Final = {"messageId": "stopping", "planned": True}
+"""Body of the ``answered`` entry with which a sidecar records that it shuts down while the run goes on.
+
+An ``orphaned`` entry would declare the run lost, and the sidecar's next start could not reattach to it.
+"""
+
+
+class Phase(StrEnum):
+    """What the journal says about the newest run."""
+
+    LOST = "lost"  # it has failed, or its owner has; also before the first run
+    LIVE = "live"
+    INTERRUPTED = "interrupted"  # through no fault of the task
+    SOUGHT = "sought"  # interrupted, and an owner is now asking an agent whether it still has the run
+
+
+class Tally(NamedTuple):
+    """The runs that do not count.
+
+    Attributes:
+        excused: how many; includes the newest run while it is interrupted or sought.
+        phase: of the newest run.
+    """
+
+    excused: int = 0
+    phase: Phase = Phase.LOST
+
+    def after(self, kind: Kind, body: dict[str, Any], *, running: bool) -> Tally:
+        """Return the tally after one more entry.
+
+        Args:
+            kind: of the entry.
+            body: of the entry.
+            running: the handoff was in the state ``running`` before it.
+        """
+        if kind is Kind.BOUND:
+            return self._bound(body)
+        if kind is Kind.SUSPENDED:
+            return self._to(Phase.INTERRUPTED)
+        if kind is Kind.ORPHANED and body.get("unsent") is True:
+            return self._to(Phase.LOST)  # no agent got this run, so it is not an attempt at all
+        if _is_planned(kind, body, running=running):
+            return self if self.phase is Phase.LOST else self._to(Phase.INTERRUPTED)
+        if kind in (Kind.CLAIMED, Kind.ORPHANED) and self.phase is not Phase.INTERRUPTED:
+            return self._to(Phase.LOST)
+        return self
+
+    def went_on(self) -> Tally:
+        """Return the tally once the run that was sought has produced output."""
+        return self._to(Phase.LIVE)
+
+    def _bound(self, body: dict[str, Any]) -> Tally:
+        if body.get("fresh") is True:
+            return Tally(self.excused, Phase.LIVE)
+        # A worker's binding names no agent task: it resumes the run itself, so there is nothing to look for.
+        sought = self.phase in _EXCUSED and body.get("task")
+        return self._to(Phase.SOUGHT if sought else Phase.LIVE)
+
+    def _to(self, phase: Phase) -> Tally:
+        return Tally(self.excused + (phase in _EXCUSED) - (self.phase in _EXCUSED), phase)
+
+
+_EXCUSED: Final = (Phase.INTERRUPTED, Phase.SOUGHT)
+
+
+def _is_planned(kind: Kind, body: dict[str, Any], *, running: bool) -> bool:
+    reason = body.get("reason")
+    if kind is Kind.ORPHANED:
+        return isinstance(reason, str) and reason in PLANNED
+    if kind is Kind.CLAIMED:  # an operator takes a handoff from its worker by claiming it
+        return running and reason == OPERATOR
+    return kind is Kind.ANSWERED and body.get("planned") is True
