@@ -45,6 +45,7 @@ class Handoff:
         review: body of the ``review`` that is waiting for an operator.
         terminal: the entry kind that ended it.
         answered: messageIds whose response was written out.
+        cookies: the cookies that its agent has set for it, encrypted.
         push: who is told of its events elsewhere; None where nobody ever was.
         size: bytes of all bodies but those of steps, which replace each other.
         exempt: how many of those bytes are not ``output``.
@@ -69,6 +70,7 @@ class Handoff:
     review: Body | None = None
     terminal: Kind | None = None
     answered: dict[str, bool] = field(default_factory=dict)
+    cookies: str = ""
     push: Outbox | None = None
     size: int = field(default=0, compare=False)
     exempt: int = field(default=0, compare=False)
@@ -237,6 +239,7 @@ def _cancel(handoff: Handoff, _: Entry, body: Body) -> None:
 
 def _answered(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.answered[_text(entry, body, "messageId")] = True
+    handoff.cookies = body.get("cookies", handoff.cookies)
 
 
 def _review(handoff: Handoff, entry: Entry, body: Body) -> None:

@@ -28,6 +28,7 @@
     ├── AgentError             agent                the agent could not be used (see ports.RunEnd for streams)
     │   ├── AgentUnavailable   agent_unavailable    it refuses connections
     │   ├── AgentRefuses       agent_refuses        it does not take the credentials
+    │   ├── AgentBusy          agent_busy           it asks to be called again later
     │   └── AgentTimeout       agent_timeout        it does not answer
     └── RpcError               (A2A's own codes)    what an A2A client is told
 
@@ -37,7 +38,10 @@ to do, ``retryable`` whether the same call may work later.
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Self
+
+if TYPE_CHECKING:
+    from sidecar.responses import AgentResponse
 
 
 class SidecarError(Exception):
@@ -46,7 +50,12 @@ class SidecarError(Exception):
     Args:
         message: what happened, to which task or file.
         hint: what to do about it.
+
+    Attributes:
+        response: the agent's HTTP failure behind the error, which a client should see as the agent sent it.
     """
+
+    response: AgentResponse | None = None
 
     code: ClassVar[str] = "sidecar"
     retryable: ClassVar[bool] = False
@@ -55,6 +64,11 @@ class SidecarError(Exception):
         super().__init__(message)
         self.message = message
         self.hint = hint
+
+    def with_response(self, response: AgentResponse | None) -> Self:
+        """Set ``response`` and return the error."""
+        self.response = response
+        return self
 
     def __str__(self) -> str:
         return f"{self.message} ({self.hint})" if self.hint else self.message
@@ -256,6 +270,18 @@ class AgentRefuses(AgentError):
     """The agent, or what stands before it, does not take the credentials: HTTP status 401 or 403."""
 
     code = "agent_refuses"
+
+
+class AgentBusy(AgentError):
+    """The agent asks to be called again later: HTTP status 429 or 503."""
+
+    code = "agent_busy"
+    retryable = True
+
+    @property
+    def retry_after_s(self) -> float:
+        """How long the agent asks to be left alone; 0 if it does not say."""
+        return 0.0 if self.response is None else self.response.retry_after_s
 
 
 class AgentTimeout(AgentError):

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import uvloop
 
@@ -44,6 +45,7 @@ from sidecar.runtime.membership import Membership
 from sidecar.runtime.node import Node
 from sidecar.runtime.orders import Orders
 from sidecar.runtime.ownership import Ownership
+from sidecar.runtime.responses import unsealed
 from sidecar.runtime.retention import Retention
 from sidecar.runtime.storewatch import StoreWatch
 from sidecar.runtime.supervisor import Supervisor
@@ -75,10 +77,10 @@ class Sidecar:
     ) -> None:  # fmt: skip
         self.store, self.session, self.metrics, self.cluster = store, session, metrics, cluster
         self.link = self._link(config)
-        hub = Hub(store.tailed, store.watch)
         own_key = config.store_path.with_name(f"{config.store_path.name}-key")
         vault = Vault(config.secret_key_file, config.cluster_secret, own_key)
         self.courier = HttpCourier(vault, Allowed.of(config.push.allow), config.push.timeout_s)
+        hub = Hub(store.tailed, store.watch, partial(unsealed, self.courier))
         self.node = Node(
             config, config.name, session.session, store, self.link, hub, HostClock(), self.metrics, self.courier,
             config.group,

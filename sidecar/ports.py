@@ -23,6 +23,7 @@ from sidecar.records import (
     SessionCard,
     TaskView,
 )
+from sidecar.responses import BUSY, AgentResponse
 
 
 class Voter(Protocol):
@@ -174,6 +175,7 @@ class RunEnd:
         status: the HTTP status where there was one.
         error: the JSON-RPC error object of an ``RPC_FAILURE``.
         challenge: which credentials are wanted (``WWW-Authenticate``), where the agent refuses its caller.
+        response: the HTTP failure as the client should see it.
     """
 
     kind: EndKind
@@ -181,6 +183,17 @@ class RunEnd:
     status: int = 0
     error: Json | None = None
     challenge: str = ""
+    response: AgentResponse | None = None
+
+    @property
+    def busy(self) -> bool:
+        """The agent asks for the same request again later; an error code in its body says nothing of the task."""
+        return self.status in BUSY
+
+    @property
+    def retry_after_s(self) -> float:
+        """How long the agent asks to be left alone; 0 if it does not say."""
+        return 0.0 if self.response is None else self.response.retry_after_s
 
     @property
     def refuses_caller(self) -> bool:

@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from sidecar.responses import HeaderPairs
+
 Json = dict[str, Any]
 
 
@@ -171,12 +173,15 @@ class Frame(NamedTuple):
         event: StreamResponse as JSON text.
         ends: a stream closes after it (terminal, or input is required).
         fence: number under which it was journalled, 0 where it is none.
+        headers: of the agent's response to the message that is followed. Such a frame has no event, and is a
+            batch of its own.
     """
 
     seq: int
     event: bytes
     ends: bool
     fence: int = 0
+    headers: HeaderPairs = ()
 
 
 @dataclass(frozen=True, slots=True)

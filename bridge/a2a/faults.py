@@ -161,6 +161,21 @@ def refusal_object(status: int, message: str, challenge: str = "") -> dict[str, 
     return {"code": ERRORS["Internal"].jsonrpc, "message": message, "data": [info]}
 
 
+def http_failure_object(status: int, detail: str, retry_after: str = "") -> dict[str, Any]:
+    """A JSON-RPC ``error`` member for an agent's HTTP failure that carries no A2A error.
+
+    Clients see it where the failure cannot be passed on as it came: over gRPC, and after a response has begun.
+    """
+    metadata = {"httpStatus": str(status), **({"retryAfter": retry_after} if retry_after else {})}
+    text = f"The agent answered with HTTP status {status}"
+    return error_object("Internal", f"{text}: {detail}" if detail else text, metadata)
+
+
+def grpc_status_of(status: int) -> str:
+    """The name of the gRPC status that stands for an HTTP failure (``google.rpc.Code``)."""
+    return _GRPC_STATUSES.get(status, "FAILED_PRECONDITION" if status < 500 else "INTERNAL")
+
+
 def refusal_of(error: dict[str, Any]) -> tuple[int, str]:
     """HTTP status and challenge of such an error; (0, "") where it is another one."""
     data = error.get("data")
@@ -224,6 +239,21 @@ def error_of_body(value: Any) -> dict[str, Any] | None:
     return error_of_status(str(told.get("status")), str(told.get("message") or ""), details)
 
 
+_GRPC_STATUSES = {
+    **REFUSALS,
+    400: "INVALID_ARGUMENT",
+    404: "NOT_FOUND",
+    408: "DEADLINE_EXCEEDED",
+    409: "ABORTED",
+    413: "RESOURCE_EXHAUSTED",
+    415: "INVALID_ARGUMENT",
+    422: "INVALID_ARGUMENT",
+    429: "RESOURCE_EXHAUSTED",
+    501: "UNIMPLEMENTED",
+    502: "UNAVAILABLE",
+    503: "UNAVAILABLE",
+    504: "DEADLINE_EXCEEDED",
+}
 _NAMES: dict[Any, str] = {row.jsonrpc: name for name, row in ERRORS.items()}
 _REASONS: dict[Any, str] = {row.reason: name for name, row in reversed(ERRORS.items())}
 #: What a status means whose server gives no reason.

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import re
 from typing import Any
 
 import aiohttp
@@ -61,7 +62,8 @@ def _told(fault: BaseException) -> str:
         if fault.os_error.errno == errno.ECONNREFUSED:
             return f"connection refused by {where}"
         return f"no connection to {where}: {fault.os_error.strerror or fault.os_error}"
-    return f"{type(fault).__name__}: {fault}" if str(fault) else type(fault).__name__
+    text = re.sub(r"(://[^\s?]*)\?\S*", r"\1", str(fault))  # the library quotes URLs, and a query may hold a key
+    return f"{type(fault).__name__}: {text}" if text else type(fault).__name__
 
 
 def excerpt(data: bytes) -> str:

@@ -8,10 +8,12 @@ its request to us (its length, its last event id, its conditions) is taken for s
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from urllib.parse import unquote_plus
 
 from bridge.a2a import legacy
 from bridge.a2a.dialect import EXTENSIONS_HEADER, V03, V10, VERSION_HEADER
 from bridge.a2a.extension import URI as DURABILITY
+from sidecar.responses import QUERY, HeaderPairs
 
 _HOP_BY_HOP = frozenset(
     {
@@ -46,8 +48,31 @@ _OURS = frozenset(
         "a2a-version",
         "a2a-extensions",
         "x-a2a-extensions",
+        QUERY,
     }
 )
+#: Describe the agent's server or its copy of the body; the sidecar's response has its own.
+_OF_THE_SERVER = _HOP_BY_HOP | {
+    "date",
+    "server",
+    "x-powered-by",
+    "alt-svc",
+    "content-length",
+    "content-range",
+    "content-location",
+    "accept-ranges",
+    "etag",
+    "last-modified",
+    "digest",
+    "content-digest",
+    "repr-digest",
+    "x-accel-buffering",
+    "preference-applied",
+}
+#: Kept only together with the body that they describe.
+_OF_THE_BODY = frozenset({"content-type", "content-encoding"})
+#: Say nothing that the sidecar's own response does not, so they are not worth a journal entry.
+_USUAL = frozenset({("cache-control", "no-cache"), ("cache-control", "no-store"), ("vary", "Accept-Encoding")})
 
 
 def request_headers(
@@ -83,6 +108,34 @@ def request_headers(
         if version == V03:
             sent[legacy.EXTENSIONS_HEADER] = sent[EXTENSIONS_HEADER]
     return sent
+
+
+def response_headers(raw: Iterable[tuple[bytes, bytes]], origin: str, *, with_body: bool = False) -> HeaderPairs:
+    """The headers of an agent's response that its client should see.
+
+    Args:
+        raw: as they came.
+        origin: of the agent; a ``Location`` there becomes a path, which leads to the sidecar.
+        with_body: the client gets the agent's own body.
+    """
+    kept = []
+    for name, value in end_to_end((key.decode("latin-1").lower(), text.decode("latin-1")) for key, text in raw):
+        if name in _OF_THE_SERVER or (not with_body and (name in _OF_THE_BODY or (name, value) in _USUAL)):
+            continue
+        if printable(value):
+            own = name == "location" and value.startswith(origin + "/")
+            kept.append((name, "/" + value[len(origin) :].lstrip("/") if own else value))
+    return tuple(kept)
+
+
+def query_for(endpoint: str, given: Mapping[str, str]) -> str:
+    """The query of a request to the agent: the client's, and the endpoint's parameters that it does not name."""
+    asked = given.get(QUERY)
+    if not asked:
+        return endpoint
+    names = {unquote_plus(each.partition("=")[0]) for each in asked.split("&")}
+    rest = [each for each in endpoint.split("&") if each and unquote_plus(each.partition("=")[0]) not in names]
+    return "&".join([*rest, asked])
 
 
 def end_to_end(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:

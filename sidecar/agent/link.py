@@ -26,9 +26,10 @@ from sidecar.agent.run import EndedRun
 from sidecar.agent.wire import AgentSettings, AgentWire, gauges
 from sidecar.agent.wording import CARD, RECEIVERS
 from sidecar.agent.wordings import wording_of
-from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, RpcError
+from sidecar.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, RpcError
 from sidecar.ports import AgentRun, EndKind, Gauge, Probe, RunEnd
 from sidecar.records import Json
+from sidecar.responses import TaskHeaders
 
 _NOT_FOUND = -32001
 _NOT_CANCELABLE = -32002
@@ -86,7 +87,7 @@ class HttpAgentLink(AgentPresence):
             params: SendMessageRequest (message, configuration, metadata) with the agent's own ids.
             headers: end-to-end headers of the call, ``A2A-Extensions`` among them.
         """
-        view, given = await self._present(), dict(headers or {})
+        view, given = await self._present(), TaskHeaders.of(headers)
         if view is None:
             return self._refused()
         binding, params = await self._binding(view), _addressed(view, params)
@@ -101,7 +102,7 @@ class HttpAgentLink(AgentPresence):
         self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
     ) -> AgentRun:
         """Follow a run that is still alive, from what its Task shows now."""
-        view, given = await self._present(), dict(headers or {})
+        view, given = await self._present(), TaskHeaders.of(headers)
         if view is None:
             return self._refused()
         binding, params = await self._binding(view), _addressed(view, _named(agent_task, tenant))
@@ -173,8 +174,9 @@ class HttpAgentLink(AgentPresence):
                 answer.status, f"The agent refuses the credentials: {answer.detail}", answer.challenge
             )
         if error is not None:
-            raise RpcError(error["code"], str(error.get("message", "")), error.get("data"))
-        raise AgentError(f"{CARD}: {answer.kind}: {answer.detail}")
+            told = RpcError(error.get("code", -32603), str(error.get("message", "")), error.get("data"))
+            raise told.with_response(answer.response)
+        raise AgentError(f"{CARD}: {answer.kind}: {answer.detail}").with_response(answer.response)
 
     async def probe(self, timeout: float | None = None) -> Probe:  # noqa: ASYNC109
         """Whether the agent answers HTTP at all, on a connection of its own. Any status proves life.
@@ -256,20 +258,21 @@ class HttpAgentLink(AgentPresence):
         view = await self._present()
         if view is None:
             raise AgentUnavailable(self.reason)
-        answer = await self._ask(view, method, params, headers or {})
+        headers = TaskHeaders.of(headers)
+        answer = await self._ask(view, method, params, headers)
         if isinstance(answer, RunEnd) and answer.kind is EndKind.BROKEN:
             # These operations may be repeated, and a kept connection may just have been closed by the agent.
-            answer = await self._ask(view, method, params, headers or {})
+            answer = await self._ask(view, method, params, headers)
         if not isinstance(answer, RunEnd):
             return answer
         self.noticed(answer)
-        if answer.kind is EndKind.RPC_FAILURE and (answer.error or {}).get("code") in absent:
+        if answer.kind is EndKind.RPC_FAILURE and not answer.busy and (answer.error or {}).get("code") in absent:
             return None
         if answer.kind is EndKind.REFUSED:
             raise AgentUnavailable(f"{method}: the agent refuses connections: {answer.detail}")
         status = f" {answer.status}" if answer.status else ""
-        kind = AgentRefuses if answer.refuses_caller else AgentError
-        raise kind(f"{method}: {answer.kind}{status}: {answer.detail}")
+        kind = AgentRefuses if answer.refuses_caller else AgentBusy if answer.busy else AgentError
+        raise kind(f"{method}: {answer.kind}{status}: {answer.detail}").with_response(answer.response)
 
     async def _ask(self, view: CardView, method: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
         """An operation on a task whose answer is due within the call timeout.

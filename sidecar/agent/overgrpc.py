@@ -28,10 +28,12 @@ from bridge.a2a.faults import error_object, error_of_status
 from sidecar.agent.answers import is_event
 from sidecar.agent.binding import Noticed
 from sidecar.agent.card import CardView
+from sidecar.agent.headers import response_headers
 from sidecar.agent.run import Run
 from sidecar.agent.wire import AgentWire
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
+from sidecar.responses import AgentResponse, TaskHeaders
 
 RECONNECT_MS = 100
 _SERVICE = a2a_pb2.DESCRIPTOR.services_by_name["A2AService"]
@@ -124,7 +126,15 @@ class GrpcBinding:
             for key, value in self._wire.headers(self._view, headers, V10).items()
             if (name := key.lower()) not in _NOT_OURS and _KEY.match(name) and _TEXT.match(value)
         ]
-        return getattr(self._stub, operation)(request, metadata=metadata)
+        call = getattr(self._stub, operation)(request, metadata=metadata)
+        if isinstance(headers, TaskHeaders):
+            try:
+                response = _response(200, await call.initial_metadata())
+            except asyncio.CancelledError:
+                call.cancel()
+                raise
+            headers.received(response, to_message=operation.startswith("Send"))
+        return call
 
 
 class GrpcRun(Run):
@@ -190,7 +200,16 @@ def end_of(error: grpc.aio.AioRpcError) -> RunEnd:
         details = []  # text and code alone say enough
     if refusal := error_of_status(code.name, text, details):
         return RunEnd(EndKind.RPC_FAILURE, detail, error=refusal)
-    return RunEnd(EndKind.HTTP_FAILURE, detail, _HTTP.get(code, 500))
+    response = _response(
+        _HTTP.get(code, 500), (*(error.initial_metadata() or ()), *(error.trailing_metadata() or ()))
+    )
+    return RunEnd(EndKind.HTTP_FAILURE, detail, response.status, response=response)
+
+
+def _response(status: int, metadata: Any) -> AgentResponse:
+    """A call's text metadata as the headers of an HTTP response."""
+    pairs = ((name.encode(), value.encode()) for name, value in metadata or () if _KEY.match(name))
+    return AgentResponse(status, response_headers(pairs, ""))
 
 
 def _json(message: Any) -> Json | RunEnd:

@@ -14,11 +14,13 @@ import aiohttp
 from sidecar.agent.answers import FAULTS, decode, end_of
 from sidecar.agent.binding import Noticed
 from sidecar.agent.card import CardView
+from sidecar.agent.headers import response_headers
 from sidecar.agent.run import StreamRun
 from sidecar.agent.wire import AgentWire, read_body
 from sidecar.agent.wording import CARD, RECEIVERS, Wording, understood
 from sidecar.ports import RunEnd
 from sidecar.records import Json
+from sidecar.responses import AgentResponse, TaskHeaders
 
 
 class HttpBinding:
@@ -64,4 +66,8 @@ class HttpBinding:
     async def _send(self, operation: str, params: Json, headers: Mapping[str, str]) -> aiohttp.ClientResponse:
         """Returns when the answer's header is there. Raises ``FAULTS``."""
         request = self._wording.request(operation, params)
-        return await self._wire.send(self._view, request, headers, self._wording.version)
+        response = await self._wire.send(self._view, request, headers, self._wording.version)
+        if isinstance(headers, TaskHeaders):
+            kept = response_headers(response.raw_headers, self._wire.address.origin)
+            headers.received(AgentResponse(response.status, kept), to_message=operation.startswith("Send"))
+        return response

@@ -66,6 +66,10 @@ class PollRun(Run):
                     return
             await self._next(asyncio.sleep(delay))
             answer = await self._next(_patient(self._ask(task)))
+            if isinstance(answer, RunEnd) and answer.busy:
+                delay = min(delay * _GROWTH, self._longest)
+                await self._next(asyncio.sleep(answer.retry_after_s))
+                answer = _UNANSWERED
         self._ended = _while_polled(answer) if shown else answer
 
 

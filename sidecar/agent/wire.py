@@ -20,18 +20,25 @@ from typing import Any
 import aiohttp
 from yarl import URL
 
+from bridge.a2a.faults import REFUSALS
 from sidecar.agent.answers import FAULTS, decode, end_of, excerpt
 from sidecar.agent.card import Address, CardView
-from sidecar.agent.headers import request_headers
+from sidecar.agent.headers import query_for, request_headers, response_headers
 from sidecar.agent.wording import Request
 from sidecar.names import RememberingResolver
 from sidecar.ports import EndKind, Gauge, RunEnd
+from sidecar.responses import AgentResponse
 
 Refusal = Callable[[int, Any], RunEnd | None]
 """See ``Wording.refusal``."""
 
 _NOT_ALLOWED = 405
 _FAILURE_BYTES = 1024
+_FAILURE_BODY_BYTES = 256 << 10
+_WRAPPED = frozenset({*REFUSALS, 500})
+"""Statuses whose body, if it is not JSON, reaches the client as the message of an A2A error."""
+_REST_STATUSES = frozenset({400, 404, 409, 415, 422, 500, 501, 502})
+"""Those with which HTTP+JSON encodes A2A's own errors."""
 _FAILURE_WAIT_S = 2.0
 
 
@@ -144,6 +151,7 @@ class AgentWire:
         self, verb: str, view: CardView, request: Request, headers: Mapping[str, str], version: str
     ) -> aiohttp.ClientResponse:
         path, _, query = view.path.partition("?")
+        query = query_for(query, headers)
         if request.path:
             path = path.rstrip("/") + request.path
         return await self.session.request(
@@ -213,19 +221,30 @@ async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunE
 
     An error of A2A in its body counts as such: HTTP+JSON always has one, and some servers of JSON-RPC do.
     """
-    body = bytearray()
+    body, status, whole = bytearray(), response.status, False
     try:
         async with asyncio.timeout(_FAILURE_WAIT_S):
-            while len(body) < 64 * _FAILURE_BYTES and (chunk := await response.content.readany()):
+            while len(body) <= _FAILURE_BODY_BYTES and (chunk := await response.content.readany()):
                 body += chunk
+        whole = len(body) <= _FAILURE_BODY_BYTES
     except FAULTS:
         pass  # the status alone says enough
-    found = refusal(response.status, decode(bytes(body))) if body.lstrip()[:1] == b"{" else None
+    value: Any = decode(bytes(body)) if body.lstrip()[:1] == b"{" else None
+    found = None if value is None else refusal(status, value)
     challenge = ", ".join(response.headers.getall("WWW-Authenticate", ()))
+    relayed = None
+    if status in range(300, 600) and status != 304:  # the others have no body, or claim a success without a result
+        # An A2A error is written anew, with the client's request id and in its version. Others pass unchanged.
+        over_rpc = found is not None and "jsonrpc" in value
+        over_rest = found is not None and found.error != value.get("error") and status in _REST_STATUSES
+        wrapped = status in _WRAPPED and value is None
+        verbatim = whole and not (over_rpc or over_rest or wrapped)
+        headers = response_headers(response.raw_headers, str(response.url.origin()), with_body=verbatim)
+        relayed = AgentResponse(status, headers, bytes(body) if verbatim else None, over_rest and not over_rpc)
     if found is not None:
-        return RunEnd(found.kind, found.detail, response.status, found.error, challenge)
+        return RunEnd(found.kind, found.detail, status, found.error, challenge, relayed)
     detail = bytes(body[:_FAILURE_BYTES]).decode("utf-8", "replace")
-    return RunEnd(EndKind.HTTP_FAILURE, detail, response.status, challenge=challenge)
+    return RunEnd(EndKind.HTTP_FAILURE, detail, status, challenge=challenge, response=relayed)
 
 
 def encoding_problem(response: aiohttp.ClientResponse) -> RunEnd | None:

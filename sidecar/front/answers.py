@@ -95,7 +95,7 @@ class Answers:
     async def refuse(self, error: Exception, wording: Wording, send: Send) -> None:
         """Answer with an error."""
         failure = self._failure(error, wording)
-        await respond(send, failure.status, failure.body, failure.response_headers)
+        await respond(send, *failure.response())
 
     async def _stream(
         self, asked: Operations, operation: Operation, call: Call, wording: Wording, receive: Receive, send: Send
@@ -106,7 +106,7 @@ class Answers:
             before=wording.before,
             after=wording.after,
             keep_alive_s=keep_alive_s,
-            headers=[*echoed(call), *applied, *self._age(asked)],
+            headers=call.response_headers.add(*echoed(call), *applied, *self._age(asked)),
             framed=wording.framed,
         )
 
@@ -138,7 +138,7 @@ class Answers:
         self, asked: Operations, operation: Operation, call: Call, wording: Wording, receive: Receive, send: Send
     ) -> None:
         keep_alive_s, applied = keep_alive(call, self._keep_alive_s)
-        headers = [*echoed(call), *applied, *self._age(asked)]
+        headers = call.response_headers.add(*echoed(call), *applied, *self._age(asked))
         response = BlockingAnswer(send, keep_alive_s=keep_alive_s, media=wording.media, headers=headers)
 
         async def work() -> None:

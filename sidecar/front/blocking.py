@@ -9,10 +9,11 @@ result because the status 200 was written before anybody knew of it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable
 
 from sidecar.front.asgi import JSON, Send, respond
 from sidecar.front.errors import Failure
+from sidecar.front.relayed import merged
 
 
 class BlockingAnswer:
@@ -22,7 +23,7 @@ class BlockingAnswer:
         send: of the request.
         keep_alive_s: silence after which the response begins, and between two spaces.
         media: the content type of the value; errors are ``application/json``.
-        headers: further response headers.
+        headers: further response headers; read when the response begins.
     """
 
     __slots__ = (
@@ -43,7 +44,7 @@ class BlockingAnswer:
         *,
         keep_alive_s: float,
         media: tuple[bytes, bytes] = JSON,
-        headers: Sequence[tuple[bytes, bytes]] = (),
+        headers: Iterable[tuple[bytes, bytes]] = (),
     ) -> None:
         self._send = send
         self._keep_alive_s = keep_alive_s
@@ -66,12 +67,8 @@ class BlockingAnswer:
                 return self._keep_alive_s
             if not self._started:
                 self._started = True
-                headers = [
-                    self._media,
-                    *self._headers,
-                    (b"cache-control", b"no-cache"),
-                    (b"x-accel-buffering", b"no"),
-                ]
+                own = [self._media, (b"cache-control", b"no-cache"), (b"x-accel-buffering", b"no")]
+                headers = merged(own, self._headers)
                 await self._send({"type": "http.response.start", "status": 200, "headers": headers})
             await self._send({"type": "http.response.body", "body": b" ", "more_body": True})
             self._written_at = self._loop.time()
@@ -98,9 +95,7 @@ class BlockingAnswer:
         async with self._writing:
             self._ended = True
             if not self._started:
-                await respond(
-                    self._send, failure.status, failure.body, (*failure.response_headers, *self._headers)
-                )
+                await respond(self._send, *failure.response(self._headers))
                 return True
             whole = failure.complete
             await self._send({"type": "http.response.body", "body": failure.body, "more_body": not whole})

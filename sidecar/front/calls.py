@@ -8,17 +8,23 @@ from __future__ import annotations
 
 import re
 from math import inf
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, quote, unquote_plus
 
 from bridge.a2a import extension
 from bridge.a2a.dialect import V10, VERSION_HEADER, Operation, effective_version
 from sidecar.front.asgi import Headers, Scope, end_to_end, header
 from sidecar.front.operations import Call
 from sidecar.records import Caller, Json
+from sidecar.responses import QUERY
 
 KEEP_ALIVE_MAX_S = 3600
 
 _KEEP_ALIVE = re.compile(r'(?:^|,)\s*dhp-keep-alive\s*=\s*"?([0-9]{1,9})"?\s*(?=[;,]|$)', re.IGNORECASE)
+
+_URL_CHARACTERS = "%!$'()*+,/:;=?@[]"
+#: A2A's own query parameters, without case and underscores; a request without a body has more of them.
+_VERSION = frozenset({"a2a-version"})
+_PARAMETERS = _VERSION | {"historylength", "pagesize", "pagetoken", "tenant"}
 
 #: Without authentication everybody is the same caller, but for the tenant.
 ANYBODY = Caller()
@@ -51,11 +57,26 @@ def call_of(scope: Scope, params: Json, operation: Operation, size: int, caller:
     return Call(
         params,
         caller,
-        headers=end_to_end(scope),
+        headers=headers_for_agent(scope),
         extensions=_extensions(scope),
         last_event_id=header(scope, b"last-event-id"),
         size=size,
     )
+
+
+def headers_for_agent(scope: Scope) -> dict[str, str]:
+    """The end-to-end headers of a request, and among them its query without A2A's own parameters."""
+    headers = end_to_end(scope)
+    headers.pop(QUERY, None)
+    if query := scope.get("query_string"):
+        ours = _VERSION if scope["method"] == "POST" else _PARAMETERS
+        pairs = (quote(each, safe=_URL_CHARACTERS) for each in query.split(b"&") if each)
+        kept = [
+            each for each in pairs if unquote_plus(each.partition("=")[0]).lower().replace("_", "") not in ours
+        ]
+        if kept:
+            headers[QUERY] = "&".join(kept)
+    return headers
 
 
 def query_of(scope: Scope) -> list[tuple[str, str]]:

@@ -13,7 +13,9 @@ from typing import NamedTuple
 from bridge.a2a.faults import A2AFault, error_object, refusal_of
 from sidecar.errors import RpcError, SidecarError
 from sidecar.front.asgi import JSON, Headers
+from sidecar.front.relayed import encoded, merged
 from sidecar.records import Json
+from sidecar.responses import AgentResponse
 
 log = logging.getLogger(__name__)
 
@@ -28,17 +30,29 @@ class Failure(NamedTuple):
         body: JSON text.
         headers: further ones.
         complete: the body alone says that it is an error, and may follow a status that says otherwise.
+        agent: the agent's own HTTP failure. Its headers, and its body if it has one, are the response where none
+            has begun yet.
     """
 
     status: int
     body: bytes
     headers: Iterable[tuple[bytes, bytes]] = ()
     complete: bool = False
+    agent: AgentResponse | None = None
 
-    @property
-    def response_headers(self) -> Headers:
-        """Of a response that is nothing but this error: whoever may ask again is told when."""
-        return [JSON, *((RETRY,) if self.status == 503 else ()), *self.headers]
+    def response(self, more: Iterable[tuple[bytes, bytes]] = ()) -> tuple[int, bytes, Headers]:
+        """Status, body and headers of a response that is nothing but this error."""
+        if self.agent is None:
+            return self.status, self.body, [JSON, *((RETRY,) if self.status == 503 else ()), *self.headers, *more]
+        headers = merged([*self.headers, *more], encoded(self.agent.headers))
+        if self.agent.body is None:
+            return self.status, self.body, [JSON, *headers]
+        return self.status, self.agent.body, headers
+
+
+def response_of(error: Exception) -> AgentResponse | None:
+    """The agent's HTTP failure behind an error, if there is one."""
+    return error.response if isinstance(error, SidecarError) else None
 
 
 def error_of(error: Exception) -> Json:
@@ -75,7 +89,9 @@ def is_answer(error: Exception) -> bool:
     What the agent said is. A failure on our side leaves the outcome unknown: the client is to ask again with the
     same messageId, and attaches. An internal error without details may be either, so it is taken for ours.
     """
-    return isinstance(error, RpcError) and (error.number != -32603 or error.data is not None)
+    return isinstance(error, RpcError) and (
+        error.number != -32603 or error.data is not None or bool(error.response)
+    )
 
 
 def unusable(status: int) -> A2AFault:

@@ -18,7 +18,7 @@ from bridge.a2a.faults import A2AFault
 from bridge.errors import MalformedJson
 from sidecar.front.answers import Wording
 from sidecar.front.asgi import JSON
-from sidecar.front.errors import Failure, error_of, refusal
+from sidecar.front.errors import Failure, error_of, refusal, response_of
 from sidecar.records import Json
 
 NO_ID = b"null"
@@ -83,7 +83,7 @@ def wording(id_text: bytes) -> Wording:
 
 
 def failed(id_text: bytes, error: Exception, worded: Callable[[Json], Json] = lambda told: told) -> Failure:
-    """An error's response: its status is 200, unless credentials were not taken, which clients look for there.
+    """An error's response: its status is 200, unless the agent's own was another.
 
     Args:
         id_text: of the request.
@@ -92,7 +92,10 @@ def failed(id_text: bytes, error: Exception, worded: Callable[[Json], Json] = la
     """
     told = error_of(error)
     status, headers = refusal(told)
-    return Failure(status or 200, _response(id_text, worded(told)), headers, complete=True)
+    agent = response_of(error)
+    if agent is not None and not agent.rest_only:
+        status = agent.status
+    return Failure(status or 200, _response(id_text, worded(told)), headers, complete=True, agent=agent)
 
 
 def failure(id_text: bytes, error: Exception) -> bytes:

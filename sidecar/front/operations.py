@@ -21,6 +21,7 @@ from bridge.a2a.dialect import V03, V10, Operation, message_of
 from bridge.a2a.faults import A2AFault
 from sidecar.front.frames import TASK, interrupts, is_message, task_of, trimmed
 from sidecar.front.paging import cursor_of, id_of, token_of, token_of_id
+from sidecar.front.relayed import ResponseHeaders
 from sidecar.front.telling import Teller
 from sidecar.records import Caller, Frame, Json, ListQuery, SendCall, Sent
 from sidecar.serving import Tasks
@@ -40,6 +41,7 @@ class Call:
         last_event_id: where a stream broke off, as the client says it.
         size: bytes of the request's body.
         protocol: version of A2A that the client speaks.
+        response_headers: for its response; those of the agent's response join them when they are known.
     """
 
     params: Json
@@ -49,6 +51,7 @@ class Call:
     last_event_id: str | None = None
     size: int = 0
     protocol: str = V10
+    response_headers: ResponseHeaders = field(default_factory=ResponseHeaders)
 
 
 class Operations:
@@ -166,6 +169,9 @@ class Operations:
         teller = self._teller(sent.task_id, call)
         async with AsyncExitStack() as stack:
             async for batch in _closing(stack, self._tasks.tail(sent.task_id, sent.after, since=sent.since)):
+                if batch[0].headers:
+                    call.response_headers.relay(batch[0].headers)
+                    continue
                 frames = await teller.frames(batch)
                 yield frames if length is None else [trimmed(frame, length) for frame in frames]
 
@@ -177,7 +183,7 @@ class Operations:
         configuration = check.section(call.params, "configuration")
         immediately = check.flag(configuration, "returnImmediately")
         length = check.history_length(configuration)
-        message, task_id = await self._wait(sent, immediately=immediately)
+        message, task_id = await self._wait(sent, call, immediately=immediately)
         if message is not None:
             return message
         task = await self._tasks.get(task_id, call.caller, length)
@@ -227,10 +233,13 @@ class Operations:
     async def _of_receivers(self, ask: Callable[..., Coroutine[Any, Any, T]], params: Json, call: Call) -> T:
         return await self._known(params.get("taskId", ""), call, partial(ask, params, call.caller, call.headers))
 
-    async def _wait(self, sent: Sent, *, immediately: bool) -> tuple[bytes | None, str]:
+    async def _wait(self, sent: Sent, call: Call, *, immediately: bool) -> tuple[bytes | None, str]:
         """Until the answer is due: the event if it is a Message, None if it is the Task; and which task it is."""
         async with AsyncExitStack() as stack:
             async for batch in _closing(stack, self._tasks.tail(sent.task_id, sent.after, since=sent.since)):
+                if batch[0].headers:
+                    call.response_headers.relay(batch[0].headers)
+                    continue
                 for frame in batch:
                     if is_message(frame.event):
                         return frame.event, sent.task_id

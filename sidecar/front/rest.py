@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from bridge import jsontext
 from bridge.a2a.dialect import V10, Operation
-from bridge.a2a.faults import A2AFault, status_object
+from bridge.a2a.faults import A2AFault, grpc_status_of, status_object
 from bridge.a2a.params import with_path
 from bridge.a2a.query import params_of_query
 from bridge.a2a.routes import Match
@@ -22,7 +22,7 @@ from sidecar.front.answers import Answers, Wording
 from sidecar.front.asgi import JSON, BodyTooLarge, ClientGone, Receive, Scope, Send, read_body, respond
 from sidecar.front.calls import call_of, caller_of, check_version, query_of
 from sidecar.front.card import CardDesk
-from sidecar.front.errors import Failure, error_of, refusal, too_large, unusable
+from sidecar.front.errors import Failure, error_of, refusal, response_of, too_large, unusable
 from sidecar.front.settings import FrontSettings
 from sidecar.ports import Observer
 from sidecar.records import Json
@@ -37,10 +37,14 @@ def failure(error: Exception, status: int | None = None) -> Failure:
     """
     if status is None and isinstance(error, StoreError) and error.retryable:
         status = 503
-    found = error_of(error)
+    found, agent = error_of(error), response_of(error)
     told = status_object(found)
+    if agent is not None:
+        status = agent.status
+        if not agent.rest_only and told["error"]["status"] == "INTERNAL":
+            told["error"]["status"] = grpc_status_of(status)
     told["error"]["code"] = code = status or told["error"]["code"]
-    return Failure(code, jsontext.write(told), refusal(found)[1])
+    return Failure(code, jsontext.write(told), refusal(found)[1], agent=agent)
 
 
 WORDING = Wording(b"", b"", A2A_JSON, failure, b"{}")

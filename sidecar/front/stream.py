@@ -13,10 +13,11 @@ after an event's bytes is given). The failures it prevents:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from sidecar.front.asgi import Headers, Send, respond
 from sidecar.front.errors import Failure
+from sidecar.front.relayed import merged
 from sidecar.records import UNKEPT, Frame
 
 KEEP_ALIVE = b": keep-alive\n"
@@ -36,7 +37,7 @@ class EventStream:
         before: what precedes an event's bytes in its data line.
         after: what follows them.
         keep_alive_s: silence after which a comment is sent.
-        headers: further response headers.
+        headers: further response headers; read when the response begins.
         framed: an error is a frame like any other, even where it is the first: A2A 0.3 knows no other way.
     """
 
@@ -61,14 +62,14 @@ class EventStream:
         before: bytes,
         after: bytes,
         keep_alive_s: float,
-        headers: Sequence[tuple[bytes, bytes]] = (),
+        headers: Iterable[tuple[bytes, bytes]] = (),
         framed: bool = False,
     ) -> None:
         self._send = send
         self._before = b"\ndata: " + before
         self._after = after + b"\n\n"
         self._keep_alive_s = keep_alive_s
-        self._headers = [*_HEADERS, *headers]
+        self._headers = headers
         self._framed = framed
         self._loop = asyncio.get_running_loop()
         self._written_at = self._loop.time()
@@ -82,7 +83,7 @@ class EventStream:
             await self._write(b"".join([before[1:] + _one_line(event) + after for _, event, *_ in batch]))
             return
         await self._write(
-            b"".join([b"id: %d%b%b%b" % (seq, before, _one_line(event), after) for seq, event, _, _ in batch])
+            b"".join([b"id: %d%b%b%b" % (seq, before, _one_line(event), after) for seq, event, _, _, _ in batch])
         )
 
     async def pulse(self) -> float:
@@ -114,7 +115,7 @@ class EventStream:
                 await self._end(b"event: error\ndata: " + failure.body + b"\n\n")
             else:
                 self._ended = True
-                await respond(self._send, failure.status, failure.body, failure.response_headers)
+                await respond(self._send, *failure.response(self._headers))
 
     async def _write(self, chunk: bytes) -> None:
         async with self._writing:
@@ -127,7 +128,9 @@ class EventStream:
     async def _start(self) -> None:
         if not self._started:
             self._started = True
-            await self._send({"type": "http.response.start", "status": 200, "headers": self._headers})
+            await self._send(
+                {"type": "http.response.start", "status": 200, "headers": merged(_HEADERS, self._headers)}
+            )
 
     async def _end(self, chunk: bytes) -> None:
         self._ended = True

@@ -26,6 +26,7 @@ from bridge.placement import MEMBERS
 from bridge.states import State
 from sidecar.errors import AgentError, AgentTimeout, AgentUnavailable
 from sidecar.records import Caller, Json, ListQuery
+from sidecar.responses import QUERY
 from sidecar.runtime.beginning import begin, dispatched_body
 from sidecar.runtime.bindings import was_bound
 from sidecar.runtime.node import Node
@@ -79,7 +80,7 @@ class Adoption:
         node = self._node
         if node.config.gateway or node.superseded or task == MEMBERS or len(task) > TASK_ID_LONGEST:
             return False
-        asked = (task, caller, headers.get("authorization", ""))
+        asked = (task, caller, headers.get("authorization", "") + headers.get(QUERY, ""))
         async with self._one_at_a_time(task):
             if self._absent.get(asked, 0.0) > node.clock.monotonic():
                 return False

@@ -10,16 +10,17 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Collection
 from contextlib import suppress
+from http import HTTPStatus
 
 from bridge.a2a.dialect import AUTH_REQUIRED, FAILED, INPUT_REQUIRED
-from bridge.a2a.faults import A2AFault, error_object, refusal_object
+from bridge.a2a.faults import A2AFault, error_object, http_failure_object, refusal_object
 from bridge.journal import Draft, Entry, Kind
 from bridge.jsontext import write
 from bridge.states import State
 from sidecar.errors import AgentError, AgentRefuses, StoreError
 from sidecar.ports import AgentRun, Observer, RunEnd
 from sidecar.records import Json
-from sidecar.runtime import lastwords
+from sidecar.runtime import lastwords, responses
 from sidecar.runtime.node import Node
 from sidecar.runtime.owned import OwnedJournal
 from sidecar.runtime.relay import Relay
@@ -139,6 +140,11 @@ class Endings:
         if suspended:
             self.wait_again(suspended)
 
+    def error(self, end: RunEnd) -> Json:
+        """``error_of`` for the journal: with the agent's HTTP response, if it failed with one."""
+        error = {name: value for name, value in error_of(end).items() if name != "http"}
+        return error if end.response is None else {**error, "http": responses.sealed(self._node, end.response)}
+
     def not_answered(self, relay: Relay, error: AgentError) -> None:
         """The agent does not say how its run stands."""
         if isinstance(error, AgentRefuses):
@@ -152,7 +158,8 @@ class Endings:
             self._ask_for_credentials(relay)
             return False
         log.warning("task %s: resuming failed: %s", *self._about(error_of(end)), extra=self._extra())
-        self.orphan("resume_failed")
+        # A busy agent has not begun the run, so no attempt is used up.
+        self.orphan("resume_failed", said={"unsent": True} if end.busy else None)
         return True
 
     def _ask_for_credentials(self, relay: Relay) -> None:
@@ -192,7 +199,11 @@ def error_of(end: RunEnd) -> Json:
     """What the sender of a request is told that has led to nothing: its error, or what its answer means."""
     if end.refuses_caller:
         return refusal_object(end.status, f"The agent refuses the credentials: {end.detail}", end.challenge)
-    return end.error or error_object("InvalidAgentResponse", unusable(end))
+    if end.error is not None and (end.response is None or type(end.error.get("code")) is int):
+        return end.error
+    if end.response is not None and end.status != HTTPStatus.INTERNAL_SERVER_ERROR:
+        return http_failure_object(end.status, end.detail, end.response.header("retry-after"))
+    return error_object("InvalidAgentResponse", unusable(end))
 
 
 def unusable(end: RunEnd) -> str:

@@ -16,6 +16,7 @@ from itertools import islice
 from bridge.journal import Entry
 from sidecar.errors import RpcError, SidecarError
 from sidecar.records import Frame, Json
+from sidecar.responses import AgentResponse
 from sidecar.runtime.notes import Note, behind, notes_of
 
 READ_LIMIT = 500
@@ -23,6 +24,7 @@ READ_BYTES = 1 << 20
 MEMORY_BYTES_MAX = 1 << 20
 
 Read = Callable[[str, int, int, int], Awaitable[list[Entry]]]
+Unseal = Callable[[Json], AgentResponse]
 Watch = Callable[[str, int], AbstractContextManager[None]]
 
 
@@ -108,10 +110,11 @@ class Hub:
         read: reads committed entries of a task after a position, at most so many and so many bytes.
         watch: holds the store's change notices while somebody waits for what follows a position of a task that
             another process owns.
+        unseal: decrypts an agent's HTTP response in a journal.
     """
 
-    def __init__(self, read: Read, watch: Watch) -> None:
-        self._read, self._watch = read, watch
+    def __init__(self, read: Read, watch: Watch, unseal: Unseal = AgentResponse.from_json) -> None:
+        self._read, self._watch, self._unseal = read, watch, unseal
         self._channels: dict[str, Channel] = {}
 
     def channel(self, task_id: str) -> Channel:
@@ -180,7 +183,7 @@ class Hub:
             notes, head = notes_of(entries), entries[-1].seq if entries else after
         return [_frame(note, note.event) for note in notes if note.event is not None], head
 
-    async def tail(
+    async def tail(  # noqa: C901 - one loop, on the hot path
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
     ) -> AsyncGenerator[list[Frame], None]:
         """Committed events after a position; see ``ports.Tasks.tail``."""
@@ -200,10 +203,12 @@ class Hub:
                     notes, stands = behind(notes, since)
                     since, after = ("", stands) if stands else (since, after)
                 frames, over, error = _frames(notes, after, past_questions=past_questions)
+                if not past_questions and (response := self._response(notes, after)):  # not to subscribers
+                    yield response
                 if frames:
                     yield frames
                 if error is not None:
-                    raise error
+                    raise self._error(error)
                 if over:
                     elsewhere = next((note.elsewhere for note in notes if note.elsewhere), None)
                     break
@@ -223,6 +228,17 @@ class Hub:
                 async for frames in batches:
                     yield frames
 
+    def _response(self, notes: Sequence[Note], position: int) -> list[Frame]:
+        """A frame with the headers of the agent's newest response to the message at a position, or none."""
+        for note in reversed(notes):
+            if note.response and note.answers == position and (headers := self._unseal(note.response).headers):
+                return [Frame(note.seq, b"", False, headers=headers)]
+        return []
+
+    def _error(self, error: Json) -> RpcError:
+        told = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
+        return told.with_response(self._unseal(error["http"]) if "http" in error else None)
+
 
 def _frame(note: Note, event: bytes) -> Frame:
     return Frame(note.seq, event, note.ends, note.fence)
@@ -230,13 +246,12 @@ def _frame(note: Note, event: bytes) -> Frame:
 
 def _frames(
     notes: Sequence[Note], started_after: int, *, past_questions: bool
-) -> tuple[list[Frame], bool, RpcError | None]:
+) -> tuple[list[Frame], bool, Json | None]:
     frames: list[Frame] = []
     for index, note in enumerate(notes):
         if note.error is not None:
             if note.answers in (0, started_after):
-                code, text = note.error.get("code", -32603), note.error.get("message", "")
-                return frames, True, RpcError(code, text, note.error.get("data"))
+                return frames, True, note.error
             continue
         if note.event is not None:
             frames.append(_frame(note, note.event))

@@ -108,14 +108,16 @@ class Intake:
                 return Sent(task, 0, False, key.message_id, row)
         raise A2AFault("Internal", f"message {key.message_id} could not be dispatched: its key is contended")
 
-    async def _repeated(self, rows: list[KeyRow], wanted: str, message_id: str, *, durable: bool) -> KeyRow | None:
+    async def _repeated(
+        self, rows: list[KeyRow], wanted: str, message_id: str, *, durable: bool, later: bool = False
+    ) -> KeyRow | None:
         """The newest message that this one repeats: others may have had the same id since."""
         for row in reversed(rows):
-            if await self._attaches(row, wanted, message_id, durable=durable):
+            if await self._attaches(row, wanted, message_id, durable=durable, later=later):
                 return row
         return None
 
-    async def _attaches(self, row: KeyRow, wanted: str, message_id: str, *, durable: bool) -> bool:
+    async def _attaches(self, row: KeyRow, wanted: str, message_id: str, *, durable: bool, later: bool) -> bool:
         # Nothing authenticates callers yet: only an unguessable id proves that the same client sends again.
         if row.intent != wanted or not is_random_uuid(message_id):
             return False
@@ -123,7 +125,10 @@ class Intake:
         if kept is not None and (kept.voter.purged or kept.state == State.EXPIRED):
             return False  # what never began may begin now
         answered = row.answered or row in self.told
-        return not answered or (durable and await self._within_window(row.task_id))
+        if answered and not (durable and await self._within_window(row.task_id)):
+            return False
+        first = kept is not None and kept.state == State.REPLY
+        return not ((first or later) and await repeats.refused(self._node.store, row, message_id, first=first))
 
     async def _within_window(self, task: str) -> bool:
         """A client with the durability extension may repeat a message that was answered, for a while."""
@@ -143,7 +148,7 @@ class Intake:
             raise not_found(public)
         rows = await node.store.keys(digest)
         durable = extension.URI in call.extensions
-        same = await self._repeated(rows, wanted, key.message_id, durable=durable)
+        same = await self._repeated(rows, wanted, key.message_id, durable=durable, later=True)
         if same:
             # Also where the task has ended since: the repeat asks for what the message has led to.
             after = await repeats.position(node.store, public, key.message_id, wanted)

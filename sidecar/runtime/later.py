@@ -17,7 +17,7 @@ from bridge.a2a.shown import tells_of
 from sidecar.ports import AgentRun
 from sidecar.records import Json
 from sidecar.runtime.asides import Asides
-from sidecar.runtime.endings import LATE_EVENTS_S, Endings, error_of
+from sidecar.runtime.endings import LATE_EVENTS_S, Endings
 from sidecar.runtime.onbehalf import OnBehalf
 from sidecar.runtime.owned import OwnedJournal
 from sidecar.runtime.relay import Relay
@@ -69,8 +69,8 @@ class LaterMessages:
             self._unanswered.discard(answered)
         await agent_run.close()
         end, waited_for = agent_run.end, not request.unasked and not relay.over
-        if waited_for and end is not None and (end.error is not None or end.refuses_caller):
-            self._endings.refuse_input(relay, request, error_of(end), "")
+        if waited_for and end is not None and (end.error is not None or end.response is not None):
+            self._endings.refuse_input(relay, request, self._endings.error(end), "")
 
     async def begun(self, batch: Sequence[Json]) -> None:
         """Before the run's end is taken: the agent may be about to answer a message within another task."""

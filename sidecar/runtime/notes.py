@@ -16,6 +16,7 @@ from bridge.jsontext import parse
 from sidecar.records import Json
 
 _EVENT_FIRST = b'{"event":'
+_ERROR_FIRST = b'{"error":'
 _EVENT_MARK = b'"event":'
 _UNKNOWN_OUTCOME: Json = {"code": -32603, "message": "The task ended without an answer of its agent."}
 
@@ -33,6 +34,7 @@ class Note(NamedTuple):
         input: id of a client's later message that stands here.
         elsewhere: the message belongs to another task: which, and the position after which it goes on there.
         fence: number under which the entry was written.
+        response: the agent's HTTP response to the input at ``answers``, encrypted.
     """
 
     seq: int
@@ -44,6 +46,7 @@ class Note(NamedTuple):
     elsewhere: Json | None = None
     input: str = ""
     fence: int = 0
+    response: Json | None = None
 
 
 def event_text(body: bytes) -> bytes | None:
@@ -77,13 +80,14 @@ def notes_of(entries: Iterable[Entry]) -> list[Note]:
         elif kind in (Kind.COMPLETED, Kind.FAILED, Kind.CANCELED, Kind.REJECTED):
             notes.append(Note(entry.seq, event_text(body), ends=True, fence=entry.fence.n))
         elif kind in (Kind.REPLY, Kind.EXPIRED):
-            event = event_text(body)
+            event = None if body.startswith(_ERROR_FIRST) else event_text(body)
             said = {} if event else parse(body)
             elsewhere = said.get("elsewhere")
             error = None if event or elsewhere else said.get("error") or _UNKNOWN_OUTCOME
             notes.append(Note(entry.seq, event, True, error=error, elsewhere=elsewhere, fence=entry.fence.n))
         elif kind is Kind.ANSWERED:
-            refusal = parse(body).get("error")
-            if refusal:
-                notes.append(Note(entry.seq, None, error=refusal, answers=parse(body).get("input", 0)))
+            said = parse(body)
+            error, response = said.get("error") or None, said.get("response")
+            if error or response:
+                notes.append(Note(entry.seq, None, error=error, answers=said.get("input", 0), response=response))
     return notes

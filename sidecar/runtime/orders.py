@@ -23,7 +23,7 @@ from sidecar.errors import OrderRefused, StoreUnavailable
 from sidecar.records import Json, SendCall, TaskOrder
 from sidecar.runtime.node import Node
 from sidecar.runtime.obedience import obey
-from sidecar.runtime.onbehalf import OnBehalf
+from sidecar.runtime.onbehalf import KeptHeaders
 from sidecar.runtime.ownership import Ownership
 from sidecar.runtime.views import whose
 from sidecar.serving import Tasks
@@ -141,7 +141,7 @@ class Orders:
         again = {**message, "messageId": str(uuid4()), "referenceTaskIds": references}
         if context:
             again["contextId"] = context
-        protocol, said_of_client = said.get("protocol") or "1.0", OnBehalf(self._node, handoff, "").headers()
+        protocol, said_of_client = said.get("protocol") or "1.0", KeptHeaders(self._node, handoff).headers()
         extensions = tuple(said.get("extensions") or ())
         sent = await self._tasks.send(
             SendCall({**params, "message": again}, caller, extensions, said_of_client, protocol=protocol)

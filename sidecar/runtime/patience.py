@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 
+from sidecar.ports import RunEnd
 from sidecar.runtime.node import Node
 from sidecar.runtime.owned import OwnedJournal
 
@@ -43,6 +44,8 @@ class Patience:
             await asyncio.sleep(LOOK_S)
         return link.ready
 
-    async def before_again(self) -> None:
-        """After a run that its agent did not go on with: others may try at once, here it is given time."""
-        await asyncio.sleep(min(AGAIN_FIRST_S * 2**self._journal.handoff.charged, AGAIN_MOST_S))
+    async def before_again(self, end: RunEnd) -> None:
+        """After a request that its agent did not take: others may try at once, here it is given time."""
+        # Refusals of a busy agent use no attempts; each claim raises the fence, which counts them instead.
+        tries = self._journal.fence.n if end.busy else self._journal.handoff.charged
+        await asyncio.sleep(max(min(AGAIN_FIRST_S * 2 ** min(tries, 10), AGAIN_MOST_S), end.retry_after_s))

@@ -22,7 +22,7 @@ from sidecar.ports import AgentRun, EndKind, Probe, RunEnd
 from sidecar.records import Json
 from sidecar.runtime.asides import Asides
 from sidecar.runtime.contexts import context_of, hand_on, referred
-from sidecar.runtime.endings import Endings, error_of, read_out
+from sidecar.runtime.endings import Endings, read_out
 from sidecar.runtime.later import LaterMessages
 from sidecar.runtime.node import Node
 from sidecar.runtime.onbehalf import OnBehalf
@@ -62,7 +62,7 @@ class Pursuit:
         self, node: Node, journal: OwnedJournal, requests: Requests, viewer: Viewer, asides: Asides
     ) -> None:
         self._node, self._journal, self._requests, self._viewer = node, journal, requests, viewer
-        self._asides, self.agent = asides, OnBehalf(node, journal.handoff, viewer.caller.tenant)
+        self._asides, self.agent = asides, OnBehalf(node, journal, viewer.caller.tenant)
         self._endings = Endings(node, journal, viewer)
         self._agent_run: AgentRun | None = None
         self._interrupt: Callable[[], None] | None = None
@@ -221,13 +221,16 @@ class Pursuit:
             # Nobody has answered: the process that had the request may be gone, and another one in its place.
             self._broken += 1
             return request if request.ask is Ask.BEGIN else await self._reattach(due)
-        error = error_of(end)
+        error = self._endings.error(end)
         if request.ask is Ask.BEGIN or self._is_first_answer(end):
             self.relay.answer_error(error)
         elif request.ask is Ask.RESUME:
             if self._endings.not_resumed(self.relay, end):
-                await self._patience.before_again()
-        elif error.get("code") == _TASK_NOT_FOUND:
+                await self._patience.before_again(end)
+        elif end.busy and not request.position:  # a recorded answer: no client is there to send it again
+            await self._patience.before_again(end)
+            return request if self._interrupt is None and not self.relay.over else await self._after_settling()
+        elif error.get("code") == _TASK_NOT_FOUND and not end.busy:
             return await self._again()
         else:
             self._endings.refuse_input(self.relay, request, error, INPUT_REQUIRED)

@@ -45,3 +45,28 @@ async def position(store: Store, task: str, message_id: str, digest: str) -> int
                 if (body["id"], body.get("digest")) == (message_id, digest):
                     found = entry.seq
     return found
+
+
+async def refused(store: Store, row: KeyRow, message_id: str, *, first: bool) -> bool:
+    """Whether the agent answered a message with an HTTP failure, after which the same message is a new try.
+
+    Args:
+        store: has the journal.
+        row: the message's key.
+        message_id: of the message.
+        first: it is the first message of its task.
+    """
+    after, positions = 0, list[int]()
+    while entries := await store.entries(row.task_id, after, READ_CHUNK):
+        after = entries[-1].seq
+        for entry in entries:
+            if entry.kind not in (Kind.INPUT, Kind.ANSWERED, Kind.REPLY) or not entry.body:
+                continue
+            body = parse_stored(entry.body)
+            if entry.kind is Kind.INPUT and body["id"] == message_id:
+                positions.append(entry.seq)
+            elif "http" in body.get("error", ()) and (
+                first or body.get("input") in positions[row.generation :][:1]
+            ):
+                return True
+    return False

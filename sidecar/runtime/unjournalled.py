@@ -22,7 +22,7 @@ from sidecar.errors import AgentError, AgentUnavailable, RpcError
 from sidecar.ports import AgentLink, AgentRun, EndKind, RunEnd
 from sidecar.posting import Receivers
 from sidecar.records import UNKEPT, Caller, Frame, Json, KeyRow, ListPage, ListQuery, SendCall, Sent
-from sidecar.runtime.endings import has_ended, unusable
+from sidecar.runtime.endings import error_of, has_ended, unusable
 from sidecar.runtime.reading import not_found
 
 _NO_KEY = KeyRow("", 0, "", "", False)
@@ -126,8 +126,10 @@ class Unjournalled:
 def _raise_for(end: RunEnd | None) -> None:
     if end is None or end.kind in (EndKind.CLEAN, EndKind.CLOSED):
         return
-    if end.error is not None:
-        raise RpcError(end.error.get("code", -32603), end.error.get("message", ""), end.error.get("data"))
+    if end.error is not None or end.response is not None:
+        error = error_of(end)
+        told = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
+        raise told.with_response(end.response)
     if end.kind is EndKind.REFUSED:
         raise AgentUnavailable(end.detail)
     raise AgentError(unusable(end))

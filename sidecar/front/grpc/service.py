@@ -32,10 +32,11 @@ from sidecar.front.asgi import Scope, end_to_end, header
 from sidecar.front.attend import Attendance, Outcome
 from sidecar.front.calls import call_of, caller_of, check_version, echoed
 from sidecar.front.card import CardDesk
-from sidecar.front.errors import is_answer, unusable
+from sidecar.front.errors import is_answer, response_of, unusable
 from sidecar.front.grpc.messages import SERVICE, answer_type, message_of, params_of
 from sidecar.front.grpc.status import status_of
 from sidecar.front.operations import Call, Operations
+from sidecar.front.relayed import metadata_of
 from sidecar.front.settings import FrontSettings
 from sidecar.legacy import LARGE_BYTES
 from sidecar.ports import Observer
@@ -127,7 +128,8 @@ class Service:
             except Exception as error:
                 self._observer.count("front.errors", kind=type(error).__name__)
                 code, text, details = self._refusal(error)
-                await context.abort(code, text, details)
+                agent = response_of(error)
+                await context.abort(code, text, (*details, *metadata_of(agent.headers if agent else ())))
                 raise  # never reached: to abort is to raise
 
         return method
@@ -148,7 +150,9 @@ class Service:
         self, asked: Operations, operation: Operation, call: Call, context: ServicerContext
     ) -> Message:
         async with self._accepted(asked, call, context) as sent:
-            return await self._message(operation, await asked.conclude(sent, call))
+            answer = await self._message(operation, await asked.conclude(sent, call))
+            context.set_trailing_metadata(metadata_of(call.response_headers.relayed))
+            return answer
 
     async def _stream(self, operation: Operation, call: Call, context: ServicerContext) -> Message | None:
         """Many results, each written when it comes."""
@@ -159,6 +163,7 @@ class Service:
             async for batch in frames:
                 for frame in batch:
                     await context.write(await self._message(operation, frame.event))
+            context.set_trailing_metadata(metadata_of(call.response_headers.relayed))
 
         async def work() -> None:
             if operation.kind == "send":

@@ -14,11 +14,12 @@ from google.protobuf import any_pb2, json_format
 from google.rpc import error_details_pb2, status_pb2
 from grpc import StatusCode
 
-from bridge.a2a.faults import URI_ERROR_INFO, status_object
+from bridge.a2a.faults import URI_ERROR_INFO, grpc_status_of, status_object
 from sidecar.errors import StoreError
 from sidecar.front.answers import DRAINED
-from sidecar.front.errors import error_of
+from sidecar.front.errors import error_of, response_of
 from sidecar.records import Json
+from sidecar.responses import BUSY
 
 #: Clients take 8 KiB of metadata by default, and the text stands in it twice, once with up to three bytes for one.
 TEXT_BYTES_MAX = 1024
@@ -36,6 +37,9 @@ def status_of(error: Exception) -> GrpcStatus:
     """
     told = status_object(error_of(error))["error"]
     code = getattr(StatusCode, told["status"])
+    agent = response_of(error)
+    if agent is not None and not agent.rest_only and (code is StatusCode.INTERNAL or agent.status in BUSY):
+        code = getattr(StatusCode, grpc_status_of(agent.status))
     if error is DRAINED or (isinstance(error, StoreError) and error.retryable):
         code = StatusCode.UNAVAILABLE
     text = str(told["message"]).encode("utf-8", "replace")[:TEXT_BYTES_MAX].decode("utf-8", "ignore")

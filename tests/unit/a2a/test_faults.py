@@ -9,6 +9,8 @@ from bridge.a2a.faults import (
     error_details,
     error_object,
     error_of_status,
+    grpc_status_of,
+    http_failure_object,
     refusal_object,
     refusal_of,
     status_object,
@@ -51,3 +53,18 @@ def test_credentials_that_were_not_taken_keep_their_status_on_every_binding(
 @pytest.mark.parametrize("data", [None, {}, [], ["x"], [{"reason": "TASK_NOT_FOUND"}]])
 def test_another_error_is_no_refusal_of_credentials(data: object) -> None:
     assert refusal_of({"code": -32603, "message": "x", "data": data}) == (0, "")
+
+
+def test_an_http_failure_names_its_status_and_when_to_retry() -> None:
+    error = http_failure_object(429, "slow down", "30")
+    assert (error["code"], error["message"]) == (-32603, "The agent answered with HTTP status 429: slow down")
+    assert error["data"][0]["metadata"] == {"httpStatus": "429", "retryAfter": "30"}
+    assert http_failure_object(500, "")["data"][0]["metadata"] == {"httpStatus": "500"}
+
+
+@pytest.mark.parametrize(
+    ("status", "name"),
+    [(429, "RESOURCE_EXHAUSTED"), (503, "UNAVAILABLE"), (402, "FAILED_PRECONDITION"), (507, "INTERNAL")],
+)
+def test_an_http_failure_has_a_grpc_status(status: int, name: str) -> None:
+    assert grpc_status_of(status) == name
