@@ -49,7 +49,8 @@ class AgentOptions:
         less="an agent that blocks in a long call is run twice", more="a stopped agent is replaced later"
     )
     absent_timeout_s: float = option(
-        4, "how long a new message waits for an absent agent before its client is told", unit="s", at_least=0.1,
+        4, "how long a request waits for an absent agent, or for a cluster that is still starting, before its "
+        "client is told", unit="s", at_least=0.1,
         less="a restart of the agent is seen by clients", more="clients with a 5 s limit give up first"
     )
     poll_interval_ms: int = option(

@@ -47,6 +47,7 @@ from sidecar.peers.sealing import Identity
 from sidecar.peers.service import Hearsay, PeerService
 from sidecar.peers.sessions import ClusterSessions
 from sidecar.peers.sources import Own, Sources, sources_of
+from sidecar.peers.startup import Startup
 from sidecar.peers.whoami import role_of, url_of
 from sidecar.ports import Clock, Observer, RemoteVoter
 from sidecar.store import Session, SessionRow
@@ -128,6 +129,8 @@ class Cluster:
         store.join(self._quorum, self._sessions, self.members, self._peers, others)
         self._guests = Guests(self.links, self._living, session.session, self._dial, self._members)
         store.guests, self.reach.guests = self._guests, self._guests.links
+        what = "pair" if config.pair else "cluster"
+        store.startup = Startup(self.members, self.reach, self._sessions, config.agent.absent_timeout_s, what)
         store.on_change(self._written)
         self.report = Report(config.name, store, self.members, self.reach, self._sessions.known, self._patience_ms)
         self.change = of_a_pair if config.pair else no_list
@@ -186,7 +189,7 @@ class Cluster:
         service = PeerService(self._local, self.store, deliver, misfits, self.erasing.orders(move), hearsay)
         port = PeerPort(service, self._side, self._observer, on_met=self._heard_from)
         async with asyncio.TaskGroup() as group:
-            parts = [link.run_forever() for link in self.links]
+            parts = [self.store.startup.run(), *(link.run_forever() for link in self.links)]
             parts += [port.run_forever(self._listener), self.members.run_forever(self._quorum)]
             parts += [self._lives.run_forever(), self._forwarding.run_forever(), self.erasing.run_forever()]
             if not self._config.pair:

@@ -12,9 +12,9 @@ a message that was accepted here and waits where nobody who could use it looks.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
-from typing import Any
+from typing import Any, TypeVar
 
 from bridge.journal import Entry, Fence
 from bridge.placement import MEMBERS
@@ -27,6 +27,7 @@ from sidecar.peers.pages import newer, settled
 from sidecar.peers.pair import AnyMembers
 from sidecar.peers.quorum import QuorumVoter
 from sidecar.peers.shapes import Page
+from sidecar.peers.startup import Startup
 from sidecar.peers.votertails import VoterTails
 from sidecar.peers.work import WorkElsewhere
 from sidecar.records import Caller, Json, KeyRow, ListQuery, TaskView
@@ -34,6 +35,8 @@ from sidecar.store import HandoffRow, Store
 from sidecar.store.recent import cut
 from sidecar.store.sessions import AnySessions
 from sidecar.store.stands import committed
+
+T = TypeVar("T")
 
 PIECE_BYTES = 1 << 20
 HERE_KEPT = 20_000
@@ -49,6 +52,7 @@ class ClusterStore(Store):
         said_owner: name of the sidecar that is said to own a handoff, "" if nobody is: to be tried first.
         swept: told which sessions live, and what is at work in the own file with or without what they own.
         left: set whenever something waits in the own inbox for an owner elsewhere.
+        startup: holds clients' requests until the cluster is reached for the first time.
     """
 
     links: Mapping[str, PeerLink]
@@ -60,6 +64,7 @@ class ClusterStore(Store):
     said_owner: Callable[[str], str]
     swept: Callable[[Collection[str], Sequence[HandoffRow]], None]
     left: asyncio.Event
+    startup: Startup
 
     _of_file: AnySessions
     _work: WorkElsewhere
@@ -280,6 +285,14 @@ class ClusterStore(Store):
         position = await super().inbox_put(task, kind, body)
         self.left.set()
         return position
+
+    async def started(self) -> None:
+        """See ``Startup.wait``."""
+        await self.startup.wait()
+
+    def once_started(self, operation: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        """See ``Startup.retrying``."""
+        return self.startup.retrying(operation)
 
     async def in_reach(self, task: str) -> None:
         """See ``Store.in_reach``: a majority of its voters, or else its owner."""

@@ -136,6 +136,8 @@ class Others:
         Raises:
             StoreUnavailable: more do not answer.
         """
+        if not self._members.list.members:
+            raise StoreUnavailable(f"{what} cannot be read: the cluster has not formed", "ask again in a moment")
         members = [each for each in of or self._members.list.members if each != self._own]
         clock, answers = asyncio.get_running_loop().time, dict[str, T]()
         # Those that are named have answered a moment ago.

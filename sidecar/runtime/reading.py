@@ -133,7 +133,8 @@ class Reading:
         Raises:
             A2AFault: there is none; another caller's task does not exist.
         """
-        view = await self._node.store.view(task)
+        store = self._node.store
+        view = await store.once_started(lambda: store.view(task))
         if view is None or (view.tenant, view.principal) != (caller.tenant, caller.principal):
             raise not_found(task)
         if not view.listed and view.state not in FINAL:

@@ -73,7 +73,9 @@ class RuntimeTasks:
             raise A2AFault("Internal", "This sidecar is shutting down: send the message again, to another one.")
         try:
             if public := call.params["message"].get("taskId"):
-                await self._node.store.in_reach(public)
+                await self._in_reach(public)
+            else:
+                await self._node.store.started()
             sent = await self._intake.send(await self.receivers.taken_off(call))
         except StoreError as error:
             self._bypass.noticed(error)
@@ -122,14 +124,14 @@ class RuntimeTasks:
 
     async def list(self, query: ListQuery, caller: Caller) -> ListPage:
         """One page of the caller's tasks."""
-        return await self._reading.list(query, caller)
+        return await self._node.store.once_started(lambda: self._reading.list(query, caller))
 
     async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:
         """Cancel, and return the Task as it ended."""
         view = await self._reading.visible(task_id, caller)
         if view.task_state in TERMINAL_STATES:
             raise A2AFault("TaskNotCancelable", f"Task {task_id} is {view.task_state}", {"taskId": task_id})
-        await self._node.store.in_reach(task_id)
+        await self._in_reach(task_id)
         body = {"by": caller.principal, "metadata": params.get("metadata") or {}, **kept(self._node, headers)}
         if not await self._ownership.cancel(task_id, body):
             await self._ended_elsewhere(task_id, caller)
@@ -140,7 +142,11 @@ class RuntimeTasks:
 
     async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
         """Take in a task that only the agent knows; see ``Adoption.adopt``."""
-        return await self._adoption.adopt(task_id, caller, headers)
+        return await self._node.store.once_started(lambda: self._adoption.adopt(task_id, caller, headers))
+
+    async def _in_reach(self, task_id: str) -> None:
+        store = self._node.store
+        await store.once_started(lambda: store.in_reach(task_id))
 
     async def _ended_elsewhere(self, task_id: str, caller: Caller) -> None:
         # State and position are one read: a task that ended between two would be waited for in vain.

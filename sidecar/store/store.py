@@ -9,10 +9,10 @@ store that were opened on different terms.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, TypeVar
 
 from bridge.journal import Entry, Fence
 from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
@@ -35,6 +35,8 @@ from sidecar.store.sessions import AnySessions, Sessions
 from sidecar.store.voter import HolderBlocks, SqlVoter
 from sidecar.store.wake import OnChange, Wake
 from sidecar.store.writer import Writer
+
+T = TypeVar("T")
 
 
 class Store:
@@ -181,6 +183,13 @@ class Store:
             The journal position that it has led to, where somebody has taken it in already; 0 where it waits.
         """
         return inbox.put(self.writer, task, kind, body)
+
+    async def started(self) -> None:
+        """Wait until a store that was just opened can take new tasks; a single file always can."""
+
+    def once_started(self, operation: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        """Run an idempotent operation for a client, again after ``started`` if it came too early."""
+        return operation()
 
     async def in_reach(self, task: str) -> None:
         """See that somebody can write down what a client wants of a handoff (StoreUnavailable): here always."""
