@@ -17,7 +17,8 @@ Agent to sidecar, on a status or artifact event, in the metadata of the event, o
   to say. Clients never see it.
 
 Sidecar to agent, on the message that starts, continues or resumes a run: ``/run`` (see ``run_metadata``). Sidecar
-to clients that activated the extension: ``/status`` (see ``holder``).
+to clients that activated the extension: ``/status`` (see ``holder``). Sidecar to all clients: ``/withdrawn``
+and ``/order`` (see ``listing``).
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ CONTINUES = URI + "/continues"
 CARRIER = URI + "/carrier"
 RUN = URI + "/run"
 STATUS = URI + "/status"
+WITHDRAWN = URI + "/withdrawn"
+ORDER = URI + "/order"
 
 PHASES = ("intended", "done", "unknown")
 SPENT = ("usd", "tokens", "steps")

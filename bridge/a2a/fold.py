@@ -18,6 +18,7 @@ from __future__ import annotations
 from typing import Any
 
 from bridge.a2a.dialect import SUBMITTED, UNSPECIFIED
+from bridge.a2a.listing import listed
 from bridge.jsontext import write
 
 Json = dict[str, Any]
@@ -108,8 +109,8 @@ class TaskFold:
         Costs a copy of every part list; ``task_json`` needs none.
         """
         task = self._view()
-        if self._artifacts:
-            task["artifacts"] = [_copy_artifact(each) for each in self._artifacts]
+        if "artifacts" in task:
+            task["artifacts"] = [_copy_artifact(each) for each in task["artifacts"]]
         if self._history:
             task["history"] = [*self._history]
         if self._metadata is not None:
@@ -119,8 +120,8 @@ class TaskFold:
     def _view(self) -> Json:
         # Shares the fold's containers: for reading at once.
         task = {**self._head, "status": self._status}
-        if self._artifacts:
-            task["artifacts"] = self._artifacts
+        if artifacts := listed(self._artifacts, self._metadata):
+            task["artifacts"] = artifacts
         if self._history:
             task["history"] = self._history
         if self._metadata is not None:

@@ -77,9 +77,15 @@ class Replay:
 
 @dataclass(frozen=True, slots=True)
 class Suspend:
-    """The run waits for its client."""
+    """The run waits for its client.
+
+    Attributes:
+        state: the task state in which it waits.
+        repeated: artifacts that a re-run has made without showing anything, as public id to the agent's id.
+    """
 
     state: str
+    repeated: dict[str, str] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,8 +146,10 @@ def _draft(outcome: Rewind | Step | Receipts | Suspend | Finish | Reply) -> Draf
             return Draft(Kind.STEP, write({"state": state, "receipts": list(receipts), "position": position}))
         case Receipts(receipts=receipts):
             return Draft(Kind.STEP, write({"receipts": list(receipts)}))
-        case Suspend(state=state):
-            return Draft(Kind.SUSPENDED, write({"state": state}))
+        case Suspend(state=state, repeated=repeated):
+            return Draft(
+                Kind.SUSPENDED, write({"state": state, **({} if repeated is None else {"repeated": repeated})})
+            )
         case Finish(kind=kind, event=event, reason=reason):
             head = {} if reason is None else {"reason": reason}
             return Draft(kind, write({**head, "event": event}))

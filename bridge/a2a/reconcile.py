@@ -212,6 +212,7 @@ class Run:
         self._told.hear(status)
         if state in TERMINAL_KIND:
             made = [] if self._made is None else self._made.finish()
+            event = event if self._made is None else self._made.with_order(event)
             return [*made, *self._told.rewind(), *self._emit(Finish(TERMINAL_KIND[state], event))]
         if state == INPUT_REQUIRED:
             return self._question(event, status)
@@ -228,7 +229,7 @@ class Run:
         outcomes = [] if self._made is None else self._made.settle()
         if still_open is None:
             outcomes += self._told.ask(event)
-        return [*outcomes, Suspend(INPUT_REQUIRED)]
+        return [*outcomes, Suspend(INPUT_REQUIRED, None if self._made is None else self._made.own_repeats())]
 
     def _with_step(self, outcomes: list[Outcome], marks: Marks) -> list[Outcome]:
         position = self._told.position()
@@ -261,9 +262,8 @@ class Run:
         agent = artifact.get("artifactId") or ""
         if self._made is None:
             return Made(self.shown.artifacts.get(agent), None)
-        public = self._made.public_id(agent, artifact.get("name") or "")
         base = self.shown.base.artifacts if self.shown.base else ()
-        return Made(self._made.made.get(public), next((each for each in base if each.public == public), None))
+        return Made(self._made.made_as(agent), next((each for each in base if each.agent == agent), None))
 
     def _status_event(self, status: Json) -> Json:
         ids = {"taskId": self.shown.task_id, "contextId": self.shown.context_id}

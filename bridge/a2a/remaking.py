@@ -8,30 +8,18 @@ text shown twice, and text of two runs woven into one artifact.
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 from bridge.a2a.artifact import changed_metadata, extended_head, head_of, same_head
 from bridge.a2a.content import Content, rest_of, text_of
+from bridge.a2a.extension import ORDER, WITHDRAWN
+from bridge.a2a.listing import is_withdrawn
 from bridge.a2a.outcomes import Outcome, Rewind, Show
+from bridge.a2a.pairing import Pairing
 from bridge.a2a.remade import Remade
 from bridge.a2a.shown import Shown, ShownArtifact
 
 Json = dict[str, Any]
-
-SUPERSEDED = "[superseded: the run that finished this task did not produce this artifact]"
-
-# UUID versions 1, 4 and 7 differ in every run; 3, 5 and 8 are names of something and come back.
-_RANDOM_UUID = re.compile(
-    r"(?:[0-9a-f]{8}-[0-9a-f]{4}-[147][0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}"
-    r"|[0-9a-f]{12}[147][0-9a-f]{3}[89ab][0-9a-f]{15})\Z",
-    re.IGNORECASE,
-)
-
-
-def is_random(artifact_id: str) -> bool:
-    """Whether an id is a UUID that another run would not mint again."""
-    return _RANDOM_UUID.match(artifact_id) is not None
 
 
 class Remaking:
@@ -44,45 +32,33 @@ class Remaking:
         made: R by public id, in the order in which this run made them.
     """
 
-    __slots__ = ("_by_agent", "_by_name", "_public", "_shown", "made")
+    __slots__ = ("_in_order", "_pairing", "_public", "_shown", "made")
 
     def __init__(self, shown: Shown) -> None:
         self._shown = shown
         self.made: dict[str, Remade] = {}
         self._public: dict[str, str] = {}
-        self._by_agent: dict[str, list[str]] = {}
-        self._by_name: dict[str, list[str]] = {}
         for each in shown.cut.artifacts if shown.cut else ():
             self._adopt(Remade.at_cut(each, shown.artifacts[each.public]))
         for public, agent in shown.own.items():
-            self._adopt(Remade.as_shown(public, agent, shown.artifacts[public]))
-        # What this run shows for the first time is made by it at once: only what others left can be claimed.
-        for public, known in shown.artifacts.items():
-            for agent in known.agents:
-                self._by_agent.setdefault(agent, []).append(public)
-            if is_random(known.agents[0]):
-                self._by_name.setdefault(known.head.get("name") or "", []).append(public)
+            if not is_withdrawn(shown.artifacts[public].head):
+                self._adopt(Remade.as_shown(public, agent, shown.artifacts[public]))
+        # The journal does not record when a run made an artifact that it only repeated.
+        self._in_order = not shown.own
+        self._pairing = Pairing(shown.artifacts, self.made)
 
     def _adopt(self, made: Remade) -> None:
+        before = self.made_as(made.agent)
+        if before is not None and before.public != made.public:  # it was moved later: see _move_away
+            del self.made[before.public]
+        if made.public in self.made:
+            del self._public[self.made[made.public].agent]
         self.made[made.public] = made
         self._public[made.agent] = made.public
 
-    def public_id(self, agent: str, name: str) -> str:
-        """The public id of an artifact that the running agent calls ``agent``, without claiming it."""
-        public = self._public.get(agent)
-        if public is not None:
-            return public
-        candidates = self._by_agent.get(agent, [])
-        if is_random(agent):
-            candidates = [*candidates, *self._by_name.get(name, [])]
-        for candidate in candidates:
-            if candidate not in self.made:
-                return candidate
-        public, number = agent, 1
-        while public in self._shown.artifacts:
-            number += 1
-            public = f"{agent}-{number}"
-        return public
+    def made_as(self, agent: str) -> Remade | None:
+        """The artifact that this run has made under the agent's id ``agent``."""
+        return self.made[self._public[agent]] if agent in self._public else None
 
     def update(self, event: Json) -> list[Outcome]:
         """An artifact event of the agent.
@@ -93,12 +69,39 @@ class Remaking:
         update = event["artifactUpdate"]
         chunk = update.get("artifact") or {}
         agent = chunk.get("artifactId") or ""
-        public = self.public_id(agent, chunk.get("name") or "")
-        self._public[agent] = public
+        moved: list[Outcome] = []
+        if agent not in self._public:
+            if agent in self.made:
+                moved = self._move_away(self.made[agent])
+                self._public[agent] = agent
+            else:
+                paired = self._pairing.claim(chunk)
+                self._public[agent] = self._unused(agent) if paired is None else paired
+        return [*moved, *self._update(self._public[agent], agent, update)]
+
+    def _unused(self, agent: str) -> str:
+        public, number = agent, 1
+        while public in self._shown.artifacts:
+            number += 1
+            public = f"{agent}-{number}"
+        return public
+
+    def _move_away(self, guessed: Remade) -> list[Outcome]:
+        """Undo a pairing: the agent uses the public id itself, so its ids are stable and each keeps its own."""
+        self._pairing.note_stable(guessed.public)
+        paired = self._pairing.claim_by_id(guessed.agent)
+        public = self._public[guessed.agent] = self._unused(guessed.agent) if paired is None else paired
+        made = Remade(public, guessed.agent, guessed.whole(), last=guessed.closed, count=guessed.count)
+        in_order = [made if each is guessed else each for each in self.made.values()]
+        self.made = {each.public: each for each in in_order}
+        return self.replace(made)
+
+    def _update(self, public: str, agent: str, update: Json) -> list[Outcome]:
+        chunk = update.get("artifact") or {}
         last = bool(update.get("lastChunk"))
         known = self._shown.artifacts.get(public)
         made = self.made.get(public)
-        if known is None:
+        if known is None or is_withdrawn(known.head):
             return self._create(public, agent, update)
         parts = chunk.get("parts") or []
         if made is None:
@@ -127,16 +130,22 @@ class Remaking:
         update: Json = {**self._ids(), "artifact": made.whole()}
         if made.closed:
             update["lastChunk"] = True
-        outcomes: list[Outcome] = [Rewind(artifact=made.public), *self._show(made, update)]
+        outcomes: list[Outcome] = [Rewind(artifact=made.public)] if made.public in self._shown.artifacts else []
+        outcomes += self._show(made, update)
         made.join(self._shown.artifacts[made.public])
         return outcomes
 
     def settle(self) -> list[Outcome]:
         """Make what is shown equal to what this run has made, however far it has come."""
-        return [outcome for made in self.differing() for outcome in self.replace(made)]
+        outcomes: list[Outcome] = []
+        # Withdrawals come first: some clients take the last artifact event for the answer.
+        for public, known in self._shown.artifacts.items():
+            if public not in self.made and not is_withdrawn(known.head):
+                outcomes += self._withdraw(public, known)
+        return [*outcomes, *(outcome for made in self.differing() for outcome in self.replace(made))]
 
     def finish(self) -> list[Outcome]:
-        """The run has ended: what is shown becomes what it made, and what it did not make is marked."""
+        """The run has ended: what is shown becomes what it made, last chunks included."""
         outcomes = self.settle()
         for made in self.made.values():
             if made.closed and not self._shown.artifacts[made.public].closed:
@@ -144,21 +153,45 @@ class Remaking:
                 outcomes += self._show(
                     made, {**self._ids(), "artifact": closing, "append": True, "lastChunk": True}
                 )
-        for public, known in self._shown.artifacts.items():
-            if public not in self.made:
-                outcomes += self._supersede(public, known)
         return outcomes
+
+    def own_repeats(self) -> dict[str, str]:
+        """After ``settle``: the artifacts that this run only repeated, as public id to the agent's id.
+
+        They are journalled with a question. A sidecar that restarts while the task waits sends the answer without
+        reading the agent's Task, and would otherwise withdraw them.
+        """
+        own = self._shown.own
+        repeated = {public: made.agent for public, made in self.made.items() if own.get(public) != made.agent}
+        self._shown.caught_up(repeated)
+        return repeated
+
+    def with_order(self, terminal: Json) -> Json:
+        """The terminal status event, naming this run's order of artifacts if clients saw another one."""
+        order = [made.public for made in self._ordered()]
+        if order == [public for public in self._shown.artifacts if public in self.made]:
+            return terminal
+        update = terminal["statusUpdate"]
+        return {
+            **terminal,
+            "statusUpdate": {**update, "metadata": {**(update.get("metadata") or {}), ORDER: order}},
+        }
 
     def items(self) -> list[Json]:
         """The artifacts' part of a step's position."""
-        return [made.item(self._shown.artifacts[made.public]) for made in self.made.values()]
+        return [made.item(self._shown.artifacts[made.public]) for made in self._ordered()]
+
+    def _ordered(self) -> list[Remade]:
+        order = self.made if self._in_order else self._shown.artifacts
+        return [self.made[public] for public in order if public in self.made]
 
     def _create(self, public: str, agent: str, update: Json) -> list[Outcome]:
         # Shown as a creation whatever the agent called it: clients' SDKs refuse to append to an unknown artifact.
         chunk = update.get("artifact") or {}
         made = self.made[public] = Remade(public, agent, chunk, last=bool(update.get("lastChunk")))
         creation = {name: value for name, value in update.items() if name != "append" or not value}
-        outcomes = self._show(made, {**creation, "artifact": {**chunk, "artifactId": public}})
+        outcomes: list[Outcome] = [Rewind(artifact=public)] if public in self._shown.artifacts else []
+        outcomes += self._show(made, {**creation, "artifact": {**chunk, "artifactId": public}})
         made.join(self._shown.artifacts[public])
         return outcomes
 
@@ -194,8 +227,9 @@ class Remaking:
         made.join(known)
         return outcomes
 
-    def _supersede(self, public: str, known: ShownArtifact) -> list[Outcome]:
-        mark: Json = {"artifactId": public, "parts": [{"text": SUPERSEDED}]}
+    def _withdraw(self, public: str, known: ShownArtifact) -> list[Outcome]:
+        # No part at all: clients skip such an event, but would take an empty text for the answer.
+        mark: Json = {"artifactId": public, "parts": [], "metadata": {WITHDRAWN: True}}
         if known.head.get("name"):
             mark["name"] = known.head["name"]
         event = {"artifactUpdate": {**self._ids(), "artifact": mark, "lastChunk": True}}

@@ -28,13 +28,15 @@ class ShownArtifact(Artifact):
 
     Attributes:
         agents: every id that an agent has had for it, oldest first.
+        first_name: the name in its first chunk. Some agents name an artifact only when they replace it.
     """
 
-    __slots__ = ("agents",)
+    __slots__ = ("agents", "first_name")
 
     def __init__(self, agent: str, chunk: Json, *, last: bool, count: int) -> None:
         super().__init__(chunk, last=last, count=count)
         self.agents = [agent]
+        self.first_name: str = chunk.get("name") or ""
 
 
 class Question:
@@ -148,6 +150,8 @@ class Shown:
             self.receipts += body["receipts"]
             if "state" in body:
                 self.step(body["state"], body["receipts"], body["position"])
+        elif kind is Kind.SUSPENDED and "repeated" in body:
+            self.caught_up(body["repeated"])
         elif kind is Kind.RESOLVED:
             self.receipts = settled(self.receipts, body.get("effects") or ())
         elif kind in TERMINAL and self.finished is None:  # what follows the first one only seals it
@@ -227,6 +231,11 @@ class Shown:
         self.message_ids = set()
         self.asked = len(self.questions)
         self.told = False
+
+    def caught_up(self, repeated: dict[str, str]) -> None:
+        """A re-run waits at a question: all that is shown is its own, including what it only repeated."""
+        self.own.update(repeated)
+        self.told = True
 
     def _input(self, body: Json) -> None:
         self.inputs.append(body)

@@ -9,6 +9,7 @@ may break. This file must not know journals. What a run means is kept by the mod
 from __future__ import annotations
 
 import copy
+import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +18,7 @@ from tests.simulation.doers import NOTHING, Doer, Doing, random_errand
 from tests.simulation.exchange import Heard, Resumed, Told
 from tests.simulation.kernel import MS, Process
 from tests.simulation.network import Connection
-from tests.unit.a2a.model_agents import Style
+from tests.unit.a2a.model_agents import FORMS, Style
 from tests.unit.a2a.model_scripts import Script, divergent, random_script
 
 if TYPE_CHECKING:
@@ -45,6 +46,10 @@ class Work:
         self.deterministic = rng.random() < 0.6
         kinds = ["stable", "stable", "uuid"] if self.deterministic else ["stable", "uuid", "renamed"]
         self.ids = rng.choice(kinds)
+        if (
+            self.ids == "uuid"
+        ):  # chosen without the world's source of chance, so that known seeds keep their worlds
+            self.ids = random.Random(repr(self.scripts[0])).choice(["uuid", *FORMS])
         self.sends_task = rng.random() < 0.5
         self.checkpoints = rng.choice((0, 0, 0.15, 0.5))
         self.runs = 0

@@ -11,13 +11,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from bridge.a2a.remaking import SUPERSEDED
 from bridge.journal import TERMINAL, Entry, Fence, Kind
 from bridge.jsontext import parse_stored
 from tests.simulation.checkers.promise import Checker
 from tests.simulation.checkers.the_cut_is_exact import told_all, worded
 from tests.unit.a2a.model_agents import said
-from tests.unit.a2a.model_client import said_status
+from tests.unit.a2a.model_client import said_status, withdrawn
 
 if TYPE_CHECKING:
     from tests.simulation.exchange import Told
@@ -109,7 +108,7 @@ class ReplacementsHaveTheirRecord(Checker):
             if own is None or said(own) != said(shown):
                 raise self.broken(f"{hand.task}: {public} is replaced without a record: clients held {shown}")
         held, made = said(book.artifacts[public]), said(told.made.get(agent or public) or [])
-        if held not in (made, [{"text": SUPERSEDED}]):
+        if held != made and not withdrawn(update["artifact"]):
             raise self.broken(f"{hand.task}: clients are shown {held} of {public}, the run made {made}")
 
     def _status(self, hand: Hand, book: Book, status: Json, told: Told | None) -> None:

@@ -1,7 +1,7 @@
 """A task ends as the run that ended it made it, whatever was repeated, replaced or swallowed on the way.
 
 The truth is the model agent's, kept apart from every rule. Artifacts that an earlier run had and the last one did
-not make are marked as superseded, which is what a client may still see of them.
+not make are withdrawn: the Task does not list them.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 from typing import TYPE_CHECKING, Any
 
-from bridge.a2a.remaking import SUPERSEDED
 from tests.simulation.checkers.promise import Checker
 from tests.unit.a2a.model_client import text_of
 
@@ -36,6 +35,6 @@ class TaskIsWhatWasMade(Checker):
         if terminal is None or terminal not in self.books:
             return
         made = self.books[terminal][1].made
-        held = [each for each in task.get("artifacts", ()) if each["parts"] != [{"text": SUPERSEDED}]]
+        held = task.get("artifacts", [])
         if sorted(map(text_of, held)) != sorted(map(text_of, made.values())):
             raise self.broken(f"{client.task}: clients hold {held}, the run made {[*made.values()]}")

@@ -124,7 +124,7 @@ RUNS = (
     Mutation(
         "what the last run did not make stays",
         "a task is what its last run made",
-        (Edit("bridge.a2a.remaking", "outcomes += self._supersede(public, known)", "pass"),),
+        (Edit("bridge.a2a.remaking", "outcomes += self._withdraw(public, known)", "pass"),),
     ),
     Mutation(
         "buffered output flushed without comparing",

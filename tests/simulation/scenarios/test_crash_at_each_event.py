@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from bridge.a2a.remaking import SUPERSEDED
 from bridge.journal import Kind
 from tests.simulation.agents import REQUEST_US
 from tests.simulation.clients import Client
@@ -145,7 +144,7 @@ class CrashAtEvent(Story):
         self.fired["from a checkpoint"] += any(each.resumed for each in self.models[1:])
         if self.crash.kind == "diverges":
             return
-        held = [each for each in client.seen.artifacts.values() if each["parts"] != [{"text": SUPERSEDED}]]
+        held = client.seen.task()["artifacts"]
         assert sorted(map(text_of, held)) == sorted(map(text_of, self._alone().values()))
         if self.crash.who != "sidecar" and self.crash.kind in ("repeats", "rechunks", "hangs"):
             # An agent that says the same again, however it cuts it: nobody saw that there were two.

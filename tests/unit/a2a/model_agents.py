@@ -20,13 +20,25 @@ Json = dict[str, Any]
 
 @dataclass
 class Style:
-    """How a run says it. ``ids``: stable, uuid (random ones) or renamed (others in every run)."""
+    """How a run says it. ``ids``: stable, uuid (random), renamed (others in every run) or one of ``FORMS``."""
 
     ids: str
     sends_task: bool
     checkpoints: float
     number: int = 0
     polled: bool = False
+
+
+#: Ids as real agents make them, from the artifact's key, its position, the run's number and random hex digits.
+FORMS = {
+    "completion": lambda key, position, run, noise: f"chatcmpl-{noise}{run}{position}",
+    "prefixed": lambda key, position, run, noise: f"{key * 4}-{noise}-{run}{position}",
+    "of task": lambda key, position, run, noise: f"{uuid.uuid5(uuid.NAMESPACE_OID, str(run))}-{key * 4}",
+    "timestamp": lambda key, position, run, noise: f"2026-01-02T03:{run:02}:{position:02}.{int(noise[:2], 16)}Z",
+    "counter": lambda key, position, run, noise: f"artifact-{10 * run + position}",
+    "overlapping": lambda key, position, run, noise: f"artifact-{position + 3 * (run % 2 == 0) // 2}",
+    "numbered": lambda key, position, run, noise: f"part-{ord(key)}",
+}
 
 
 def said(parts: list[Json]) -> list[Any]:
@@ -173,7 +185,8 @@ class Agent:
     def _publish(self, key: str, parts: list[Json], metadata: Json, *, replace: bool, last: bool) -> Json:
         fresh_id = key not in self.state.ids
         if fresh_id:
-            self.state.ids[key] = self._mint(key)
+            minted = self._mint(key)
+            self.state.ids[key] = f"{minted}0" if minted in self.state.ids.values() else minted
         agent_id = self.state.ids[key]
         chunk: Json = {"artifactId": agent_id, "parts": parts}
         name = self.script.names.get(key)
@@ -211,6 +224,9 @@ class Agent:
             own["metadata"] = {**own.get("metadata", {}), **chunk["metadata"]}
 
     def _mint(self, key: str) -> str:
+        if self.style.ids in FORMS:
+            noise = f"{self.rng.getrandbits(48):012x}"
+            return FORMS[self.style.ids](key, len(self.state.ids), self.style.number, noise)
         if self.style.ids == "uuid":
             # Whatever the source of chance: two artifacts never get one id.
             mine = self.style.number << 16 | len(self.state.ids)

@@ -9,6 +9,7 @@ import copy
 import json
 from typing import Any
 
+from bridge.a2a.extension import ORDER, WITHDRAWN
 from bridge.a2a.shown import Shown
 from tests.unit.a2a.model_agents import said
 
@@ -64,6 +65,7 @@ class Client:
         self.history: list[Json] = []
         self.status: Json = {}
         self.log: list[list[str]] = []
+        self.order: list[str] = []
         if task:
             self.see({"task": task})
 
@@ -79,6 +81,7 @@ class Client:
             if "message" in self.status:
                 self.history.append(self.status["message"])
             self.status = event["statusUpdate"]["status"]
+            self.order = event["statusUpdate"].get("metadata", {}).get(ORDER, [])
             self.log.append(said_status(self.status))
         else:
             self._chunk(event["artifactUpdate"])
@@ -100,7 +103,14 @@ class Client:
         self.closed[public] = self.closed.get(public, False) or update.get("lastChunk", False)
 
     def task(self) -> Json:
-        return {"status": self.status, "history": self.history, "artifacts": [*self.artifacts.values()]}
+        """What it holds, as GetTask lists it: without emptied artifacts, and in the order that the end names."""
+        held = {public: each for public, each in self.artifacts.items() if not withdrawn(each)}
+        assert not self.order or sorted(self.order) == sorted(held)
+        return {"status": self.status, "history": self.history, "artifacts": [held[p] for p in self.order or held]}
+
+
+def withdrawn(artifact: Json) -> bool:
+    return artifact["parts"] == [] and artifact.get("metadata") == {WITHDRAWN: True}
 
 
 def answer_of(text: str, number: int) -> Json:

@@ -7,9 +7,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from bridge.a2a.outcomes import Finish, Show
-from bridge.a2a.remaking import SUPERSEDED
 from tests.unit.a2a.model_agents import Agent, Style, said
-from tests.unit.a2a.model_client import answer_of, said_status, squeezed, text_of, trimmed
+from tests.unit.a2a.model_client import answer_of, said_status, squeezed, text_of, trimmed, withdrawn
 from tests.unit.a2a.model_scripts import State
 
 if TYPE_CHECKING:
@@ -37,8 +36,8 @@ def promise_exact(case: Case, outcome: Show | Finish, agent: Agent) -> None:
     if update is None or not isinstance(outcome, Show):
         return
     public = update["artifact"]["artifactId"]
-    if case.client.artifacts[public]["parts"] == [{"text": SUPERSEDED}]:
-        HAPPENED["superseded"] += 1
+    if withdrawn(case.client.artifacts[public]):
+        HAPPENED["withdrawn"] += 1
         return
     agent_id = outcome.agent or public
     key = next(key for key, own in agent.state.ids.items() if own == agent_id)
@@ -52,8 +51,14 @@ def promise_one(case: Case, agent: Agent) -> None:
     assert task == trimmed(case.fold.task())
     assert case.late is None or trimmed(case.late.task()) == task
     state = agent.state
-    held = [each for each in task["artifacts"] if each["parts"] != [{"text": SUPERSEDED}]]
+    held = task["artifacts"]
     assert sorted(map(text_of, held)) == sorted(map(text_of, state.made.values()))
+    if not case.rebuilt and not case.missed:
+        assert [*map(text_of, held)] == [*map(text_of, state.made.values())], "not in the last run's order"
+    if case.style.ids == "stable":
+        assert {each["artifactId"]: text_of(each) for each in held} == {
+            key: text_of(each) for key, each in state.made.items()
+        }
     assert said_status(task["status"]) == state.told[-1]
     if not case.missed:
         # A snapshot does not say which chunk was the last: one that was swallowed before a restart is not known.
@@ -99,7 +104,9 @@ def _deterministic(case: Case, state: State, held: list[Json]) -> None:
         assert case.client.log == state.told
         assert not [each for each in case.rewinds if each.status is not None]
     names = [case.script.names.get(key) for key in made]
-    if case.style.ids == "uuid" and len({*names}) < len(names):
+    if case.style.ids not in ("stable", "prefixed", "of task") and len({*names}) < len(names):
+        return
+    if case.style.ids == "overlapping":  # an id comes back for another artifact
         return
     assert len(held) == len(case.client.artifacts)
     assert not [each for each in case.rewinds if each.artifact is not None]

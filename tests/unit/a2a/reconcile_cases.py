@@ -1,6 +1,6 @@
 """One random case of the promises: an agent told, killed, told again; a client that folds what it is shown.
 
-    python -m tests.unit.a2a.reconcile_cases N [SEED]
+    python -m tests.unit.a2a.reconcile_cases N [SEED] [forms]
 
 runs N cases and prints the failing seeds. Nothing here uses the rules under test but ``Run`` and ``Shown``
 themselves: the client is a fold of its own, the truth is the agents'.
@@ -22,7 +22,7 @@ from bridge.a2a.remade import Remade
 from bridge.a2a.shown import Shown
 from bridge.journal import Draft, Entry, Fence, Kind, chain, tip_of
 from bridge.jsontext import write
-from tests.unit.a2a.model_agents import Agent, Style
+from tests.unit.a2a.model_agents import FORMS, Agent, Style
 from tests.unit.a2a.model_client import (
     Client,
     Limit,
@@ -38,13 +38,14 @@ FAULTS = (AssertionError, LookupError, TypeError, ValueError, AttributeError, St
 
 
 class Case:
-    """A task's life."""
+    """A task's life. With ``forms`` its ids are of one of ``FORMS``, and sidecars restart at questions too."""
 
-    def __init__(self, rng: random.Random) -> None:
-        self.rng = rng
+    def __init__(self, rng: random.Random, *, forms: bool = False) -> None:
+        self.rng, self.forms = rng, forms
         self.deterministic = rng.random() < 0.6
         self.script = random_script(rng, auth=rng.random() < 0.15)
         ids = rng.choice(["stable", "stable", "uuid"] if self.deterministic else ["stable", "uuid", "renamed"])
+        ids = rng.choice([*FORMS]) if forms else ids
         self.style = Style(ids, rng.random() < 0.5, rng.choice([0, 0, 0.15, 0.5]))
         self.entries: list[Entry] = []
         self.fence = Fence(1, "s")
@@ -91,6 +92,11 @@ class Case:
         for _ in range(steps):
             if agent.state.waiting:
                 assert self.shown.open, "the agent waits for ever"
+                if self.forms and self.rng.random() < 0.3:
+                    # The next owner sends the answer without reading the agent's Task.
+                    self._refold()
+                    run = Run(self.shown, fresh=run.fresh, reattached=True, seed=self._seed())
+                    self.rebuilt = self.rebuilt or not run.fresh
                 agent.answer(self._client_answers())
             if self.style.polled or self.rng.random() < 0.04:
                 run = self._restart_sidecar(run, agent)
@@ -211,7 +217,7 @@ def main() -> None:
     began = time.monotonic()
     for seed in range(first, first + count):
         try:
-            Case(random.Random(seed)).run()
+            Case(random.Random(seed), forms="forms" in sys.argv).run()
         except Limit:
             HAPPENED["limits"] += 1
         except FAULTS as error:

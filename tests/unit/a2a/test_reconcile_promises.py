@@ -31,9 +31,9 @@ ONCE_FAILED = [
 ]
 
 
-def lives(rng: random.Random) -> None:
+def lives(rng: random.Random, *, forms: bool = False) -> None:
     with suppress(Limit):
-        Case(rng).run()
+        Case(rng, forms=forms).run()
 
 
 @pytest.mark.parametrize("seed", ONCE_FAILED)
@@ -51,6 +51,16 @@ def test_random_lives_keep_the_promises_and_every_kind_of_trouble_happens() -> N
     happened = HAPPENED - before
     for trouble in ("kills", "killed holding", "swallowed", "Rewind", "Replay", "Step", "owed", "reattached"):
         assert happened[trouble], f"no case had {trouble}"
+
+
+def test_random_lives_keep_the_promises_whatever_form_the_ids_have() -> None:
+    before = HAPPENED["withdrawn"]
+    for seed in range(500):
+        try:
+            lives(random.Random(seed), forms=True)
+        except Exception as fault:
+            raise AssertionError(f"python -m tests.unit.a2a.reconcile_cases 1 {seed} forms") from fault
+    assert HAPPENED["withdrawn"] > before
 
 
 @settings(max_examples=50, deadline=None, suppress_health_check=[*HealthCheck])

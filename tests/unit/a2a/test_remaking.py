@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from bridge.a2a.extension import Marks
+from bridge.a2a.extension import WITHDRAWN, Marks
 from bridge.a2a.outcomes import Show, Step
-from bridge.a2a.remaking import SUPERSEDED, is_random
 from tests.unit.a2a.reconcile_events import Story, art, status, task
 
 Json = dict[str, Any]
@@ -94,23 +93,23 @@ def test_the_end_settles_everything() -> None:
     story.again()
     story.tell(art("a", "long", last=True), art("c", "y"), art("d", "z", metadata={"k": 1}))
     assert story.tell(status("COMPLETED")) == [
+        "rewind b",
+        "b =  .",
         "rewind a",
         "a = long .",
-        "rewind b",
-        f"b = {SUPERSEDED} .",
         "rewind 0",
         "completed",
     ]
-    assert story.run.shown.artifacts["b"].head == {"name": "b"}
+    assert story.run.shown.artifacts["b"].head == {"name": "b", "metadata": {WITHDRAWN: True}}
 
 
-def test_a_missing_last_chunk_is_sent_and_an_unnamed_artifact_superseded() -> None:
+def test_a_missing_last_chunk_is_sent_and_an_unnamed_artifact_withdrawn() -> None:
     story = Story()
     story.tell(art("a", "x"), art("a", "x"), art("b", "y"))
     story.again()
     # The count is lower to the end, so the last chunk never passed.
     assert story.tell(art("a", "x", last=True)) == []
-    assert story.tell(status("FAILED")) == ["a +=  .", "rewind b", f"b = {SUPERSEDED} .", "failed"]
+    assert story.tell(status("FAILED")) == ["rewind b", "b =  .", "a +=  .", "failed"]
 
 
 def test_an_artifact_is_found_by_map_by_journalled_id_by_random_id_and_name() -> None:
@@ -121,17 +120,9 @@ def test_an_artifact_is_found_by_map_by_journalled_id_by_random_id_and_name() ->
     assert story.tell(art("b", "y", name="n")) == ["b = y"]
     assert story.tell(art(OTHER, "x", name="n"), art(OTHER, "+", append=True)) == [f"{RANDOM} += +"]
     assert run.shown.artifacts[RANDOM].agents == [RANDOM, OTHER]
-    assert story.tell(art(RANDOM, "new", name="n")) == [f"{RANDOM}-2 = new"]
     run = story.again()
     # The journalled id of an earlier run is as good as a map.
     assert story.tell(art(OTHER, "x+!", name="other")) == [f"{RANDOM} += !"]
-
-
-def test_random_ids() -> None:
-    assert is_random(RANDOM)
-    assert is_random(RANDOM.replace("-", "").upper())
-    assert not is_random(NAMED)
-    assert not is_random("result")
 
 
 def test_a_step_while_repeating_notes_a_place_and_while_holding_the_content() -> None:

@@ -16,6 +16,9 @@ def held(artifact: str, *parts: str, **head: Any) -> Json:
     return {"artifactId": artifact, "parts": [{"text": part} for part in parts], **head}
 
 
+WITHDRAWAL = ["rewind a", "a =  ."]  # of the artifact of ``working``, by a re-run that asks without making it
+
+
 def working() -> Story:
     story = Story()
     story.tell({"task": task()}, status("WORKING", "1", "m1"), art("a", "one ", metadata={"k": 1}))
@@ -145,7 +148,7 @@ def test_a_question_in_a_snapshot_is_asked_or_answered() -> None:
     assert see(story, task("INPUT_REQUIRED", "why", "n2", history=[message("1", "n1")])) == ["replay"]
     # A question without a word, after another message of the client's, is a question.
     other = task("INPUT_REQUIRED", history=[message("go", "u", "ROLE_USER")])
-    assert see(story, other) == ["input_required", "suspend"]
+    assert see(story, other) == [*WITHDRAWAL, "input_required", "suspend"]
 
 
 def test_an_answer_that_was_replayed_before_a_restart_is_used_up() -> None:
@@ -163,7 +166,11 @@ def test_an_answer_that_was_replayed_before_a_restart_is_used_up() -> None:
     history = [message("why", "n1"), message("because", "i1", "ROLE_USER")]
     assert see(story, task("WORKING", "x", "n2", history=history)) == []
     history.append(message("x", "n2"))
-    assert see(story, task("INPUT_REQUIRED", "why", "n3", history=history)) == ["input_required why", "suspend"]
+    assert see(story, task("INPUT_REQUIRED", "why", "n3", history=history)) == [
+        *WITHDRAWAL,
+        "input_required why",
+        "suspend",
+    ]
 
 
 def test_a_replayed_question_in_a_history_is_no_news_and_its_answer_used_up() -> None:
@@ -177,7 +184,7 @@ def test_a_replayed_question_in_a_history_is_no_news_and_its_answer_used_up() ->
     story.again()
     history = [message("why", "o1"), message("because", "i1", "ROLE_USER")]
     assert see(story, task("WORKING", "x", "o2", history=history)) == []
-    assert story.tell(status("INPUT_REQUIRED", "why", "o3")) == ["input_required why", "suspend"]
+    assert story.tell(status("INPUT_REQUIRED", "why", "o3")) == [*WITHDRAWAL, "input_required why", "suspend"]
 
 
 def test_an_agent_that_resumed_inside_an_artifact_shows_only_the_rest_of_it() -> None:

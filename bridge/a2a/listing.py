@@ -1,0 +1,27 @@
+"""Which artifacts a Task lists after a re-run, and in which order.
+
+A2A has no event that deletes or moves an artifact. A stream can only empty one, so the sidecar marks the emptied
+artifact as withdrawn, and names the final order on the terminal status. The Tasks that it serves follow both.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from bridge.a2a.extension import ORDER, WITHDRAWN
+
+Json = dict[str, Any]
+
+
+def is_withdrawn(artifact: Json) -> bool:
+    """Whether an artifact, or its head, was emptied because the current run did not make it."""
+    return WITHDRAWN in (artifact.get("metadata") or ())
+
+
+def listed(artifacts: list[Json], metadata: Json | None) -> list[Json]:
+    """The artifacts that a Task with this metadata lists."""
+    kept = [each for each in artifacts if not is_withdrawn(each)]
+    if metadata and ORDER in metadata:
+        places = {public: place for place, public in enumerate(metadata[ORDER])}
+        kept.sort(key=lambda each: places.get(each.get("artifactId") or "", len(places)))
+    return kept

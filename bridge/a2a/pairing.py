@@ -1,0 +1,165 @@
+"""Guesses which shown artifact a re-run is making again when the agent gives it a new id.
+
+A2A has no identity for an artifact beyond its id, and most agents generate ids, so the guess rests on the form of
+the ids, on names and on content. A wrong guess never changes a task's final content: a wrongly paired artifact
+is replaced, and one that is left unpaired is withdrawn (``remaking``). A right guess spares the client both.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Mapping
+from itertools import islice
+from typing import Any, NamedTuple
+
+from bridge.a2a.content import Match, weight
+from bridge.a2a.shown import ShownArtifact
+
+Json = dict[str, Any]
+
+REPEAT_MIN = 16
+"""Characters that must agree before content counts as evidence: short openings agree by chance."""
+CANDIDATES_MAX = 32
+"""Bounds the work per artifact, because some agents send every token as an artifact of its own."""
+_LABEL_MAX = 256
+
+_TOKEN = re.compile(r"[^\W_]+")
+_NUMBERED_WORD = re.compile(r"([A-Za-z]{3,})\d+")
+# Too short, hexadecimal, or cased as no word is: such letters occur by chance inside random ids.
+_NO_WORD = re.compile(r".{1,2}|[0-9a-fA-F]+|.*[A-Z](?![a-z]{2}).*[a-z].*|.*[a-z].*[A-Z].?")
+_CAMEL_PIECE = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
+_UNPRONOUNCEABLE = re.compile(r"[^aeiouy]{5}|q[^u]|[jv][^aeiouy]", re.IGNORECASE)
+
+
+class Label(NamedTuple):
+    """An artifact's id or name, split into what a programmer wrote and what a program generated.
+
+    Attributes:
+        text: the id or name.
+        words: its readable words: ``report`` in ``report-9f2c``.
+        generated: it has a number or random letters, so another run may choose it differently.
+    """
+
+    text: str
+    words: frozenset[str]
+    generated: bool
+
+    @classmethod
+    def of(cls, text: str) -> Label:
+        """Analyse an id or a name."""
+        words, generated = set(), False
+        for token in _TOKEN.findall(text[:_LABEL_MAX]):
+            numbered = _NUMBERED_WORD.fullmatch(token)
+            word = numbered[1] if numbered else token
+            readable = word.isalpha() and not _is_random(word)
+            generated = generated or word != token or not readable
+            if readable and not _NO_WORD.fullmatch(word):
+                words.add(word.lower())
+        return cls(text, frozenset(words), generated)
+
+    def varies_with(self, other: Label) -> bool:
+        """Whether both look generated. Random letters can pass for a word, but they keep their length."""
+        if len(self.text) == len(other.text):
+            return self.generated or other.generated
+        return self.generated and other.generated
+
+    def resembles(self, other: Label) -> bool:
+        """Whether both could come from one template, such as ``report-<uuid>``."""
+        return self.varies_with(other) and (self.words <= other.words or other.words <= self.words)
+
+
+def _is_random(letters: str) -> bool:
+    if len(letters) < 6 or not letters.isascii():
+        return False
+    pieces = _CAMEL_PIECE.findall(letters)
+    return len(pieces) * 3 > len(letters) or any(map(_UNPRONOUNCEABLE.search, pieces))
+
+
+class _Candidate(NamedTuple):
+    position: int
+    public: str
+    id: Label
+    name: Label
+    shown: ShownArtifact
+
+
+class Pairing:
+    """The shown artifacts that the current run has not made yet.
+
+    Args:
+        shown: all shown artifacts by public id, in the order in which they appeared.
+        claimed: public ids of those that the run has made already.
+    """
+
+    __slots__ = ("_by_agent", "_by_name", "_free", "_returned")
+
+    def __init__(self, shown: Mapping[str, ShownArtifact], claimed: Container[str]) -> None:
+        self._free: dict[str, _Candidate] = {}
+        self._by_name: dict[str, dict[str, _Candidate]] = {}
+        self._by_agent: dict[str, list[str]] = {}
+        self._returned: dict[frozenset[str], Label] = {}
+        for position, (public, known) in enumerate(shown.items()):
+            if public not in claimed:
+                name = Label.of(known.first_name)
+                self._free[public] = candidate = _Candidate(position, public, Label.of(public), name, known)
+                self._by_name.setdefault(name.text, {})[public] = candidate
+                for agent in known.agents:
+                    self._by_agent.setdefault(agent, []).append(public)
+
+    def claim(self, chunk: Json) -> str | None:
+        """Pair the first chunk of an artifact with a shown artifact, which is then no longer free.
+
+        Returns:
+            The public id of that artifact, or None if the chunk begins a new one.
+        """
+        agent = Label.of(chunk.get("artifactId") or "")
+        public = self.claim_by_id(agent.text)
+        if public is not None:
+            self.note_stable(agent.text)
+            return public
+        stable = self._returned.get(agent.words)
+        return None if stable and agent.resembles(stable) else self._take(self._guess(agent, chunk))
+
+    def claim_by_id(self, agent: str) -> str | None:
+        """Like ``claim``, but only an artifact that had this id in an earlier run."""
+        return self._take(
+            next((each for each in (agent, *self._by_agent.get(agent, ())) if each in self._free), None)
+        )
+
+    def note_stable(self, agent: str) -> None:
+        """Note that an earlier run's id came back: a new id of the same form then means a new artifact."""
+        label = Label.of(agent)
+        self._returned[label.words] = label
+
+    def _take(self, public: str | None) -> str | None:
+        if public is not None:
+            del self._by_name[self._free.pop(public).name.text][public]
+        return public
+
+    def _guess(self, agent: Label, chunk: Json) -> str | None:
+        name, parts = Label.of(chunk.get("name") or ""), chunk.get("parts") or []
+        namesakes = self._by_name.get(name.text, {})
+        ranked = []
+        for each in (*islice(namesakes.values(), CANDIDATES_MAX), *islice(self._free.values(), CANDIDATES_MAX)):
+            same_name = name.text in (each.name.text, each.shown.head.get("name"))
+            names_alike = same_name or name.resembles(each.name)
+            ids_vary, repeats = agent.varies_with(each.id), _repeats(each.shown, parts)
+            if (
+                (agent.resembles(each.id) and names_alike)
+                or (ids_vary and same_name and name.text)
+                or (repeats and (ids_vary or names_alike))
+            ):
+                ranked.append(
+                    (not same_name, agent.words != each.id.words, not repeats, each.position, each.public)
+                )
+        return min(ranked)[-1] if ranked else None
+
+
+def _repeats(shown: ShownArtifact, parts: list[Json]) -> bool:
+    """Whether the parts and the shown content agree as far as both go, and that is far enough to tell."""
+    if weight(parts) < REPEAT_MIN:
+        return False
+    match = Match(shown.content)
+    length = -match.longer_by
+    match.feed(parts)
+    return length >= REPEAT_MIN and not match.diverged
