@@ -10,17 +10,23 @@ SOURCES := .
 SEEDS ?= 1000
 LOCKED := --universal --generate-hashes --python-version 3.11 --quiet --custom-compile-command "make lock"
 
-.PHONY: demo test bench chaos simulate mutations check lint format lock clean help
+.PHONY: demo test test-rest test-all bench chaos simulate mutations check lint format lock clean help
 .DEFAULT_GOAL := help
 
 help: ## this list
-	@sed -n 's/^\([a-z]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 16
+	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
 demo: $(READY) ## kill an agent in the middle of its work and watch the task finish (about a minute)
 	@$(BIN)/python -m examples.demo $(ARGS)
 
-test: $(READY) ## every test suite, each within its time budget
-	@$(BIN)/python tests/suites.py
+test: $(READY) ## the quick suites: unit, contract and a few real kills (under 5 minutes)
+	@$(BIN)/python tests/suites.py --quick
+
+test-rest: $(READY) ## the suites that `make test` leaves out
+	@$(BIN)/python tests/suites.py --rest
+
+test-all: $(READY) ## every suite; ARGS="hosts chaos" runs only these
+	@$(BIN)/python tests/suites.py $(ARGS)
 
 bench: $(READY) ## measure on this machine, beside the direct agent; ARGS=--quick takes a minute
 	@$(BIN)/python -m benchmarks $(ARGS)
@@ -34,7 +40,7 @@ simulate: $(READY) ## SEEDS=1000 worlds whose every fault follows from a seed; A
 mutations: $(READY) ## break every rule on purpose and see which promise notices; ARGS='--only "no pre-vote"'
 	@$(BIN)/python -m tests.simulation.mutations $(ARGS)
 
-check: lint test ## everything that CI runs: format, lint, types, import contracts, tests
+check: lint test-all ## everything that CI runs: format, lint, types, import contracts, every suite
 
 lint: $(READY) ## format, lint, types and import contracts; changes nothing
 	@$(BIN)/ruff format --quiet --check $(SOURCES) || { echo "format: run 'make format'"; exit 1; }

@@ -1,16 +1,18 @@
-"""Run the test suites one after the other, each within its time budget.
+"""Run test suites one after the other, and summarise the result and the time of each.
 
-Budgets are generous, but machines differ, are noisy, and share their cores: a suite that took longer is told of,
-so that whoever made it slow sees it before everybody waits; one that takes six times as long is stopped.
-What comes behind a suite that failed is run all the same: one run tells everything that is wrong, and says at
-its end once more where each test failed: of a long log often no more is kept. Reports (JUnit) are in build/tests.
+    .venv/bin/python tests/suites.py            every suite (make test-all)
+    .venv/bin/python tests/suites.py --quick    the quick ones (make test)
+    .venv/bin/python tests/suites.py --rest     all others (make test-rest)
+    .venv/bin/python tests/suites.py unit       the named ones
 
-    .venv/bin/python tests/suites.py            all suites
-    .venv/bin/python tests/suites.py unit       some of them
+A suite that exceeds its time budget is reported but passes, because machines differ; one that takes six times as
+long is stopped. A failed suite does not stop the run. The summary repeats each failure, since often only the end
+of a long log is kept. JUnit reports are written to build/tests.
 """
 
 from __future__ import annotations
 
+import argparse
 import os
 import re
 import subprocess
@@ -20,72 +22,114 @@ from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree as ET
 
+import pytest
+
 ROOT = Path(__file__).resolve().parent.parent
 REPORTS = ROOT / "build" / "tests"
 LINES_RETOLD = 20
+HANGS = 6
 
 
 class Suite(NamedTuple):
-    """A directory below ``tests``, the seconds it may take, and what pytest is told besides."""
+    """One run of pytest.
+
+    Attributes:
+        name: also its directory below ``tests``, unless it has ``files``.
+        budget_s: the seconds it should take on two idle cores.
+        options: for pytest.
+        quick: whether ``make test`` runs it.
+        files: test files that it takes out of other suites' directories.
+    """
 
     name: str
     budget_s: int
     options: tuple[str, ...] = ()
+    quick: bool = False
+    files: tuple[str, ...] = ()
 
 
-# These wait for processes more than they work.
+# For tests that mostly wait for processes.
 PARALLEL = ("-n", "3", "--dist", "worksteal")
-
-# These only work, and count over a whole file what happened in it.
+# For tests that keep a core busy.
+PER_CORE = ("-n", "2", "--dist", "worksteal")
+# The same, where the tests of a file share state.
 BY_FILE = ("-n", "2", "--dist", "loadfile")
 
-HANGS = 6
+COVERAGE = ("--cov=bridge", "--cov-branch", "--cov-fail-under=100", "--cov-report=term:skip-covered")
+KILLS = ("tests/integration/test_takeover.py", "tests/integration/test_takeover_of_sidecars.py")
 
 SUITES = (
+    Suite("unit", 150, (*BY_FILE, *COVERAGE), quick=True),
+    Suite("contract", 150, PARALLEL, quick=True),
+    Suite("kills", 40, PARALLEL, quick=True, files=KILLS),
     Suite("architecture", 40),
-    Suite(
-        "unit",
-        150,
-        (*BY_FILE, "--cov=bridge", "--cov-branch", "--cov-fail-under=100", "--cov-report=term:skip-covered"),
-    ),
     Suite("simulation", 60, BY_FILE),
-    Suite("model", 90),  # skipped where spin or a C compiler is missing
-    Suite("contract", 60),
+    Suite("model", 90, PER_CORE),  # skipped where spin or a C compiler is missing
     Suite("conformance", 90),  # what A2A demands, of an agent and through the sidecar
     Suite("malformed", 60, PARALLEL),  # nonsense at every endpoint
     Suite("integration", 180, PARALLEL),
     Suite("hosts", 120, PARALLEL),
-    Suite("tour", 120, PARALLEL),  # what the documents invite to: the demo and the benchmarks
-    Suite("chaos", 200, ("-n", "2", "--dist", "worksteal")),  # its hosts and workers want every core themselves
-    Suite("alone", 40),  # measures how long something takes: nothing runs beside it
-    Suite("container", 480),  # on a machine that has no image yet; skipped where containers are not permitted
+    Suite("tour", 120, PARALLEL),  # the demo and the benchmarks
+    Suite("chaos", 200, PER_CORE),
+    Suite("alone", 40),  # measures latencies, so nothing runs beside it
+    Suite("frameworks", 600, PER_CORE),  # includes building their environments
+    Suite("container", 480),  # includes building the images; skipped where no engine runs
 )
 
 
-def main(names: list[str]) -> int:
-    """Run the suites of these names (all without any) and say what each cost; 1 if one failed."""
-    unknown = set(names) - {suite.name for suite in SUITES}
-    if unknown:
-        sys.stderr.write(f"no such suite: {', '.join(sorted(unknown))}\n")
-        return 2
-    lines: list[str] = []
-    failed: list[str] = []
-    for suite in SUITES:
-        if names and suite.name not in names:
-            continue
-        if any((ROOT / "tests" / suite.name).rglob("test_*.py")):
-            told, wrong = run(suite)
-        else:
-            told, wrong = "   has no tests", ""
-        lines.append(f"{suite.name:<14}{told}")
-        sys.stdout.write(f"== {lines[-1]}\n")
+class Result(NamedTuple):
+    """How a suite ended: ``ok``, ``skipped`` or ``failed``, and its line in the summary."""
+
+    state: str
+    line: str
+
+
+def select(arguments: list[str]) -> list[Suite]:
+    """The suites that a command line asks for."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    group = parser.add_mutually_exclusive_group()
+    group.add_argument("--quick", action="store_true")
+    group.add_argument("--rest", action="store_true")
+    group.add_argument("names", nargs="*", default=[], metavar="SUITE")
+    given = parser.parse_args(arguments)
+    known = [suite.name for suite in SUITES]
+    if unknown := sorted(set(given.names) - set(known)):
+        parser.error(f"no such suite: {', '.join(unknown)}; there are {', '.join(known)}")
+    if given.quick or given.rest:
+        return [suite for suite in SUITES if suite.quick == given.quick]
+    return [suite for suite in SUITES if suite.name in (given.names or known)]
+
+
+def targets(suite: Suite) -> list[str]:
+    """The arguments that make pytest collect this suite's tests and no other's."""
+    if suite.files:
+        return list(suite.files)
+    directory = f"tests/{suite.name}"
+    taken = [file for other in SUITES for file in other.files if file.startswith(f"{directory}/")]
+    return [directory, *(f"--ignore={file}" for file in taken)]
+
+
+def main(arguments: list[str]) -> int:
+    """Run the selected suites and print the summary; 1 if one failed."""
+    results: dict[str, Result] = {}
+    for suite in select(arguments):
+        results[suite.name] = run(suite)
+        sys.stdout.write(f"== {results[suite.name].line}\n")
         sys.stdout.flush()
-        if wrong:
-            failed.append(suite.name)
+    failed = [name for name, result in results.items() if result.state == "failed"]
     retold = [line for name in failed for line in failures(REPORTS / f"{name}.xml")]
-    verdict = f"failed: {', '.join(failed)}" if failed else "every suite passed:"
-    sys.stdout.write("\n".join(["", verdict, *lines, *retold, ""]))
+    sys.stdout.write("\n".join(["", headline(results), *(each.line for each in results.values()), *retold, ""]))
     return int(bool(failed))
+
+
+def headline(results: dict[str, Result]) -> str:
+    """The first line of the summary."""
+    parts = [
+        f"{state}: {', '.join(names)}"
+        for state in ("failed", "skipped", "ok")
+        if (names := [name for name, result in results.items() if result.state == state])
+    ]
+    return "; ".join(parts)
 
 
 def failures(report: Path) -> list[str]:
@@ -100,24 +144,50 @@ def failures(report: Path) -> list[str]:
     return lines
 
 
-def run(suite: Suite) -> tuple[str, str]:
-    """Run one suite; what is told of it, and what was wrong, if anything."""
+def judge(status: int, report: Path) -> tuple[str, str]:
+    """A suite's state, and the words for it, from pytest's exit status and JUnit report."""
+    cases = list(ET.parse(report).iter("testcase")) if report.exists() else []
+    # JUnit files expected failures under "skipped", too, although they ran.
+    skips = [skip for case in cases for skip in case.iter("skipped") if skip.get("type") != "pytest.xfail"]
+    # Where every module skips itself on import, pytest says that it collected nothing.
+    if skips and len(skips) == len(cases) and status in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
+        return "skipped", f"skipped: {'; '.join(dict.fromkeys(map(_reason, skips)))}"
+    if status:
+        return "failed", f"failed ({status})"
+    return "ok", f"ok, {len(skips)} of {len(cases)} tests skipped" if skips else "ok"
+
+
+def _reason(skip: ET.Element) -> str:
+    reason = skip.get("message", "")
+    if reason == "collection skipped":
+        reason = (skip.text or "").partition("Skipped: ")[2].removesuffix(")")[:-1]
+    return " ".join(reason.split())
+
+
+def run(suite: Suite) -> Result:
+    """Run one suite."""
     report = REPORTS / f"{suite.name}.xml"
     report.unlink(missing_ok=True)
-    command = [sys.executable, "-m", "pytest", "-q", f"tests/{suite.name}", f"--junitxml={report}", *suite.options]
-    begin = time.monotonic()
+    command = [sys.executable, "-m", "pytest", "-q", *targets(suite), f"--junitxml={report}", *suite.options]
+    begin, cpu_before = time.monotonic(), _cpu_s()
     # Hundreds of sidecars start in these tests: each would compile everything where Python may not keep it.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
     try:
-        status = subprocess.run(
-            command, cwd=ROOT, env=environment, timeout=suite.budget_s * HANGS, check=False
-        ).returncode
-        wrong = f"failed ({status})" if status else ""
+        done = subprocess.run(command, cwd=ROOT, env=environment, timeout=suite.budget_s * HANGS, check=False)
+        state, words = judge(done.returncode, report)
     except subprocess.TimeoutExpired:
-        wrong = "stopped: it hangs"
+        state, words = "failed", "stopped: it hangs"
     seconds = time.monotonic() - begin
-    verdict = wrong or ("ok" if seconds <= suite.budget_s else "ok, but OVER ITS BUDGET")
-    return f"{seconds:6.1f} s of {suite.budget_s} s  {verdict}", wrong
+    if state == "ok" and seconds > suite.budget_s:
+        words += ", but OVER ITS BUDGET"
+    cost = f"{seconds:6.1f} s of {suite.budget_s:3} s, CPU {_cpu_s() - cpu_before:4.0f} s"
+    return Result(state, f"{suite.name:<14}{cost}  {words}")
+
+
+def _cpu_s() -> float:
+    """CPU time of the child processes that have ended: unlike elapsed time, it says the same on a busy machine."""
+    times = os.times()
+    return times.children_user + times.children_system
 
 
 if __name__ == "__main__":

@@ -15,7 +15,6 @@ from sidecar.cli import COMMANDS, build
 from sidecar.config import OPTIONS
 from tests.architecture import options_table
 from tests.architecture.sources import ROOT
-from tests.suites import SUITES
 
 GUIDES = ("README.md", *(f"docs/{name}.md" for name in ("agents", "chaos", "hosts", "operations", "push")))
 TEXT = "\n".join((ROOT / name).read_text(encoding="utf-8") for name in GUIDES)
@@ -107,8 +106,3 @@ def test_every_decision_is_listed() -> None:
     assert pages
     assert [page[:4] for page in pages] == [f"{number:04}" for number in range(1, len(pages) + 1)]
     assert all(f"({page})" in index for page in pages)
-
-
-def test_every_directory_of_tests_is_a_suite() -> None:
-    folders = {path.name for path in (ROOT / "tests").iterdir() if path.is_dir() and any(path.rglob("test_*.py"))}
-    assert folders <= {suite.name for suite in SUITES}

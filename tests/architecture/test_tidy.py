@@ -19,7 +19,7 @@ def test_nothing_refers_to_machines_that_built_it() -> None:
     texts = [(source.name, source.text) for source in EVERYTHING]
     texts += [
         (str(path.relative_to(ROOT)), path.read_text(encoding="utf-8"))
-        for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "Makefile", ROOT / ".ci" / "run")
+        for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "Makefile", *ROOT.glob(".ci/*"))
     ]
     assert not [name for name, text in texts if paths.search(text)]
 

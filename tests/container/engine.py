@@ -1,9 +1,7 @@
 """The container engine of this machine, if there is one, and the project's containers in it.
 
-Docker with its compose plugin, or podman with buildah and podman-compose; where ``SHARED_TOOLS`` has the script
-``container-engine``, its podman-compose and (in CI) its way to install all of it. This file must not know what a
-walk wants to see. The failures it prevents: a test that calls an image built from other sources its own, and
-containers or volumes that outlive the test.
+The engine is Docker with its compose plugin, or podman with buildah (``.ci/setup`` installs them). Images are
+always built from the working tree, and containers and volumes are removed after the tests.
 """
 
 from __future__ import annotations
@@ -13,14 +11,18 @@ import os
 import select
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tests.overlay import overlay
+
 ROOT = Path(__file__).resolve().parents[2]
-SCRIPT = Path(os.environ.get("SHARED_TOOLS", ROOT.parent / "shared" / "tools")) / "container-engine"
-BASES = ("python:3.13-slim", "docker.io/library/python:3.13-slim", "docker.io/library/python:3.11-slim")
+COMPOSE = Path(__file__).with_name("podman_compose.txt")
+#: The Dockerfile's default, and the image that .ci/setup makes without a registry.
+BASES = ("python:3.13-slim", "dhp-python-base")
 IMAGES = {"sidecar": "dhp-sidecar-under-test", "examples": "dhp-sidecar-examples-under-test"}
 PROBE = ("python", "-m", "sidecar.ops.probe", "http://127.0.0.1:8472/readyz")
 PROFILES = ("--profile", "client", "--profile", "shared")
@@ -102,22 +104,9 @@ def find() -> Engine:
     """
     if shutil.which("docker") and _works("docker", "info") and _works("docker", "compose", "version"):
         return Engine("docker", ["docker", "compose"])
-    ci = os.environ.get("CI") == "true" and os.geteuid() == 0
-    scripted = ["bash", str(SCRIPT), "compose"]
-    complete = shutil.which("podman") and shutil.which("buildah") and _works(*scripted, "version")
-    if ci and SCRIPT.exists() and not complete:
-        done = subprocess.run(["bash", str(SCRIPT), "setup"], capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise NoEngine(f"{SCRIPT.name} setup: {done.stderr[-400:]}")
     if not (shutil.which("podman") and shutil.which("buildah")):
-        raise NoEngine("neither a Docker daemon nor podman with buildah is here")
-    if _works(*scripted, "version"):
-        compose = scripted
-    elif shutil.which("podman-compose"):
-        compose = ["podman-compose"]
-    else:
-        raise NoEngine("podman is here, podman-compose is not")
-    engine = Engine("podman", compose)
+        raise NoEngine("neither a Docker daemon nor podman with buildah is here; .ci/setup installs podman")
+    engine = Engine("podman", ["env", f"PYTHONPATH={overlay(COMPOSE)}", sys.executable, "-m", "podman_compose"])
     tried = subprocess.run(
         ["podman", "run", "--rm", "--network", "none", engine.base(), "true"],
         capture_output=True, text=True, timeout=120, check=False,

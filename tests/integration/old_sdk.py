@@ -11,14 +11,11 @@ import os
 import subprocess
 import sys
 import tempfile
-from contextlib import suppress
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-import pytest
-
-from tests.integration.processes import ROOT, wait_for
+from tests.integration.processes import wait_for
+from tests.overlay import overlay, python_path
 
 HERE = Path(__file__).parent
 REQUIREMENTS = HERE / "old_sdk.txt"
@@ -29,34 +26,12 @@ ASKED = ("JSONRPC", "HTTP+JSON")
 
 def environment() -> dict[str, str]:
     """Variables for a process that is to find the old SDK. Skips the test where it cannot be had."""
-    return {**os.environ, "PYTHONPATH": f"{packages()}{os.pathsep}{ROOT}"}
+    return {**os.environ, "PYTHONPATH": python_path(REQUIREMENTS)}
 
 
 def packages() -> Path:
     """Where the old SDK is, with what nobody else here needs. Skips the test where it cannot be had."""
-    found = Path(sys.prefix) / f"old-sdk-{sha256(REQUIREMENTS.read_bytes()).hexdigest()[:12]}"
-    if not found.exists():
-        with tempfile.TemporaryDirectory(dir=sys.prefix) as made:
-            command = [
-                "-m",
-                "pip",
-                "-q",
-                "--disable-pip-version-check",
-                "install",
-                "--no-deps",
-                "--require-hashes",
-            ]
-            done = subprocess.run(
-                [sys.executable, *command, "--target", f"{made}/lib", "-r", str(REQUIREMENTS)],
-                capture_output=True,
-                text=True,
-                check=False,
-            )
-            if done.returncode:
-                pytest.skip(f"the A2A SDK of 0.3 cannot be installed here: {done.stderr[-500:]}")
-            with suppress(OSError):  # another process of the tests was faster
-                Path(made, "lib").rename(found)
-    return found
+    return overlay(REQUIREMENTS)
 
 
 class OldClient:

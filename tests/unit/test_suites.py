@@ -1,12 +1,16 @@
-"""The end of a run of all suites says why it failed."""
+"""CI runs every test once, and the summary says what failed and what was skipped."""
 
 from __future__ import annotations
 
+import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-from tests.suites import failures
+import pytest
+
+from tests.suites import ROOT, SUITES, Result, failures, headline, judge, select, targets
 
 
 def test_a_failure_is_told_again_with_its_place_and_its_error(tmp_path: Path) -> None:
@@ -18,3 +22,83 @@ def test_a_failure_is_told_again_with_its_place_and_its_error(tmp_path: Path) ->
     told = "\n".join(failures(report))
     assert all(words in told for words in ("test_two::test_bad", "OSError: no disk", "test_two.py:2"))
     assert "test_good" not in told
+
+
+PASSES = "def test_passes(): pass\n"
+FAILS = "def test_fails(): assert False\n"
+SKIPS = "def test_skips(): pytest.skip('no engine')\n"
+XFAILS = "@pytest.mark.xfail\ndef test_known(): assert False\n"
+
+
+@pytest.mark.parametrize(
+    ("source", "state", "words"),
+    [
+        (PASSES + XFAILS, "ok", "ok"),
+        (PASSES + SKIPS, "ok", "ok, 1 of 2 tests skipped"),
+        (SKIPS + SKIPS.replace("skips", "skips_too"), "skipped", "skipped: no engine"),
+        ("pytest.skip('no spin', allow_module_level=True)", "skipped", "skipped: no spin"),
+        (FAILS + SKIPS, "failed", "failed (1)"),
+        ("", "failed", "failed (5)"),
+    ],
+)
+def test_a_suite_is_ok_only_if_tests_ran(tmp_path, source, state, words):
+    (tmp_path / "test_some.py").write_text(f"import pytest\n{source}")
+    report = tmp_path / "report.xml"
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", f"--junitxml={report}"]
+    status = subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).returncode
+    assert judge(status, report) == (state, words)
+
+
+def test_the_headline_names_failures_first_and_does_not_count_a_skip_as_ok():
+    results = {"unit": Result("ok", ""), "container": Result("skipped", ""), "hosts": Result("failed", "")}
+    assert headline(results) == "failed: hosts; skipped: container; ok: unit"
+
+
+def files_run_by(*make_targets):
+    """The test files that these targets of the Makefile give to pytest, repeats included."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "ARGS"))}
+    commands = subprocess.check_output(["make", "-n", *make_targets], cwd=ROOT, env=environment, text=True)
+    files = []
+    for line in commands.splitlines():
+        _, runner, arguments = line.partition("tests/suites.py")
+        for suite in select(arguments.split()) if runner else ():
+            ignored = {ROOT / each.removeprefix("--ignore=") for each in targets(suite) if each.startswith("--")}
+            for path in (ROOT / each for each in targets(suite) if not each.startswith("--")):
+                files += {path} if path.is_file() else set(path.rglob("test_*.py")) - ignored
+    return sorted(files)
+
+
+def run_ci(tmp_path, failing=""):
+    """Run .ci/run with a make that only records its target, and fails for one; the result and the targets."""
+    (tmp_path / ".ci").mkdir()
+    shutil.copy(ROOT / ".ci" / "run", tmp_path / ".ci")
+    (tmp_path / ".ci" / "setup").touch()
+    make = tmp_path / "make"
+    make.write_text(f'#!/bin/sh\necho "$*" >> made\n[ "$*" != "{failing}" ] || {{ echo "failed: $*"; exit 2; }}\n')
+    make.chmod(0o755)
+    environment = {**os.environ, "PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}"}
+    command = ["bash", tmp_path / ".ci" / "run"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    return done, (tmp_path / "made").read_text().splitlines()
+
+
+def test_ci_runs_lint_then_make_test_and_every_test_file_exactly_once(tmp_path):
+    done, made = run_ci(tmp_path)
+    assert (done.returncode, made[:2]) == (0, ["lint", "test"])
+    assert files_run_by(*made) == sorted((ROOT / "tests").rglob("test_*.py"))
+
+
+@pytest.mark.parametrize("target", ["test-all", "check"])
+def test_a_full_run_has_every_test_file_exactly_once(target):
+    assert files_run_by(target) == sorted((ROOT / "tests").rglob("test_*.py"))
+
+
+def test_no_suite_filters_its_tests():
+    assert not [each for suite in SUITES for each in suite.options if each.startswith(("-k", "-m", "--deselect"))]
+
+
+@pytest.mark.parametrize(("failing", "steps"), [("lint", 1), ("test", 3), ("test-rest", 3)])
+def test_ci_fails_with_any_step_and_goes_on_after_failed_tests(tmp_path, failing, steps):
+    done, made = run_ci(tmp_path, failing)
+    assert (done.returncode, len(made)) == (2, steps)
+    assert done.stdout.endswith(f"failed: {failing}\n")
