@@ -1,0 +1,61 @@
+"""A LangGraph agent behind an a2a-sdk executor: one thread per context, fixed progress messages, one artifact."""
+
+import sys
+
+import uvicorn
+from a2a.helpers import new_task_from_user_message
+from a2a.server.agent_execution import AgentExecutor
+from a2a.server.request_handlers import DefaultRequestHandler
+from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes
+from a2a.server.tasks import InMemoryTaskStore, TaskUpdater
+from a2a.types import AgentCapabilities, AgentCard, AgentInterface, Part, TaskState
+from langchain.agents import create_agent
+from langchain_openai import ChatOpenAI
+from langgraph.checkpoint.memory import MemorySaver
+from starlette.applications import Starlette
+from tools import lookup, send_invoice
+
+graph = create_agent(
+    ChatOpenAI(model="gpt-4o"),
+    [lookup, send_invoice],
+    system_prompt="You write reports.",
+    checkpointer=MemorySaver(),
+)
+
+
+class Executor(AgentExecutor):
+    async def execute(self, context, event_queue):
+        task = context.current_task
+        if not task:
+            task = new_task_from_user_message(context.message)
+            await event_queue.enqueue_event(task)
+        updater = TaskUpdater(event_queue, task.id, task.context_id)
+        question = {"messages": [("user", context.get_user_input())]}
+        config = {"configurable": {"thread_id": task.context_id}}
+        async for state in graph.astream(question, config, stream_mode="values"):
+            last = state["messages"][-1]
+            if last.type == "tool" or getattr(last, "tool_calls", None):
+                note = Part(text="Processing..." if last.type == "tool" else "Looking up...")
+                await updater.update_status(TaskState.TASK_STATE_WORKING, updater.new_agent_message([note]))
+        await updater.add_artifact([Part(text=last.content)], name="result")
+        await updater.complete()
+
+    async def cancel(self, context, event_queue):
+        await TaskUpdater(event_queue, context.task_id, context.context_id).cancel()
+
+
+port = int(sys.argv[1])
+card = AgentCard(
+    name="reporter",
+    description="Writes reports.",
+    version="1.0.0",
+    default_input_modes=["text"],
+    default_output_modes=["text"],
+    capabilities=AgentCapabilities(streaming=True),
+    supported_interfaces=[
+        AgentInterface(url=f"http://127.0.0.1:{port}/", protocol_binding="JSONRPC", protocol_version="1.0")
+    ],
+)
+handler = DefaultRequestHandler(agent_executor=Executor(), task_store=InMemoryTaskStore(), agent_card=card)
+app = Starlette(routes=[*create_agent_card_routes(card), *create_jsonrpc_routes(handler, "/")])
+uvicorn.run(app, host="127.0.0.1", port=port)

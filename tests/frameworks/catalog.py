@@ -1,0 +1,130 @@
+"""The agents and clients under test."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+HERE = Path(__file__).parent
+AGENTS = HERE / "agents"
+
+NO_TELEMETRY = {
+    "DO_NOT_TRACK": "1",
+    "AWS_EC2_METADATA_DISABLED": "true",
+    "NO_GCE_CHECK": "true",
+    "LANGGRAPH_CLI_NO_ANALYTICS": "1",
+    "LANGGRAPH_NO_VERSION_CHECK": "true",
+    "LANGSMITH_TRACING": "false",
+    "LITELLM_LOCAL_ANTHROPIC_BETA_HEADERS": "True",
+    "LITELLM_LOCAL_AUTOROUTER_PRESETS": "True",
+    "LITELLM_LOCAL_BLOG_POSTS": "True",
+    "LITELLM_LOCAL_MODEL_COST_MAP": "True",
+    "LITELLM_LOCAL_POLICY_TEMPLATES": "True",
+    "OTEL_LOGS_EXPORTER": "none",
+    "OTEL_METRICS_EXPORTER": "none",
+    "OTEL_TRACES_EXPORTER": "none",
+}
+
+_OPENAI = ("openai.resources.chat", "openai.lib.streaming.chat", "uvicorn")
+_LANGCHAIN = (*_OPENAI, "langchain.agents", "langchain_openai")
+PRELOADED = {
+    "adk": (
+        *_OPENAI,
+        "litellm",
+        "google.adk.a2a.utils.agent_to_a2a",
+        "google.adk.agents.remote_a2a_agent",
+        "google.adk.models.lite_llm",
+    ),
+    "pydantic_ai": (*_OPENAI, "fasta2a.client", "fasta2a.pydantic_ai", "pydantic_ai.models.openai"),
+    "strands": (*_OPENAI, "strands.agent.a2a_agent", "strands.models.openai", "strands.multiagent.a2a"),
+    "langgraph": (*_LANGCHAIN, "a2a.client", "a2a.server.request_handlers", "a2a.server.routes"),
+    # Not langgraph_api: it reads its settings when it is imported, and `langgraph dev` sets them first.
+    "langgraph_server": (*_LANGCHAIN, "langgraph_cli.cli", "grpc", "structlog"),
+    "ag2": (*_OPENAI, "ag2.a2a", "ag2.config.openai"),
+}
+"""By environment: the modules that are imported once, before its processes are forked."""
+
+
+@dataclass(frozen=True)
+class Framework:
+    """One way of serving an agent.
+
+    Attributes:
+        name: in test ids.
+        environment: the name of its pins.
+        arguments: for that environment's interpreter, with ``{port}`` to fill in.
+        clients: those of ``CLIENTS`` that work with this agent directly.
+        version: of A2A, as its endpoint speaks it.
+        base_path: what follows the host in the URL that clients and the sidecar are given.
+        remembers: whether the agent process keeps a context's earlier turns.
+    """
+
+    name: str
+    environment: str
+    arguments: tuple[str, ...]
+    clients: tuple[str, ...]
+    version: str = "1.0"
+    base_path: str = ""
+    remembers: bool = True
+
+
+def _script(name, *more):
+    return (str(AGENTS / name), "{port}", *more)
+
+
+ASSISTANT_ID = "a5e8c33d-afdb-5056-a3e3-fe06cfe3e267"
+"""LangGraph's server derives it from the graph's name, so it is the same in every process."""
+
+
+def _client(name):
+    return str(HERE / "clients" / f"{name}_client.py")
+
+
+_LANGGRAPH_DEV = (
+    *("-m", "langgraph_cli", "dev", "--config", str(AGENTS / "langgraph.json")),
+    *("--port", "{port}", "--no-browser", "--no-reload"),
+)
+
+FRAMEWORKS = (
+    Framework("adk", "adk", _script("adk_agent.py"), ("adk", "sdk")),
+    Framework("pydantic_ai", "pydantic_ai", _script("pydantic_ai_agent.py"), ("fasta2a", "fasta2a_stream")),
+    Framework("strands", "strands", _script("strands_agent.py"), ("strands", "adk", "sdk"), version="0.3"),
+    Framework(
+        "strands_chunks", "strands", _script("strands_agent.py", "--chunks"), ("strands", "sdk"), version="0.3"
+    ),
+    Framework("langgraph", "langgraph", _script("langgraph_agent.py"), ("adk", "sdk")),
+    Framework(
+        "langgraph_server", "langgraph_server", _LANGGRAPH_DEV, ("strands",), base_path=f"/a2a/{ASSISTANT_ID}"
+    ),
+    Framework("ag2", "ag2", _script("ag2_agent.py"), ("adk", "sdk"), remembers=False),
+)
+
+CLIENTS = {
+    "adk": ("adk", _client("adk")),
+    "strands": ("strands", _client("strands")),
+    "fasta2a": ("pydantic_ai", _client("fasta2a")),
+    "fasta2a_stream": ("pydantic_ai", _client("fasta2a"), "--stream"),
+    "sdk": ("langgraph", _client("sdk")),
+}
+"""By name: the environment, the script and its options."""
+
+
+def _case(framework, *more):
+    """With ``--dist loadgroup``, one xdist worker runs all tests of a framework."""
+    marks = pytest.mark.xdist_group(framework.name)
+    return pytest.param(framework, *more, id="-".join([framework.name, *more]), marks=marks)
+
+
+def frameworks(*names):
+    """Parametrize a test with the frameworks of these names, or with all."""
+    return pytest.mark.parametrize(
+        "framework", [_case(each) for each in FRAMEWORKS if each.name in names or not names]
+    )
+
+
+def frameworks_and_clients():
+    """Parametrize a test with each framework and each client that works with it directly."""
+    cases = [_case(each, client) for each in FRAMEWORKS for client in each.clients]
+    return pytest.mark.parametrize(("framework", "client"), cases)

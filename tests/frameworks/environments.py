@@ -1,0 +1,77 @@
+"""Builds and caches one virtual environment per framework, from the pins in ``pins/``.
+
+The environments are kept inside the one that runs the tests, under a name that includes a hash of their pins.
+After editing a ``pins/*.in``, resolve it again::
+
+    .venv/bin/python -m tests.frameworks.environments [NAME ...]
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+
+PINS = Path(__file__).parent / "pins"
+CACHE = Path(sys.prefix) / "frameworks"
+
+
+def python_of(name):
+    """The interpreter of an environment, built if need be. Skips the test if the package index is out of reach."""
+    pins = PINS / f"{name}.txt"
+    return _cached(pins, lambda target: _install_with_uv(pins, target)) / "bin" / "python"
+
+
+def _uv():
+    pins = PINS / "uv.txt"
+    pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
+    return _cached(pins, lambda target: _run(*pip, "install", "--target", target, "-r", pins)) / "bin" / "uv"
+
+
+def _install_with_uv(pins, target):
+    uv = _uv()
+    _run(uv, "venv", "--quiet", "--python", sys.executable, target)
+    _run(uv, "pip", "install", "--quiet", "--python", target, "--no-deps", "-r", pins)
+
+
+def _cached(pins, build):
+    """The directory for these pins. One process builds it while others wait; an interrupted build is redone."""
+    target = CACHE / f"{pins.stem}-{sha256(pins.read_bytes()).hexdigest()[:12]}"
+    CACHE.mkdir(exist_ok=True)
+    with (CACHE / f"{pins.stem}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (target / ".ready").exists():
+            for outdated in CACHE.glob(f"{pins.stem}-*"):
+                shutil.rmtree(outdated)
+            build(target)
+            (target / ".ready").touch()
+    return target
+
+
+def _run(*command):
+    environment = {"UV_SYSTEM_CERTS": "true", **os.environ}
+    if index := os.environ.get("PIP_INDEX_URL"):  # uv does not read pip's settings
+        environment.setdefault("UV_DEFAULT_INDEX", index)
+    done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
+    if done.returncode:
+        pytest.skip(f"cannot install {command[-1]}; is the package index reachable? {done.stderr[-500:]}")
+
+
+def resolve(names):
+    """Write the full pins of these environments, or of all, from their ``.in`` files."""
+    for source in [PINS / f"{name}.in" for name in names] or sorted(PINS.glob("*.in")):
+        options = ["--quiet", "--universal", "--python-version", "3.11", "--no-annotate"]
+        header = ["--custom-compile-command", "python -m tests.frameworks.environments"]
+        subprocess.run(
+            [_uv(), "pip", "compile", source, *options, *header, "-o", source.with_suffix(".txt")], check=True
+        )
+
+
+if __name__ == "__main__":
+    resolve(sys.argv[1:])

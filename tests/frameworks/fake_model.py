@@ -1,0 +1,195 @@
+"""A fake OpenAI chat-completions server on loopback, whose wording and ids differ at each call.
+
+A report takes six calls: five that each ask for a tool (the third sends an invoice), then the answer.
+Any other request takes one call, whose answer names the user if the conversation that the agent sent does.
+
+Every word carries its step and a tag of its call (``cedar_s5_9f2c01``). A test can therefore tell which call any
+fragment of text came from, and compare two runs by dropping the words and tags.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+import secrets
+import threading
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+REPORT = "write the report"
+TOOLS = ("lookup", "lookup", "send_invoice", "lookup", "lookup", None)
+"""The tool that each call of a report asks for."""
+
+WORD = re.compile(r"[a-z]+_s(?P<step>\d)_(?P<tag>[0-9a-f]{6})")
+VOCABULARY = (
+    "amber",
+    "basil",
+    "cedar",
+    "delta",
+    "ember",
+    "fjord",
+    "grove",
+    "heron",
+    "iris",
+    "jade",
+    "kelp",
+    "lotus",
+)
+WORDS_PER_CALL = 10
+WORDS_BEFORE_STALL = 2
+CALL_AT_70_PERCENT = 5
+"""Stalling in this call leaves 42 of a report's 60 words written."""
+SECONDS_PER_WORD = 0.005
+
+
+@dataclass
+class Call:
+    """One model call. ``agent`` is the API key that it came with: each agent process has its own."""
+
+    agent: str
+    step: int
+    tool: str | None
+    name: str | None = None
+    tag: str = field(default_factory=lambda: secrets.token_hex(3))
+    words: list[str] = field(init=False)
+
+    def __post_init__(self):
+        self.words = [f"{self.word()} " for _ in range(WORDS_PER_CALL)]
+        self.words[-1] = f"Your name is {self.name}." if self.name else f"{self.word()}."
+
+    def word(self):
+        return f"{random.choice(VOCABULARY)}_s{self.step}_{self.tag}"
+
+    @property
+    def text(self):
+        return "".join(self.words)
+
+
+class FakeModel(ThreadingHTTPServer):
+    """The server, running in a thread until ``close``.
+
+    Attributes:
+        calls: the model calls since the last ``reset``.
+        invoices: the side effects since then.
+        stalled: set once the call that ``stall_at`` chose has sent its first words.
+        outside: hosts that an agent tried to reach with this server as its proxy. All are refused.
+    """
+
+    request_queue_size = 64
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.outside = []
+        self.released = threading.Event()
+        self.reset()
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def reset(self):
+        """Forget all calls and invoices, and drop a stalled call."""
+        self.released.set()
+        self.calls, self.invoices = [], []
+        self.stalled, self.released = threading.Event(), threading.Event()
+        self.stalling = 0
+
+    def stall_at(self, number):
+        """Reset, and make call ``number`` (counted from 1) stop after its first words and never finish."""
+        self.reset()
+        self.stalling = number
+
+    def close(self):
+        self.released.set()
+        self.shutdown()
+        self.server_close()
+
+
+def _text(message):
+    content = message.get("content") or ""
+    return content if isinstance(content, str) else " ".join(part.get("text", "") for part in content)
+
+
+def _plan(agent, messages):
+    """The call that continues this conversation."""
+    asked = [index for index, message in enumerate(messages) if message["role"] == "user"]
+    if REPORT in _text(messages[asked[-1]]):
+        step = sum(1 for message in messages[asked[-1] :] if message.get("tool_calls"))
+        return Call(agent, step, TOOLS[step])
+    name = re.search(r"my name is (\w+)", " ".join(_text(messages[index]) for index in asked))
+    return Call(agent, 0, None, name[1] if name else "unknown")
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: FakeModel
+
+    def log_message(self, *arguments):
+        pass
+
+    def do_CONNECT(self):
+        self.server.outside.append(self.path)
+        self.send_error(403)
+
+    def do_POST(self):
+        with suppress(ConnectionError):  # the agent was killed
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            if self.path == "/invoices":
+                self.server.invoices.append(body.decode())
+                self._respond("text/plain", "sent")
+            elif self.path == "/v1/chat/completions":
+                self._complete(json.loads(body))
+            else:
+                self.send_error(404)
+
+    def _respond(self, media_type, text=None):
+        self.send_response(200)
+        self.send_header("Content-Type", media_type)
+        if text is not None:
+            self.send_header("Content-Length", str(len(text.encode())))
+        self.end_headers()
+        self.wfile.write((text or "").encode())
+
+    def _complete(self, request):
+        model, streaming = self.server, request.get("stream")
+        call = _plan(self.headers["Authorization"].removeprefix("Bearer "), request["messages"])
+        model.calls.append(call)
+        stalls, released = len(model.calls) == model.stalling, model.released
+        head = {"id": f"chatcmpl-{secrets.token_hex(12)}", "created": int(time.time()), "model": request["model"]}
+
+        def chunk(*choices, **more):
+            event = {**head, "object": "chat.completion.chunk", "choices": choices, **more}
+            self.wfile.write(f"data: {json.dumps(event)}\n\n".encode())
+
+        def delta(content, finish=None):
+            chunk({"index": 0, "delta": content, "finish_reason": finish})
+
+        if streaming:
+            self._respond("text/event-stream")
+            delta({"role": "assistant", "content": ""})
+        for index, word in enumerate(call.words):
+            if stalls and index == WORDS_BEFORE_STALL:
+                model.stalled.set()
+                released.wait()
+                return
+            time.sleep(SECONDS_PER_WORD)
+            if streaming:
+                delta({"content": word})
+
+        function = {"name": call.tool, "arguments": json.dumps({"text": call.word()})}
+        tool_call = {"id": f"call_{secrets.token_hex(12)}", "type": "function", "function": function}
+        finish = "tool_calls" if call.tool else "stop"
+        usage = {"prompt_tokens": 100, "completion_tokens": WORDS_PER_CALL, "total_tokens": 100 + WORDS_PER_CALL}
+        if streaming:
+            if call.tool:
+                delta({"tool_calls": [{"index": 0, **tool_call}]})
+            delta({}, finish)
+            chunk(usage=usage)
+            self.wfile.write(b"data: [DONE]\n\n")
+        else:
+            message = {"role": "assistant", "content": call.text} | (
+                {"tool_calls": [tool_call]} if call.tool else {}
+            )
+            choices = [{"index": 0, "message": message, "finish_reason": finish}]
+            answer = {**head, "object": "chat.completion", "choices": choices, "usage": usage}
+            self._respond("application/json", json.dumps(answer))

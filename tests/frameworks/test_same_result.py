@@ -1,0 +1,46 @@
+"""A client gets through the sidecar what it gets directly, and the agent does the same work."""
+
+from bridge.a2a.extension import URI
+from tests.frameworks.catalog import frameworks
+from tests.frameworks.fake_model import REPORT, TOOLS
+from tests.frameworks.wire import answer, normal, state
+
+
+def content(task):
+    """What the agent made of a task, in normal form."""
+    metadata = {key: value for key, value in task.get("metadata", {}).items() if not key.startswith(URI)}
+    return normal(
+        {member: task.get(member) for member in ("status", "artifacts", "history")} | {"metadata": metadata}
+    )
+
+
+async def both_ways(deployment, mode):
+    """The same request directly and through the sidecar. Each must cost one run."""
+    turns = []
+    for url in (deployment.direct, deployment.proxied):
+        deployment.model.reset()
+        turns.append(turn := await deployment.converse(url, mode, REPORT))
+        assert state(turn.result) == "completed", turn.result["status"]
+        assert deployment.model.calls[-1].text in answer(turn.result)
+        assert (len(deployment.model.calls), len(deployment.model.invoices)) == (len(TOOLS), 1)
+    return turns
+
+
+@frameworks()
+async def test_a_blocking_call_returns_the_same_task(deployment):
+    direct, proxied = await both_ways(deployment, "send")
+    assert content(proxied.result) == content(direct.result)
+
+
+@frameworks()
+async def test_a_stream_carries_the_same_events(deployment):
+    direct, proxied = await both_ways(deployment, "stream")
+    # fasta2a marks an artifact's first chunk as appended, which SDK clients refuse: the sidecar corrects that.
+    next(body for kind, body in direct.events if kind == "artifactUpdate").pop("append", None)
+    assert normal(proxied.events) == normal(direct.events)
+
+
+@frameworks()
+async def test_the_task_read_after_a_stream_is_the_same(deployment):
+    direct, proxied = await both_ways(deployment, "stream")
+    assert content(proxied.stored) == content(direct.stored)
