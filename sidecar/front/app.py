@@ -14,6 +14,7 @@ from sidecar.front.asgi import Receive, Scope, Send, header, problem
 from sidecar.front.attend import Attendance, while_there
 from sidecar.front.bypass import BypassGate
 from sidecar.front.card import CardDesk
+from sidecar.front.fasta2a import Fasta2aRpc
 from sidecar.front.grpc.port import GrpcPort
 from sidecar.front.legacy import LegacyRest
 from sidecar.front.operations import Operations
@@ -47,7 +48,8 @@ class Front:
         self._origins = Origins(agent)
         answers = Answers(self._operations, self._attendance, settings, observer)
         self._bypass = BypassGate(tasks, agent, settings.request_bytes_max)
-        self._rpc = JsonRpc(answers, settings, observer, self._desk)
+        fasta2a = Fasta2aRpc(self._operations, answers, observer, self._desk)
+        self._rpc = JsonRpc(answers, settings, observer, self._desk, fasta2a)
         self._rest = Rest(answers, settings, observer, self._desk)
         self.grpc = GrpcPort(self._operations, self._attendance, self._desk, settings, observer)
         self._legacy_rest = LegacyRest(answers, settings, observer, self._desk)

@@ -101,6 +101,16 @@ class Operations:
             return self
         return Operations(self._tasks.past, kept=False)
 
+    async def journalled(self, task_id: str, caller: Caller) -> bool:
+        """Whether a journal has this task. Unlike ``get``, it does not adopt a task from the agent."""
+        try:
+            await self._tasks.get(task_id, caller, 0)
+        except A2AFault as fault:
+            if fault.name != "TaskNotFound":
+                raise
+            return False
+        return True
+
     async def get(self, call: Call) -> bytes:
         """GetTask (§3.1.3): Task."""
         task_id = check.required(call.params, "id")

@@ -18,6 +18,7 @@ from sidecar.front.asgi import JSON, BodyTooLarge, ClientGone, Receive, Scope, S
 from sidecar.front.calls import call_of, caller_of, check_version
 from sidecar.front.card import CardDesk
 from sidecar.front.errors import too_large, unusable
+from sidecar.front.fasta2a import Fasta2aRpc
 from sidecar.front.settings import FrontSettings
 from sidecar.ports import Observer
 from sidecar.records import Json
@@ -31,13 +32,17 @@ class JsonRpc:
         settings: limits.
         observer: counts and times.
         desk: for GetExtendedAgentCard.
+        fasta2a: answers the requests of that library's client.
     """
 
-    def __init__(self, answers: Answers, settings: FrontSettings, observer: Observer, desk: CardDesk) -> None:
+    def __init__(
+        self, answers: Answers, settings: FrontSettings, observer: Observer, desk: CardDesk, fasta2a: Fasta2aRpc
+    ) -> None:
         self._answers = answers
         self._bytes_max = settings.request_bytes_max
         self._observer = observer
         self._desk = desk
+        self._fasta2a = fasta2a
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one POST."""
@@ -53,6 +58,8 @@ class JsonRpc:
         except jsonrpc.NotARequest as wrong:
             self._observer.count("front.requests", method="none")
             await respond(send, 200, jsonrpc.failure(wrong.id, wrong.fault))
+            return
+        if request.method in METHODS and await self._fasta2a.answered(request, len(body), scope, receive, send):
             return
         name = METHODS.get(request.method, "") if "JSONRPC" in self._desk.legacy else ""
         version, operation = (V03 if name else V10), OPERATIONS.get(name or request.method)
