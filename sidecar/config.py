@@ -293,7 +293,7 @@ def _checked(config: Config) -> Config:
         raise ConfigError("--peers and --pair are both given", "three hosts or more need --peers, two need --pair")
     if config.pair and (count := len(config.peer_urls)) != 2:
         raise ConfigError(f"--pair names {count} addresses", "name both hosts' peer ports; three need --peers")
-    if config.peer_urls and max(config.front.request_bytes_max, config.agent.event_bytes_max) > PEERS_TAKE_BYTES:
-        text = f"front.request_bytes_max and agent.event_bytes_max: peers take {PEERS_TAKE_BYTES:,} bytes at once"
-        raise ConfigError(text, "give neither more than 64MiB")
+    if config.peer_urls and config.front.request_bytes_max > PEERS_TAKE_BYTES:
+        text = f"front.request_bytes_max: peers take {PEERS_TAKE_BYTES:,} bytes of one request"
+        raise ConfigError(text, "give no more than 64MiB")
     return config

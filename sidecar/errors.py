@@ -284,6 +284,10 @@ class AgentBusy(AgentError):
         return 0.0 if self.response is None else self.response.retry_after_s
 
 
+class AgentTooLarge(AgentError):
+    """The agent's answer is above the size limits; asking again does not help."""
+
+
 class AgentTimeout(AgentError):
     """The agent does not answer."""
 

@@ -51,6 +51,7 @@ from sidecar.runtime.storewatch import StoreWatch
 from sidecar.runtime.supervisor import Supervisor
 from sidecar.runtime.tasks import RuntimeTasks
 from sidecar.signing import signatures_of
+from sidecar.sizes import answer_bytes_max
 from sidecar.store import Session, Store
 
 log = logging.getLogger(__name__)
@@ -114,6 +115,7 @@ class Sidecar:
             connect_timeout_s=config.agent.connect_timeout_s,
             probe_timeout_s=config.agent.probe_timeout_s,
             event_bytes_max=config.agent.event_bytes_max,
+            answer_bytes_max=answer_bytes_max(config.journal.task_bytes_max, config.front.request_bytes_max),
             poll_max_s=config.agent.poll_interval_ms / 1000,
         )
         if config.gateway:

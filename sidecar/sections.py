@@ -13,7 +13,7 @@ from sidecar.options import option
 MIB = 1 << 20
 
 PEERS_TAKE_BYTES = 64 * MIB
-"""The largest request or event among peers: one message carries it and the row for reads (``peers.frames``)."""
+"""The largest request that sidecars with peers may be configured to accept."""
 
 # A table reads best as one.
 # fmt: off
@@ -32,7 +32,8 @@ class AgentOptions:
         less="slow but healthy runs are stopped", more="a stuck run is noticed later"
     )
     event_bytes_max: int = option(
-        16 * MIB, "largest single event taken from the agent; memory a stream <= 2 x this", unit="bytes",
+        256 * MIB, "largest streamed event taken from the agent; a whole Task may have journal.task_bytes_max "
+        "+ 2 x front.request_bytes_max instead, and neither more than 512MiB", unit="bytes",
         at_least=1024, less="large artifacts fail", more="one bad agent takes more memory"
     )
     connect_timeout_s: float = option(
@@ -198,7 +199,8 @@ class JournalOptions:
         more="disk: journals are as large as what agents said"
     )
     task_bytes_max: int = option(
-        256 * MIB, "largest output of one task, checkpoints apart; one that says more is stopped and fails",
+        256 * MIB, "largest output of one task, not counting checkpoints, the client's messages and output "
+        "that a later run has replaced; one that says more is stopped and fails",
         unit="bytes", at_least=1024, less="tasks with large results are stopped",
         more="an agent that never ends fills the disk"
     )

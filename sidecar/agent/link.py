@@ -26,7 +26,16 @@ from sidecar.agent.run import EndedRun
 from sidecar.agent.wire import AgentSettings, AgentWire, gauges
 from sidecar.agent.wording import CARD, RECEIVERS
 from sidecar.agent.wordings import wording_of
-from sidecar.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, RpcError
+from sidecar.deadlines import Deadlines
+from sidecar.errors import (
+    AgentBusy,
+    AgentError,
+    AgentRefuses,
+    AgentTimeout,
+    AgentTooLarge,
+    AgentUnavailable,
+    RpcError,
+)
 from sidecar.ports import AgentRun, EndKind, Gauge, Probe, RunEnd
 from sidecar.records import Json
 from sidecar.responses import TaskHeaders
@@ -67,6 +76,7 @@ class HttpAgentLink(AgentPresence):
         wire = AgentWire(Address.parse(url), settings, credentials)
         super().__init__(wire, on_ready=on_ready, on_lost=on_lost)
         self._settings = settings
+        self._deadlines = Deadlines(settings.call_timeout_s)
         self._bindings: dict[CardView, Binding] = {}
         self._grpc: Any = None  # the module, imported for an agent that has nothing else
 
@@ -270,6 +280,8 @@ class HttpAgentLink(AgentPresence):
             return None
         if answer.kind is EndKind.REFUSED:
             raise AgentUnavailable(f"{method}: the agent refuses connections: {answer.detail}")
+        if answer.kind is EndKind.TOO_LARGE:
+            raise AgentTooLarge(f"{method}: {answer.kind}: {answer.detail}")
         status = f" {answer.status}" if answer.status else ""
         kind = AgentRefuses if answer.refuses_caller else AgentBusy if answer.busy else AgentError
         raise kind(f"{method}: {answer.kind}{status}: {answer.detail}").with_response(answer.response)
@@ -280,9 +292,10 @@ class HttpAgentLink(AgentPresence):
         Raises:
             AgentTimeout: no answer in time.
         """
-        limit = self._settings.call_timeout_s
+        key = f"{method} {params.get('id', '')}"
+        limit = self._deadlines.seconds(key)
         try:
-            async with asyncio.timeout(limit):
+            async with self._deadlines.of(key):
                 binding = await self._binding(view)
                 return await binding.ask(method, _addressed(view, params), headers)
         except TimeoutError:

@@ -34,6 +34,7 @@ from sidecar.agent.wire import AgentWire
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 from sidecar.responses import AgentResponse, TaskHeaders
+from sidecar.sizes import SizeLimits
 
 RECONNECT_MS = 100
 _SERVICE = a2a_pb2.DESCRIPTOR.services_by_name["A2AService"]
@@ -67,7 +68,7 @@ class GrpcBinding:
         self._wire, self._view = wire, view
         self._target = wire.address.beside(view.interface.url)
         options = [
-            ("grpc.max_receive_message_length", wire.settings.event_bytes_max),
+            ("grpc.max_receive_message_length", wire.settings.answer_bytes_max),
             ("grpc.max_send_message_length", -1),
             ("grpc.enable_retries", 0),
             ("grpc.use_local_subchannel_pool", 1),
@@ -89,11 +90,11 @@ class GrpcBinding:
         try:
             return _json(await call)
         except grpc.aio.AioRpcError as error:
-            return end_of(error)
+            return _failure(error, self._wire.settings.sizes)
 
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> GrpcRun:
         """See ``Binding``."""
-        return GrpcRun(partial(self._begin, operation, params, headers), noticed)
+        return GrpcRun(partial(self._begin, operation, params, headers), self._wire.settings.sizes, noticed)
 
     async def reached(self) -> bool:
         """See ``Binding``. What fails once there is a connection, the agent may have seen."""
@@ -142,10 +143,12 @@ class GrpcRun(Run):
 
     Args:
         opening: begins the call and returns it, or how that failed.
+        sizes: bounds of its messages.
         noticed: told how it ended.
     """
 
-    def __init__(self, opening: Callable[[], Awaitable[Any]], noticed: Noticed) -> None:
+    def __init__(self, opening: Callable[[], Awaitable[Any]], sizes: SizeLimits, noticed: Noticed) -> None:
+        self._sizes = sizes
         self._call: Any = None
         super().__init__(self._opened(opening), noticed)
 
@@ -163,13 +166,16 @@ class GrpcRun(Run):
             return
         try:
             while (message := await self._next(self._call.read())) is not grpc.aio.EOF:
+                if message.ByteSize() > self._sizes.event and not message.HasField("task"):
+                    self._ended = RunEnd(EndKind.TOO_LARGE, self._sizes.event_excess)
+                    return
                 event = _json(message)
                 if isinstance(event, RunEnd) or not is_event(event):
                     self._ended = event if isinstance(event, RunEnd) else _NO_EVENT
                     return
                 yield [event]
         except grpc.aio.AioRpcError as error:
-            self._ended = end_of(error)
+            self._ended = _failure(error, self._sizes)
         else:
             self._ended = RunEnd(EndKind.CLEAN)
 
@@ -183,6 +189,11 @@ def _trusted() -> bytes | None:
     """The authorities that are trusted over HTTP, too; None leaves the library its own."""
     file = ssl.get_default_verify_paths().cafile
     return Path(file).read_bytes() if file else None
+
+
+def _failure(error: grpc.aio.AioRpcError, sizes: SizeLimits) -> RunEnd:
+    end = end_of(error)
+    return RunEnd(end.kind, sizes.task_excess) if end.kind is EndKind.TOO_LARGE else end
 
 
 def end_of(error: grpc.aio.AioRpcError) -> RunEnd:

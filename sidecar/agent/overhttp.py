@@ -42,7 +42,7 @@ class HttpBinding:
         except FAULTS as fault:
             return end_of(fault)
         try:
-            body = await read_body(response, self._wire.settings.event_bytes_max, self._wording.refusal)
+            body = await read_body(response, self._wire.settings.answer_bytes_max, self._wording.refusal)
             if isinstance(body, RunEnd):
                 return body
             others = {CARD: self._wording.card, RECEIVERS: self._wording.receivers}
@@ -54,7 +54,7 @@ class HttpBinding:
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> StreamRun:
         """See ``Binding``."""
         opening = self._send(operation, params, headers)
-        return StreamRun(opening, self._wording, self._wire.settings.event_bytes_max, noticed)
+        return StreamRun(opening, self._wording, self._wire.settings.sizes.least, noticed)
 
     async def reached(self) -> bool:
         """See ``Binding``: the card has come by the same way."""

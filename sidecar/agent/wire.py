@@ -25,9 +25,11 @@ from sidecar.agent.answers import FAULTS, decode, end_of, excerpt
 from sidecar.agent.card import Address, CardView
 from sidecar.agent.headers import query_for, request_headers, response_headers
 from sidecar.agent.wording import Request
+from sidecar.deadlines import arrived
 from sidecar.names import RememberingResolver
 from sidecar.ports import EndKind, Gauge, RunEnd
 from sidecar.responses import AgentResponse
+from sidecar.sizes import ANSWER_BYTES_CEILING, SizeLimits
 
 Refusal = Callable[[int, Any], RunEnd | None]
 """See ``Wording.refusal``."""
@@ -51,7 +53,7 @@ class AgentSettings:
         call_timeout_s: for the answer to GetTask and CancelTask.
         card_timeout_s: for the answer to a request for the card.
         probe_timeout_s: for any answer to a probe.
-        event_bytes_max: of one streamed event or one answer.
+        event_bytes_max, answer_bytes_max: see ``SizeLimits``.
         connections_max: of the pool, 0 for no limit. Each running stream needs one.
         keepalive_s: how long an idle connection is kept. Above the agent's own limit (5 s is common), requests
             meet connections that are being closed; near 0 each request connects anew.
@@ -65,6 +67,7 @@ class AgentSettings:
     card_timeout_s: float = 2.0
     probe_timeout_s: float = 1.0
     event_bytes_max: int = 16 * 2**20
+    answer_bytes_max: int = ANSWER_BYTES_CEILING
     connections_max: int = 0
     keepalive_s: float = 2.0
     retry_min_s: float = 0.05
@@ -72,6 +75,11 @@ class AgentSettings:
     watch_s: float = 5.0
     poll_min_s: float = 0.1
     poll_max_s: float = 1.0
+
+    @property
+    def sizes(self) -> SizeLimits:
+        """The bounds of events and of whole Tasks."""
+        return SizeLimits(self.event_bytes_max, self.answer_bytes_max)
 
 
 class Pool(aiohttp.TCPConnector):
@@ -210,7 +218,8 @@ async def read_body(response: aiohttp.ClientResponse, limit: int, refusal: Refus
         while chunk := await response.content.readany():
             body += chunk
             if len(body) > limit:
-                return RunEnd(EndKind.TOO_LARGE, f"an answer above {limit} bytes")
+                return RunEnd(EndKind.TOO_LARGE, SizeLimits(limit, limit).task_excess)
+            arrived(len(chunk))
     except FAULTS as fault:
         return end_of(fault)
     return bytes(body) if body else RunEnd(EndKind.MALFORMED, "the answer is empty")

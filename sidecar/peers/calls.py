@@ -31,6 +31,13 @@ UNANSWERED_BYTES_MAX = 48 << 20
 """And one more ask, however long: it would never find nothing else unanswered. Half of what the other side takes,
 so that its *busy* is the exception."""
 
+SLOWEST_BYTES_PER_S = 4 << 20
+"""A timeout is extended by the time that a peer this slow needs to store the ask, or to send large answers."""
+
+BULKY_GROWTH_MAX, BULKY_GROWTH_S = 8, 30.0
+"""A peer reads a large entry whole before it sends the first byte. So each timeout of an ask whose answer may
+be large doubles the timeout of such asks, up to this factor and for this long."""
+
 LOOK_S = 0.1
 
 
@@ -73,6 +80,8 @@ class Calls:
         self._subscriptions: dict[int, tuple[Kind[Any, Any], _Subscription]] = {}
         self._bytes = 0
         self._last_id = 0
+        self._part_bytes = 0
+        self._grown = 1, 0.0
         self._looking: asyncio.TimerHandle | None = None
         self._over = ""
 
@@ -90,11 +99,15 @@ class Calls:
         if len(self._pending) >= UNANSWERED_MAX or self._bytes >= UNANSWERED_BYTES_MAX:
             return failed(PeerUnavailable(f"{self._who} leaves too much unanswered"))
         self._last_id += 1
+        if kind.bulky:
+            timeout_s *= self._growth()
+        timeout_s += (size if kind.urgent else self._bytes + size) / SLOWEST_BYTES_PER_S
         pending = _Pending(kind, self._loop.create_future(), size, timeout_s)
         self._pending[self._last_id] = pending
         self._bytes += size
         self._channel.send(data, urgent=kind.urgent, sent=lambda: self._sent(pending))
         if self._looking is None:
+            self._part_bytes = self._channel.part_bytes
             self._looking = self._loop.call_later(LOOK_S, self._look)
         return pending.future
 
@@ -157,6 +170,10 @@ class Calls:
         self._pending.clear()
         self._subscriptions.clear()
 
+    def _growth(self) -> int:
+        factor, until = self._grown
+        return factor if self._loop.time() < until else 1
+
     def _sent(self, pending: _Pending) -> None:
         pending.due = self._loop.time() + pending.timeout_s
 
@@ -202,9 +219,16 @@ class Calls:
     def _look(self) -> None:
         self._looking = None
         now = self._loop.time()
+        if received := self._channel.part_bytes - self._part_bytes:
+            self._part_bytes += received
+            for pending in self._pending.values():
+                if pending.kind.bulky:  # its answer may be the large one, or queued behind it
+                    pending.due += received / SLOWEST_BYTES_PER_S
         for ask_id, pending in [each for each in self._pending.items() if each[1].due < now]:
             del self._pending[ask_id]
             self._bytes -= pending.size
+            if pending.kind.bulky:
+                self._grown = min(2 * self._growth(), BULKY_GROWTH_MAX), now + BULKY_GROWTH_S
             told = f"{self._who} does not answer {pending.kind.name} within {pending.timeout_s:g} s"
             fail(pending.future, PeerUnavailable(told))
         if self._pending:

@@ -78,6 +78,11 @@ class Channel:
         """How much waits to be sent."""
         return self._outbox.bytes_queued
 
+    @property
+    def part_bytes(self) -> int:
+        """How much of large messages has been received so far."""
+        return self._inbox.part_bytes
+
     def send(self, data: bytes, *, urgent: bool = False, sent: Callable[[], None] | None = None) -> None:
         """Queue a message; see ``Outbox.put``."""
         self._outbox.put(data, urgent=urgent, sent=sent)

@@ -17,6 +17,7 @@ from msgspec import Meta, Raw
 from msgspec.msgpack import Decoder, Encoder
 
 from sidecar.peers.packing import Malformed, Packed, Plain, Text, Whole, decoded
+from sidecar.sizes import ANSWER_BYTES_CEILING
 
 PART_BYTES = 64 << 10
 """Larger messages are cut. Smaller: less delay for what travels beside them on a slow line, and more overhead."""
@@ -27,8 +28,9 @@ FRAME_BYTES_MAX = 4 * PART_BYTES + (4 << 10)
 MESSAGES_MAX = 16384
 """Messages in one frame."""
 
-MESSAGE_BYTES_MAX = 160 << 20
-"""One message: the largest request (64 MiB), the row for reads that holds it too, and what is around them."""
+MESSAGE_BYTES_MAX = 2 * ANSWER_BYTES_CEILING + (96 << 20)
+"""One message. The largest begins the journal of an adopted task: it holds the first message, the whole Task and
+the row for reads."""
 
 PIECES_AHEAD = 4
 """What a subscription may be sent before its subscriber has taken any of it."""
@@ -198,12 +200,17 @@ class Outbox:
 
 
 class Inbox:
-    """Frames' payloads on their way to being messages."""
+    """Frames' payloads on their way to being messages.
+
+    Attributes:
+        part_bytes: received so far in parts, that is, of large messages.
+    """
 
     def __init__(self, message_bytes_max: int = MESSAGE_BYTES_MAX) -> None:
         self._max = message_bytes_max
         self._parts: list[bytes] = []
         self._size = 0
+        self.part_bytes = 0
 
     def messages(self, payload: bytes) -> list[Message]:
         """The messages that a frame completes, in order.
@@ -215,6 +222,7 @@ class Inbox:
         for each in decoded(_frame_decoder, payload):
             if isinstance(each, Part):
                 self._size += len(each.data)
+                self.part_bytes += len(each.data)
                 if self._size > self._max:
                     raise Malformed("too_large", f"a message of more than {self._max} bytes")
                 self._parts.append(each.data)

@@ -24,6 +24,7 @@ from bridge.journal import Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.placement import MEMBERS
 from bridge.states import State
+from sidecar.deadlines import Deadlines
 from sidecar.errors import AgentError, AgentTimeout, AgentUnavailable
 from sidecar.records import Caller, Json, ListQuery
 from sidecar.responses import QUERY
@@ -61,6 +62,7 @@ class Adoption:
         self._node, self._ownership = node, ownership
         self._absent: OrderedDict[_Asked, float] = OrderedDict()
         self._one_at_a_time = OneAtATime()
+        self._deadlines = Deadlines(ASK_S)
 
     async def adopt(self, task: str, caller: Caller, headers: Mapping[str, str]) -> bool:
         """Take a task in that the caller was told of by the agent itself.
@@ -99,11 +101,12 @@ class Adoption:
         until = now() + self._node.config.agent.absent_timeout_s
         while True:
             if link.ready:
+                limit = self._deadlines.seconds(task)
                 try:
-                    async with asyncio.timeout(ASK_S):
+                    async with self._deadlines.of(task):
                         return await link.get(task, headers, tenant=tenant)
                 except TimeoutError:
-                    text = f"the agent did not say within {ASK_S:g} s whether it has task {task}"
+                    text = f"the agent did not say within {limit:g} s whether it has task {task}"
                     raise AgentTimeout(text) from None
                 except AgentUnavailable:
                     pass  # it has just gone: it has not seen the question

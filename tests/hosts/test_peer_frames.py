@@ -75,7 +75,7 @@ BAD_FRAMES: dict[str, tuple[Rejection, Callable[[Sealer], list[bytes]], int]] = 
     ),
     "a message without end": (
         Rejection.TOO_LARGE,
-        lambda sealer: [sealer.seal(b"\x91" + frames._encode((7, True, b"x" * (250 << 10)))) for _ in range(660)],
+        lambda sealer: [sealer.seal(b"\x91" + frames._encode((7, True, b"x" * (250 << 10)))) for _ in range(20)],
         0,
     ),
     "a frame above the limit": (Rejection.TOO_LARGE, lambda sealer: [sealer.seal(b"x" * (1 << 20))], 0),
@@ -84,8 +84,9 @@ BAD_FRAMES: dict[str, tuple[Rejection, Callable[[Sealer], list[bytes]], int]] = 
 
 @pytest.mark.parametrize("what", BAD_FRAMES)
 async def test_a_frame_that_is_not_the_next_ends_the_connection(
-    what: str, caplog: pytest.LogCaptureFixture
+    what: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("sidecar.peers.channel.Inbox", lambda: frames.Inbox(4 << 20))
     code, made, done = BAD_FRAMES[what]
     async with port() as end, link(end.url) as other:
         async with raw(end) as peer:

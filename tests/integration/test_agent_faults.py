@@ -162,7 +162,7 @@ async def test_an_endless_plain_answer_is_bounded_too() -> None:
         while not exchange.writer.is_closing():
             await exchange.chunk(b" " * 2**16)
 
-    async with Linked(script, AgentSettings(event_bytes_max=2**20)) as (link, _):
+    async with Linked(script, AgentSettings(answer_bytes_max=2**20)) as (link, _):
         run = await link.start(PARAMS, {})
         await drain(run)
         assert run.end is not None

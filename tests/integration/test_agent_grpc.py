@@ -149,7 +149,7 @@ async def test_what_does_not_fit() -> None:
 
     port = free_port()
     async with serving(port, SubscribeToTask=stream):
-        asked = binding(port, event_bytes_max=4000)
+        asked = binding(port, answer_bytes_max=4000)
         for task, kind in (("big", EndKind.TOO_LARGE), ("odd", EndKind.MALFORMED)):
             run = asked.stream("SubscribeToTask", {"id": task}, {}, lambda _: None)
             assert await drain(run) == []

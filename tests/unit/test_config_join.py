@@ -21,9 +21,9 @@ def test_who_joins_has_no_vote() -> None:
     assert "--peer-port" in refusal({**joined, "peer_port": "8470"})
 
 
-@pytest.mark.parametrize("name", ["front.request_bytes_max", "agent.event_bytes_max"])
 @pytest.mark.parametrize("kind", ["peers", "pair", "join"])
-def test_what_no_peer_could_take_is_not_accepted_from_anybody(name: str, kind: str) -> None:
+def test_what_no_peer_could_take_is_not_accepted_from_anybody(kind: str) -> None:
+    name = "front.request_bytes_max"
     load({name: "65MiB"}, HOME)
     among = {kind: "http://127.0.0.1:1,http://127.0.0.1:2"}
     load({**among, name: "64MiB"}, HOME)

@@ -1,0 +1,73 @@
+"""How large a single answer or streamed event of an agent may be.
+
+A whole Task holds the task's output and repeats the client's messages, so its bound follows from the limits on
+those two. Every other event is also bounded by ``agent.event_bytes_max``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+ANSWER_BYTES_CEILING: Final = 512 << 20
+"""No option raises a bound above this: an answer may become one journal entry, and SQLite stores at most 1 GB."""
+
+_HEAD_BYTES: Final = 64 << 10
+# Members that only a Task has, in any version and binding. Quotes inside JSON strings are escaped: no match.
+_TASK: Final = re.compile(rb'"(?:task|history|artifacts)"\s*:\s*[\[{]|"kind"\s*:\s*"task"')
+
+
+def answer_bytes_max(task_bytes_max: int, request_bytes_max: int) -> int:
+    """Return the bound of a whole Task. The request counts twice because JSON may encode it at greater length."""
+    return min(task_bytes_max + 2 * request_bytes_max, ANSWER_BYTES_CEILING)
+
+
+@dataclass(frozen=True, slots=True)
+class SizeLimits:
+    """The two bounds, in bytes.
+
+    Attributes:
+        event: of a streamed event that is not a Task.
+        task: of a Task, and of any answer that is not streamed.
+    """
+
+    event: int
+    task: int
+
+    @property
+    def least(self) -> int:
+        """The size up to which anything is accepted."""
+        return min(self.event, self.task)
+
+    @property
+    def event_excess(self) -> str:
+        """Describes an event above its bound."""
+        return f"an event above {self.event} bytes (agent.event_bytes_max)"
+
+    @property
+    def task_excess(self) -> str:
+        """Describes a Task above its bound."""
+        origin = "journal.task_bytes_max + 2 x front.request_bytes_max, at most 512MiB"
+        return f"an answer above {self.task} bytes ({origin})"
+
+    def excess(self, size: int, pieces: Iterable[bytes | bytearray]) -> str:
+        """Describe the bound that a frame has passed; "" if it has passed none.
+
+        Args:
+            size: bytes of the frame so far; it need not be complete.
+            pieces: the frame, in order. Only its beginning is read, to tell a Task from other events.
+        """
+        if size > self.event and not _TASK.search(_head(pieces)):
+            return self.event_excess
+        return self.task_excess if size > self.task else ""
+
+
+def _head(pieces: Iterable[bytes | bytearray]) -> bytearray:
+    head = bytearray()
+    for piece in pieces:
+        head += piece[: _HEAD_BYTES - len(head)]
+        if len(head) == _HEAD_BYTES:
+            break
+    return head
