@@ -18,7 +18,7 @@ from typing import Any, NoReturn
 import sidecar
 from sidecar import failpoints
 from sidecar.config import OPTIONS, Config, load, ready_to_run
-from sidecar.console import Parser, duration, ended, positive
+from sidecar.console import Parser, duration, ended, positive, said
 from sidecar.errors import ConfigError
 from sidecar.flags import add
 from sidecar.ops.arguments import add_cluster
@@ -31,6 +31,7 @@ from sidecar.storm import arguments as chaos
 
 COMMANDS = (
     "run",
+    "doctor",
     "tasks",
     "show",
     "verify",
@@ -56,6 +57,9 @@ task, and lets another sidecar of the same group finish what a killed agent bega
 
 _EXAMPLES = """\
 examples:
+  dhp-sidecar doctor --agent http://127.0.0.1:9000
+      what a sidecar would make of this agent, and each problem with its fix
+
   dhp-sidecar run --agent http://127.0.0.1:9000
       clients call http://127.0.0.1:8470 instead of the agent; nothing else changes
 
@@ -74,8 +78,8 @@ examples:
   dhp-sidecar cluster force --lost b,c  go on without a majority: says first what that gives up
   dhp-sidecar chaos                     try to break it: kill hosts under load, and judge what clients saw
 
-exit codes: 0 fine, 1 something is wrong with a journal or a cluster, or a promise was broken, 2 usage or
-configuration, 3 the store, 4 no such task"""
+exit codes: 0 fine, 1 something is wrong with an agent, a journal or a cluster, or a promise was broken, 2 usage
+or configuration, 3 the store, 4 no such task"""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -123,6 +127,10 @@ def dispatch(arguments: Sequence[str], env: Mapping[str, str]) -> int:
         from sidecar.storm.command import carry_out  # noqa: PLC0415 - the SDK
 
         return carry_out(given, arguments[1:], colour=_colour(config))
+    if given.command == "doctor":
+        from sidecar import doctor  # noqa: PLC0415 - the HTTP client
+
+        return doctor.run(config, given.send, given.wait)
     if given.command == "run":
         failpoints.arm(env)
         return run(config)
@@ -204,6 +212,7 @@ def build() -> Parser:
     parser.add_argument("--version", action="store_true", help="print the release")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", parser_class=Parser)
     _run_parser(commands)
+    _doctor_parser(commands)
     listing = _reading(commands, "tasks", "list tasks, newest first")
     listing.add_argument("--limit", type=positive, default=50, metavar="N", help="how many (default: 50)")
     listing.add_argument("--state", default="", help="only those in this state (running, completed, working, ...)")
@@ -255,6 +264,23 @@ def _run_parser(commands: argparse._SubParsersAction[Parser]) -> None:
             add(parser, row)
 
 
+def _doctor_parser(commands: argparse._SubParsersAction[Parser]) -> None:
+    text = "report what a sidecar would make of an agent, and each problem with its fix"
+    parser = commands.add_parser(
+        "doctor", help=text, description=text, allow_abbrev=False,
+        epilog="exit codes: 0 a sidecar will work, 1 there is a problem, 2 usage or configuration",
+    )  # fmt: skip
+    for row in OPTIONS:
+        if row.flag and (row.name.startswith("agent.") or row.name in ("public_url", "group", "mode", "config")):
+            add(parser, row)
+    parser.add_argument(
+        "--send", metavar="TEXT", type=said, help="also send this message; the agent will act on it"
+    )
+    parser.add_argument(
+        "--wait", metavar="SECONDS", type=duration, default=120, help="for the answer to --send (default: 120)"
+    )
+
+
 def _reading(commands: argparse._SubParsersAction[Parser], name: str, text: str, *, json: bool = True) -> Parser:
     parser = commands.add_parser(name, help=text, description=text, allow_abbrev=False)
     for row in OPTIONS:
@@ -276,7 +302,7 @@ def _suggest(unknown: str) -> str:
     names = {row.flag or row.name: row for row in OPTIONS}
     extra = (
         "--json", "--limit", "--state", "--all", "--idle", "--untold", "--file", "--lost", "--yes", "--older-than",
-        "--help",
+        "--send", "--wait", "--help",
     )  # fmt: skip
     spelt = {
         candidate.lstrip("-").replace(".", "-").replace("_", "-"): candidate for candidate in (*names, *extra)

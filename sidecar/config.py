@@ -200,8 +200,11 @@ def ready_to_run(config: Config) -> Config:
         )
     if config.host in ("0.0.0.0", "::", "[::]") and not config.public_url:  # noqa: S104 - compared, not bound
         raise ConfigError(f"clients cannot call {config.host}", "give --public-url, the address that they use")
-    if urlsplit(config.agent.url).netloc == f"{config.host}:{config.port}":
-        raise ConfigError(f"{config.agent.url} is this sidecar's own address", "give the agent another port")
+    for url in (config.agent.url, config.agent.endpoint):
+        if urlsplit(url).netloc == f"{config.host}:{config.port}":
+            raise ConfigError(
+                f"{url.partition('?')[0]} is this sidecar's own address", "give the agent another port"
+            )
     config = replace(config, name=config.name or kept_name(config.store_path, config.port))
     return _ready_for_peers(config) if config.peer_urls else config
 
@@ -272,6 +275,8 @@ def kept_name(store: Path, port: int) -> str:
 
 def _checked(config: Config) -> Config:
     Allowed.of(config.push.allow)
+    if (config.agent.binding, config.agent.protocol_version) == ("GRPC", "0.3"):
+        raise ConfigError("the sidecar cannot call an agent by gRPC of A2A 0.3", "use another --agent-binding")
     if config.lease.margin_ms * 2 >= config.lease.ttl_ms:
         raise ConfigError(
             f"lease.margin_ms {config.lease.margin_ms} leaves nothing of lease.ttl_ms {config.lease.ttl_ms}",

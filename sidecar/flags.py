@@ -21,8 +21,10 @@ def add(parser: argparse.ArgumentParser, row: Option) -> None:
 
 
 def _metavar(row: Option) -> str:
-    if row.shape in ("url", "store"):
+    if row.shape in ("url", "agent", "store"):
         return "URL"
+    if row.shape == "endpoint":
+        return "PATH|URL"
     if row.expected.startswith("one of "):
         return row.expected.removeprefix("one of ").replace(", ", "|")
     return {"config": "FILE.toml", "host": "HOST"}.get(row.name, "PORT" if row.shape == "port" else "NAME")

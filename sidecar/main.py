@@ -51,7 +51,6 @@ from sidecar.runtime.storewatch import StoreWatch
 from sidecar.runtime.supervisor import Supervisor
 from sidecar.runtime.tasks import RuntimeTasks
 from sidecar.signing import signatures_of
-from sidecar.sizes import answer_bytes_max
 from sidecar.store import Session, Store
 
 log = logging.getLogger(__name__)
@@ -111,13 +110,7 @@ class Sidecar:
         store.sessions.on_death(self.node.kick.set)
 
     def _link(self, config: Config) -> HttpAgentLink | GroupLink:
-        settings = AgentSettings(
-            connect_timeout_s=config.agent.connect_timeout_s,
-            probe_timeout_s=config.agent.probe_timeout_s,
-            event_bytes_max=config.agent.event_bytes_max,
-            answer_bytes_max=answer_bytes_max(config.journal.task_bytes_max, config.front.request_bytes_max),
-            poll_max_s=config.agent.poll_interval_ms / 1000,
-        )
+        settings = AgentSettings.of(config)
         if config.gateway:
             return GroupLink(self._look_at_group, settings, self._agent_changed)
         changed = self._agent_changed
@@ -234,7 +227,7 @@ async def serve(config: Config) -> int:
     whom = f"group {config.group}" if config.group else "whatever group the store has"
     log.info(
         "sidecar %s serves %s for %s", config.name, config.public_url,
-        f"the agent at {config.agent.url}" if config.agent.url else f"{whom}, as a gateway",
+        f"the agent at {sidecar.link.endpoint}" if config.agent.url else f"{whom}, as a gateway",
         extra={"session": session.session, "port": port, "group": config.group or "found by itself",
                "control_port": control.getsockname()[1] if control else "off"},
     )  # fmt: skip

@@ -20,6 +20,11 @@ from sidecar.errors import ConfigError
 ENV_PREFIX = "DHP_SIDECAR_"
 _MARK = "option"
 _ADDRESS = "an address like http://127.0.0.1:9000, without credentials, query or fragment"
+_WITH_QUERY = {
+    "agent": "an address like http://127.0.0.1:9000 or the URL of a card, without credentials or fragment",
+    "endpoint": "a path like /a2a or an address like http://127.0.0.1:9001/a2a, without credentials or fragment",
+}
+_CREDENTIALS_IN_URL = re.compile(r"(?<=\?).+|[^/]+(?=@)", re.DOTALL)
 _HOST_AND_PORT = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[\w.-]+):\d{1,5}\Z")
 _SIZES = {"": 1, "B": 1, "KIB": 1 << 10, "MIB": 1 << 20, "GIB": 1 << 30}
 _SIZE = re.compile(r"(\d+)\s*([A-Za-z]*)\Z")
@@ -40,7 +45,8 @@ class Option:
         unit: ``ms``, ``s``, ``bytes`` or nothing.
         less, more: what a smaller and a larger value cost.
         flag: on the command line, or nothing.
-        shape: ``text``, ``url``, ``urls``, ``address``, ``port`` or ``store``: what the value must look like.
+        shape: ``text``, ``url``, ``urls``, ``agent``, ``endpoint``, ``address``, ``port`` or ``store``: what the
+            value must look like.
         at_least: the smallest number that makes sense.
         alias: a second, shorter name (``agent`` for ``agent.url``).
         shown: how help and docs write a default that is found out at run time.
@@ -86,6 +92,8 @@ class Option:
             return "one of " + ", ".join(get_args(self.type))
         if self.shape == "url":
             return _ADDRESS
+        if self.shape in _WITH_QUERY:
+            return _WITH_QUERY[self.shape]
         if self.shape == "urls":
             return f"{_ADDRESS}, or several with commas between them"
         if self.shape == "address":
@@ -201,6 +209,8 @@ def parse(row: Option, value: object, source: str) -> Any:
     except ValueError:
         hint = _KUBERNETES if str(value).startswith("tcp://") else ""
         shown = "what it is" if row.secret else repr(value)
+        if row.shape in _WITH_QUERY:
+            shown = repr(_CREDENTIALS_IN_URL.sub("…", str(value)))
         raise ConfigError(f"{source} is {shown}: expected {row.expected}", hint) from None
 
 
@@ -225,6 +235,8 @@ def _parse(row: Option, value: object) -> Any:
         raise ValueError
     if row.shape == "url":
         return _url(value)
+    if row.shape in _WITH_QUERY:
+        return _url_with_query(value, endpoint=row.shape == "endpoint")
     if row.shape == "urls":
         return ",".join(dict.fromkeys(_url(each.strip()) for each in value.split(",")))
     if row.shape == "address" and not _HOST_AND_PORT.match(value):
@@ -264,6 +276,16 @@ def _url(value: str) -> str:
         raise ValueError
     _ = parts.port  # raises ValueError where it is no number
     return value.rstrip("/")
+
+
+def _url_with_query(value: str, *, endpoint: bool) -> str:
+    """A URL that may have a query. An endpoint may be a path alone, and keeps its trailing slash."""
+    address, mark, query = value.partition("?")
+    if "#" in query or " " in query:
+        raise ValueError
+    is_path = endpoint and address.startswith("/") and not address.startswith("//")
+    checked = _url(f"http://agent{address}" if is_path else address)
+    return value if endpoint else checked + mark + query
 
 
 def _leaves(content: Mapping[str, Any], prefix: str = "") -> Iterable[tuple[str, Any]]:

@@ -24,8 +24,20 @@ class AgentOptions:
     """The agent beside this sidecar."""
 
     url: str = option(
-        "", "address of the agent beside this sidecar", flag="--agent", alias="agent", shape="url",
-        shown="required"
+        "", "address of the agent beside this sidecar, or the full URL of its card, query included",
+        flag="--agent", alias="agent", shape="agent", shown="required"
+    )
+    endpoint: str = option(
+        "", "path or URL of the agent's A2A endpoint, where its card names a wrong one or another server",
+        flag="--agent-endpoint", shape="endpoint", shown="the path in the card"
+    )
+    binding: Literal["auto", "JSONRPC", "HTTP+JSON", "GRPC"] = option(
+        "auto", "binding by which the agent is called; auto goes by its card and its answers",
+        flag="--agent-binding"
+    )
+    protocol_version: Literal["auto", "1.0", "0.3"] = option(
+        "auto", "A2A version in which the agent is called; auto goes by its card and its answers",
+        flag="--agent-protocol-version"
     )
     progress_limit_s: float = option(
         1800, "a run that answers probes but shows nothing for this long goes to review", unit="s", at_least=1,
@@ -63,8 +75,8 @@ class AgentOptions:
         "whenever the client is not there: after a takeover, or behind a gateway"
     )
     authorization_file: str = option(
-        "", "file with an Authorization header's value, read at each use, for requests about a task whose "
-        "client's own is not kept", flag="--agent-authorization-file", shown="none"
+        "", "file with an Authorization header's value, read at each use, for a card that needs credentials and "
+        "for requests about a task whose client's own is not kept", flag="--agent-authorization-file", shown="none"
     )
 
 

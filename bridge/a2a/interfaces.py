@@ -6,12 +6,14 @@ addresses in it, so that one of them leads past the sidecar.
 
 from __future__ import annotations
 
+import re
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 Json = dict[str, Any]
 
 URL_LENGTH_MAX = 4096
+_VERSION = re.compile(r"(?<![A-UW-Za-uw-z])(\d{1,9})(?:\.(\d{1,9}))?", re.ASCII)
 
 
 class Interface(NamedTuple):
@@ -79,6 +81,12 @@ def _text(value: Any) -> str:
 
 
 def minor(version: Any, default: str) -> str:
-    """``major.minor`` of a version, of the default where there is none."""
-    text = version if isinstance(version, str) and version else default
-    return ".".join(text.split(".")[:2])
+    """The ``major.minor`` that a version label means, or that of the default if it names none.
+
+    "1", "v1", 1 and "1.0.0-rc1" mean 1.0. Versions before 0.3 count as 0.3, the nearest that is spoken.
+    """
+    found = _VERSION.search(str(version)) if isinstance(version, str | int | float) else None
+    if found is None:
+        return default
+    major, second = int(found[1]), int(found[2] or 0)
+    return "0.3" if major == 0 and second < 3 else f"{major}.{second}"

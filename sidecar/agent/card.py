@@ -1,26 +1,29 @@
-"""The agent card, as far as an A2A client needs it.
+"""The agent's configured address, and the interface of its card that the sidecar calls.
 
-Lives here: where the card stands, which interface of it we speak, what it says the agent can do. The file must
-not fetch anything. It prevents talking to an address that is only right inside the agent's own container: of a
-card's URL the path counts, while scheme, host and port are those that the operator configured.
+Only the path of a card's URL is used. Scheme, host and port are those that the operator configured, because a
+card often names an address that is right only inside the agent's container, or only for outside clients.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import SplitResult, urlsplit
+from urllib.parse import SplitResult, quote, urlsplit
 
 from bridge.a2a.card import rewrite
 from bridge.a2a.dialect import V03, V10
 from bridge.a2a.extension import URI as DURABILITY
 from bridge.a2a.interfaces import Interface, interfaces
+from bridge.a2a.source import WELL_KNOWN, WELL_KNOWN_OLD, digest
 from bridge.jsontext import write
 from sidecar.errors import ConfigError
 from sidecar.records import Json
 
 _ANYWHERE = "http://sidecar.invalid"
-WELL_KNOWN = "/.well-known/agent-card.json"
+_URL_CHARACTERS = "%/:?@!$&'()*+,;=[]~"
+_QUERY = re.compile(r"""\?[^\s'"]+""")
 
 #: How an agent can be asked, as (binding, version); of what a card offers the first of these is used.
 ASKED: tuple[tuple[str, str], ...] = (
@@ -44,39 +47,86 @@ class Address:
     """Where the operator says that the agent is.
 
     Attributes:
-        origin: scheme, host and port, without a path.
-        prefix: path under which the agent lives, "" or "/…" without a trailing slash.
+        origin: scheme, host and port to which A2A requests go.
+        prefix: the path of ``--agent``, "" or "/…" without a trailing slash.
+        card_origin: where the card is; the same as ``origin`` unless ``--agent-endpoint`` names another.
+        query: of ``--agent``; it is sent with requests for the card, and may hold a key.
     """
 
     origin: str
     prefix: str
+    card_origin: str
+    query: str = field(default="", repr=False)
 
     @classmethod
-    def parse(cls, url: str) -> Address:
+    def parse(cls, url: str, endpoint: str = "") -> Address:
         """Read the configured agent URL.
+
+        Args:
+            url: of the agent or of its card.
+            endpoint: the path or URL of its A2A endpoint, if the operator gave one.
 
         Raises:
             ConfigError: it is not an http or https URL with a host.
         """
-        try:
-            parts = urlsplit(url)
-            port = parts.port
-        except ValueError as fault:
-            raise ConfigError(f"agent URL {url!r}: {fault}") from fault
-        if parts.scheme not in {"http", "https"} or not parts.hostname:
-            raise ConfigError(f"agent URL {url!r} is not usable", "write it as http://host:port")
-        host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
-        return cls(f"{parts.scheme}://{host}" + (f":{port}" if port else ""), parts.path.rstrip("/"))
+        origin, parts = _origin(url), urlsplit(url)
+        prefix, query = (quote(each, _URL_CHARACTERS) for each in (parts.path.rstrip("/"), parts.query))
+        return cls(_origin(endpoint) if "://" in endpoint.partition("?")[0] else origin, prefix, origin, query)
+
+    @property
+    def name(self) -> str:
+        """Identifies the agent in journals and logs. The query appears only as a digest."""
+        return self.origin + self.prefix + (f"?{digest(self.query)}" if self.query else "")
 
     def card_paths(self) -> list[str]:
-        """Where the card may be, the likeliest first: under the prefix, then at the origin (case 97)."""
-        return list(dict.fromkeys([self.prefix + WELL_KNOWN, WELL_KNOWN]))
+        """Where the card may be, the likeliest first: below the prefix, at the prefix itself, at the origin."""
+        prefix = self.prefix
+        if "/.well-known/" in prefix:
+            known = (base_of(prefix) + each for each in (WELL_KNOWN, WELL_KNOWN_OLD))
+            return list(dict.fromkeys([prefix, f"{prefix}/", *known]))
+        below = [prefix + WELL_KNOWN, prefix + WELL_KNOWN_OLD]
+        if prefix.endswith(".json"):
+            return [prefix, f"{prefix}/", *below]
+        slashed = [f"{each}/" for each in (*below, prefix)]
+        return list(dict.fromkeys([*below, *([prefix] if prefix else []), *slashed, WELL_KNOWN, WELL_KNOWN_OLD]))
 
     def beside(self, url: str) -> str:
         """``host:port`` of another port of the agent, whose address the card has with or without a scheme."""
         parts = parts_of(url)
         host = urlsplit(self.origin).hostname or ""
         return f"{f'[{host}]' if ':' in host else host}:{parts.port or _GRPC_PORT}"
+
+
+def _origin(url: str) -> str:
+    shown = without_queries(url)
+    try:
+        parts = urlsplit(url)
+        port = parts.port
+    except ValueError as fault:
+        raise ConfigError(f"agent URL {shown!r}: {fault}") from fault
+    if parts.scheme not in {"http", "https"} or not parts.hostname:
+        raise ConfigError(f"agent URL {shown!r} is not usable", "write it as http://host:port")
+    host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
+    return f"{parts.scheme}://{host}" + (f":{port}" if port else "")
+
+
+def base_of(card_path: str) -> str:
+    """The path below which an agent lives, given the path of its card; "" or "/…" without a trailing slash."""
+    path = card_path.rstrip("/")
+    if "/.well-known/" in path:
+        return path.partition("/.well-known/")[0]
+    return path.rpartition("/")[0] if path.endswith(".json") else path
+
+
+def target_of(url: str) -> str:
+    """The path and query of a URL, as a request line has them."""
+    parts = urlsplit(url)
+    return quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), _URL_CHARACTERS)
+
+
+def without_queries(text: str) -> str:
+    """Text for logs and terminals, without the queries of the URLs in it: they may hold keys."""
+    return _QUERY.sub("?…", text)
 
 
 def parts_of(url: str) -> SplitResult:
@@ -105,10 +155,14 @@ class CardView:
     extensions: tuple[str, ...]
 
 
-def read_card(card: Any) -> CardView:
+def read_card(card: Any, ways: Sequence[tuple[str, str]] = ASKED) -> CardView:
     """Find the interface of a card by which the agent is asked, and what the agent can do.
 
     A card that is accepted is kept and served, at gateways and after restarts too: so it is rewritten once here.
+
+    Args:
+        card: with standard labels (``bridge.a2a.labels``).
+        ways: the (binding, version) pairs that may be used, in order of preference.
 
     Raises:
         UnusableCard: there is no such interface, this is no card, or it cannot be rewritten for clients.
@@ -116,25 +170,29 @@ def read_card(card: Any) -> CardView:
     if not isinstance(card, dict):
         raise UnusableCard("the agent card is not a JSON object")
     offered = interfaces(card)
-    for way in ASKED:
+    for way in ways:
         for interface in offered:
             if (interface.binding.upper(), interface.version) == way:
                 try:
                     view = _view(card, interface)
                 except ValueError as fault:
                     raise UnusableCard(f"the agent card has an address that is none: {fault}") from fault
-                try:
-                    write(rewrite(card, _ANYWHERE).card)
-                except Exception as fault:
-                    raise UnusableCard(f"the agent card cannot be served to clients: {fault!r}") from fault
+                check_servable(card)
                 return view
-    wanted = ", ".join(" ".join(way) for way in ASKED)
+    wanted = ", ".join(" ".join(way) for way in ways)
     found = ", ".join(f"{each.binding} {each.version}" for each in offered) or "none"
     raise UnusableCard(f"the agent card offers no interface by which a sidecar can ask ({wanted}), only: {found}")
 
 
+def check_servable(card: Json) -> None:
+    """Raises ``UnusableCard`` if the card cannot be rewritten for clients."""
+    try:
+        write(rewrite(card, _ANYWHERE).card)
+    except Exception as fault:
+        raise UnusableCard(f"the agent card cannot be served to clients: {fault!r}") from fault
+
+
 def _view(card: Json, interface: Interface) -> CardView:
-    parts = urlsplit(interface.url)
     if interface.binding.upper() == "GRPC":
         _ = parts_of(interface.url).port  # the only one that is asked at a port of its own
     capabilities = card.get("capabilities")
@@ -143,7 +201,7 @@ def _view(card: Json, interface: Interface) -> CardView:
     extensions = tuple(uri for uri in declared if isinstance(uri, str))
     return CardView(
         interface=interface,
-        path=(parts.path or "/") + (f"?{parts.query}" if parts.query else ""),
+        path=target_of(interface.url),
         tenant=interface.tenant,
         streaming=capabilities.get("streaming") is True,
         durable=DURABILITY in extensions,

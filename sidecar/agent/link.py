@@ -18,6 +18,7 @@ from bridge.a2a.receiver import of_agent
 from sidecar.agent.answers import FAULTS, end_of
 from sidecar.agent.binding import Binding
 from sidecar.agent.card import Address, CardView
+from sidecar.agent.fallback import FallbackBinding
 from sidecar.agent.overhttp import HttpBinding
 from sidecar.agent.passthrough import Passed, forward
 from sidecar.agent.poll import Asked, PollRun
@@ -73,7 +74,9 @@ class HttpAgentLink(AgentPresence):
         on_lost: Callable[[], None] | None = None,
     ) -> None:
         settings = settings or AgentSettings()
-        wire = AgentWire(Address.parse(url), settings, credentials)
+        # Of a gRPC endpoint only the port is used; HTTP requests still go where the card is.
+        address = Address.parse(url, "" if settings.binding == "GRPC" else settings.endpoint)
+        wire = AgentWire(address, settings, credentials)
         super().__init__(wire, on_ready=on_ready, on_lost=on_lost)
         self._settings = settings
         self._deadlines = Deadlines(settings.call_timeout_s)
@@ -194,7 +197,7 @@ class HttpAgentLink(AgentPresence):
         Args:
             timeout: seconds to wait for the answer; the configured one by default.
         """
-        path = self._wire.address.card_paths()[0]
+        path = self.chosen.found.source.path if self.chosen else self._wire.address.card_paths()[0]
         limit = self._settings.probe_timeout_s if timeout is None else timeout
         session = self._wire.fresh_session()
         try:
@@ -215,7 +218,7 @@ class HttpAgentLink(AgentPresence):
         body: AsyncIterable[bytes] | bytes | None = None,
     ) -> Passed:
         """Pass any other HTTP request to the agent; see ``passthrough.forward``."""
-        return await forward(self._wire, method, path, headers, body)
+        return await forward(self._wire, method, self._wire.redirects.shift.apply(path), headers, body)
 
     def gauges(self) -> list[Gauge]:
         """See ``wire.gauges``."""
@@ -228,6 +231,9 @@ class HttpAgentLink(AgentPresence):
         await self._wire.close()
 
     async def _reached(self, view: CardView) -> bool:
+        address = self._wire.address
+        if address.origin != address.card_origin and await self.probe() is Probe.REFUSED:
+            return False
         return await (await self._binding(view)).reached()
 
     async def _present(self) -> CardView | None:
@@ -237,6 +243,8 @@ class HttpAgentLink(AgentPresence):
 
     async def _binding(self, view: CardView) -> Binding:
         """How the agent of this card is asked. Runs that began by an earlier card go on as they began."""
+        chosen = self.chosen
+        view = chosen.current(view) if chosen else view
         over_grpc = view.interface.binding.upper() == "GRPC"
         if over_grpc and self._grpc is None:
             self._grpc = await asyncio.to_thread(import_module, "sidecar.agent.overgrpc")
@@ -249,7 +257,9 @@ class HttpAgentLink(AgentPresence):
             else:
                 binding = HttpBinding(self._wire, view, await wording_of(view.interface))
             self._bindings[view] = binding
-        return binding
+        if chosen is None or chosen.proven or over_grpc or view != chosen.view:
+            return binding
+        return FallbackBinding(self._wire, chosen, view, binding)
 
     def _poll(self, view: CardView, first: Asked, headers: Mapping[str, str], tenant: str) -> PollRun:
         interval = (self._settings.poll_min_s, self._settings.poll_max_s)

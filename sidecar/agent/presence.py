@@ -10,27 +10,23 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-import aiohttp
-
-from sidecar.agent.answers import FAULTS, decode, end_of, excerpt
-from sidecar.agent.card import CardView, UnusableCard, read_card
+from sidecar.agent.card import CardView, UnusableCard, without_queries
+from sidecar.agent.cardsearch import CardBusy, CardSearch, FoundCard
+from sidecar.agent.endpoint import Endpoint
+from sidecar.agent.fallback import is_unrecognised
 from sidecar.agent.wire import AgentWire
-from sidecar.errors import AgentError, AgentTimeout, AgentUnavailable
+from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
 log = logging.getLogger(__name__)
 
-_CARD_BYTES_MAX = 2**20
 _DOUBTFUL = frozenset({EndKind.REFUSED, EndKind.BROKEN})
 _REREAD_GAP_S = 0.05
 _SILENT = "the agent accepts connections but does not answer"
-_TO_CONNECT = 0.75
-"""Of the time for a card: whom no connection reaches twice in a row is gone, while who is connected may be slow.
-In 2 s it is enough for a first packet that was lost."""
 
 
 class AgentPresence:
@@ -43,9 +39,11 @@ class AgentPresence:
             unusable. Not called for one that is slow to answer: that is for probes and progress to judge.
 
     Attributes:
-        card: the last card that was read, as it came; it stays when the agent is lost.
+        card: the last card that was read (see ``Endpoint.card``); it stays when the agent is lost.
         ready: the card could be read when last tried.
         reason: why not, for people; "" when ready.
+        fault: the error behind ``reason``, if there was one.
+        chosen: how the agent of that card is called; None before any card.
     """
 
     def __init__(
@@ -58,11 +56,13 @@ class AgentPresence:
         self.card: Json | None = None
         self.ready = False
         self.reason = "the agent has not answered yet"
+        self.fault: Exception | None = None
+        self.chosen: Endpoint | None = None
         self._wire = wire
+        self._search = CardSearch(wire)
         self._view: CardView | None = None
         self._told = ""
         self._unreached = False
-        self._etag: tuple[str, str] = ("", "")
         self._on_ready, self._on_lost = on_ready, on_lost
         self._doubt = asyncio.Event()
         self._reading = asyncio.Lock()
@@ -70,7 +70,7 @@ class AgentPresence:
     @property
     def endpoint(self) -> str:
         """The agent's address, as journalled with a run."""
-        return self._wire.address.origin + self._wire.address.prefix
+        return self._wire.address.name
 
     @property
     def streaming(self) -> bool:
@@ -110,11 +110,13 @@ class AgentPresence:
         """
         async with self._reading:
             try:
-                async with asyncio.timeout(self._wire.settings.card_timeout_s):
-                    card = await self._fetch()
-                view = read_card(card)
-                if self._unreached and not await self._reached(view):
-                    raise AgentUnavailable(f"its card can be read, and {view.interface.url} takes no connection")
+                chosen = await self._choose(await self._search.find())
+                if self._unreached and not await self._reached(chosen.view):
+                    url = without_queries(self._wire.settings.endpoint or chosen.view.interface.url)
+                    raise AgentUnavailable(f"its card can be read, and {url} takes no connection")
+            except CardBusy as fault:
+                if not self.ready:
+                    self._lose(str(fault), type(fault).__name__)
             except TimeoutError:
                 if self._unreached or not self.ready:
                     self._lose(_SILENT)
@@ -124,16 +126,31 @@ class AgentPresence:
                 self._unreached = True
                 self._doubt.set()
             except (AgentError, UnusableCard) as fault:
+                self.fault = fault
                 self._lose(str(fault), type(fault).__name__)
             else:
-                self._gain(card, view)
+                self._gain(chosen)
             return self.ready
+
+    async def verify(self, binding: str, version: str, headers: Mapping[str, str]) -> None:
+        """A client uses a binding and version that the card does not offer: add them if the agent answers so."""
+        if self.chosen is not None and self.ready:
+            await self.chosen.offer(binding, version, headers)
+
+    def own_headers(self) -> dict[str, str]:
+        """The headers of a probe that no client has caused."""
+        with suppress(AgentRefuses):
+            if authorization := self._search.authorization():
+                return {"authorization": authorization}
+        return {}
 
     def noticed(self, end: RunEnd) -> None:
         """A request ended like this: look after the agent where it may be gone."""
         if end.kind in _DOUBTFUL:
             self._unreached |= end.kind is EndKind.REFUSED
             self._doubt.set()
+        elif self.chosen is not None and is_unrecognised(end):
+            self.chosen.doubt()
 
     def hung(self) -> None:
         """It takes connections and answers nothing: it counts as lost until its card can be read again."""
@@ -144,7 +161,24 @@ class AgentPresence:
         """Whether the interface that is asked takes connections: looked at where one was refused."""
         return True
 
-    def _gain(self, card: Json, view: CardView) -> None:
+    async def _choose(self, found: FoundCard) -> Endpoint:
+        if self.chosen is not None and self.chosen.update(found):
+            return self.chosen
+        chosen = Endpoint(self._wire, found, self._corrected)
+        if chosen.doubtful:
+            await chosen.examine(self.own_headers())
+        return chosen
+
+    def _corrected(self) -> None:
+        """A probe has changed the interface in use, or the card."""
+        if self.chosen is not None:
+            news, self._view = self.chosen.card != self.card, self.chosen.view
+            self.card = self.chosen.card
+            if news and self.ready and self._on_ready is not None:
+                self._on_ready()
+
+    def _gain(self, chosen: Endpoint) -> None:
+        self.chosen, self.fault, card, view = chosen, None, chosen.card, chosen.view
         news = not self.ready or card != self.card
         if not self.ready:
             log.info("the agent at %s answers%s", self.endpoint, " again" if self._view is not None else "")
@@ -155,6 +189,8 @@ class AgentPresence:
 
     def _lose(self, reason: str, kind: str = "silent") -> None:
         lost, self.ready, self.reason = self.ready, False, reason
+        if self.chosen is not None:
+            self.chosen.restarted()
         if kind != self._told:  # not at every attempt
             self._told = kind
             log.warning(
@@ -163,47 +199,3 @@ class AgentPresence:
             )  # fmt: skip
         if lost and self._on_lost is not None:
             self._on_lost()
-
-    async def _fetch(self) -> Json:
-        problem = ""
-        plain = self._wire.address.origin.startswith("http:")  # with TLS a slow agent is slow to connect, too
-        connect_s = self._wire.settings.card_timeout_s * _TO_CONNECT if plain else None
-        patience = aiohttp.ClientTimeout(sock_connect=connect_s)
-        for path in self._wire.address.card_paths():
-            headers = {"Accept": "application/json", "Accept-Encoding": "identity"}
-            if self.card is not None and self._etag[0] == path:
-                headers["If-None-Match"] = self._etag[1]
-            try:
-                async with self._wire.session.get(
-                    self._wire.url(path), headers=headers, allow_redirects=False, timeout=patience
-                ) as response:
-                    if response.status == 304 and self.card is not None:
-                        return self.card
-                    if response.status == 200:
-                        card = await self._read(response)
-                        self._etag = (
-                            (path, response.headers.get("ETag", "")) if "ETag" in response.headers else ("", "")
-                        )
-                        return card
-                    problem = problem or f"the agent answers {response.status} to a request for {path}"
-                    if response.status != 404:
-                        break
-            except aiohttp.ConnectionTimeoutError as fault:
-                raise AgentTimeout(f"no connection to the agent in time: {fault}") from fault
-            except FAULTS as fault:
-                end = end_of(fault)
-                what = "" if end.kind is EndKind.REFUSED else "the agent's card cannot be read: "
-                raise AgentUnavailable(f"{what}{end.detail}") from fault
-        raise AgentError(problem)
-
-    async def _read(self, response: aiohttp.ClientResponse) -> Json:
-        body = bytearray()
-        while chunk := await response.content.readany():
-            body += chunk
-            if len(body) > _CARD_BYTES_MAX:
-                raise AgentError(f"the agent's card is larger than {_CARD_BYTES_MAX} bytes")
-        card = decode(bytes(body))
-        if not isinstance(card, dict):
-            detail = card.detail if isinstance(card, RunEnd) else f"not a JSON object: {excerpt(bytes(body))}"
-            raise UnusableCard(f"the agent's card: {detail}")
-        return card

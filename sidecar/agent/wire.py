@@ -24,12 +24,14 @@ from bridge.a2a.faults import REFUSALS
 from sidecar.agent.answers import FAULTS, decode, end_of, excerpt
 from sidecar.agent.card import Address, CardView
 from sidecar.agent.headers import query_for, request_headers, response_headers
+from sidecar.agent.redirects import HOPS_MAX, REDIRECTS, Redirects
 from sidecar.agent.wording import Request
+from sidecar.config import Config
 from sidecar.deadlines import arrived
 from sidecar.names import RememberingResolver
 from sidecar.ports import EndKind, Gauge, RunEnd
 from sidecar.responses import AgentResponse
-from sidecar.sizes import ANSWER_BYTES_CEILING, SizeLimits
+from sidecar.sizes import ANSWER_BYTES_CEILING, SizeLimits, answer_bytes_max
 
 Refusal = Callable[[int, Any], RunEnd | None]
 """See ``Wording.refusal``."""
@@ -60,6 +62,9 @@ class AgentSettings:
         retry_min_s, retry_max_s: delay between attempts to read the card of an absent agent.
         watch_s: how often the card of a present agent is read again.
         poll_min_s, poll_max_s: interval of GetTask for agents that cannot stream.
+        authorization_file: holds an ``Authorization`` value for a card that needs one; "" for none.
+        public_url: the sidecar's, which the agent may name as its own address.
+        binding, version, endpoint: the operator's overrides of what the card says; "" for none.
     """
 
     connect_timeout_s: float = 2.0
@@ -75,6 +80,28 @@ class AgentSettings:
     watch_s: float = 5.0
     poll_min_s: float = 0.1
     poll_max_s: float = 1.0
+    authorization_file: str = ""
+    public_url: str = ""
+    binding: str = ""
+    version: str = ""
+    endpoint: str = ""
+
+    @classmethod
+    def of(cls, config: Config) -> AgentSettings:
+        """The settings that a configuration asks for."""
+        agent = config.agent
+        return cls(
+            connect_timeout_s=agent.connect_timeout_s,
+            probe_timeout_s=agent.probe_timeout_s,
+            event_bytes_max=agent.event_bytes_max,
+            answer_bytes_max=answer_bytes_max(config.journal.task_bytes_max, config.front.request_bytes_max),
+            poll_max_s=agent.poll_interval_ms / 1000,
+            authorization_file=agent.authorization_file,
+            public_url=config.public_url,
+            binding="" if agent.binding == "auto" else agent.binding,
+            version="" if agent.protocol_version == "auto" else agent.protocol_version,
+            endpoint=agent.endpoint,
+        )
 
     @property
     def sizes(self) -> SizeLimits:
@@ -106,6 +133,7 @@ class AgentWire:
 
     Attributes:
         pool: its connections, None before the first.
+        redirects: what is known of the agent's other addresses.
     """
 
     def __init__(
@@ -113,6 +141,7 @@ class AgentWire:
     ) -> None:
         self.address = address
         self.settings = settings
+        self.redirects = Redirects(address.origin, settings.public_url)
         self._credentials = dict(credentials or {})
         self._session: aiohttp.ClientSession | None = None
         self._names: RememberingResolver | None = None
@@ -160,15 +189,24 @@ class AgentWire:
     ) -> aiohttp.ClientResponse:
         path, _, query = view.path.partition("?")
         query = query_for(query, headers)
-        if request.path:
-            path = path.rstrip("/") + request.path
-        return await self.session.request(
-            verb,
-            self.url(f"{path}{'&' if '?' in path else '?'}{query}" if query else path),
-            data=request.body,
-            headers=self.headers(view, headers, version),
-            allow_redirects=False,
-        )
+        known = self.redirects.moved(path)
+        target = known.rstrip("/") + request.path if request.path else known
+        if query:
+            target += f"{'&' if '?' in target else '?'}{query}"
+        sent, hops = self.headers(view, headers, version), 0
+        while True:
+            response = await self.session.request(
+                verb, self.url(target), data=request.body, headers=sent, allow_redirects=False
+            )
+            if response.status not in REDIRECTS or hops == HOPS_MAX:
+                return response
+            following = self.redirects.follow(verb, target, response.status, response.headers.get("Location", ""))
+            if following is None:
+                return response
+            response.close()
+            if hops == 0:
+                self.redirects.remember(path, request.path, response.status, following)
+            target, hops = following, hops + 1
 
     def headers(self, view: CardView, given: Mapping[str, str], version: str) -> dict[str, str]:
         """Those of a request, made from the end-to-end headers of a client's call."""

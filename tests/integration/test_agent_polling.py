@@ -127,7 +127,10 @@ async def test_case_97_the_card_of_an_agent_below_a_path_may_be_at_the_origin() 
 @pytest.mark.parametrize(
     ("more", "reason"),
     [
-        ({"supportedInterfaces": []}, "no interface by which a sidecar can ask"),
+        (
+            {"supportedInterfaces": [{"url": "wss://h", "protocolBinding": "WS"}]},
+            "no interface by which a sidecar can ask",
+        ),
         ({"filler": "x" * 2**21}, "larger than"),
     ],
 )

@@ -103,7 +103,7 @@ async def test_everything_else_passes_through() -> None:
 
 async def test_a_binding_that_is_not_served_is_refused_rather_than_passed_through() -> None:
     """Case 95."""
-    rest = {"url": "http://agent/old/rest", "protocolBinding": "HTTP+JSON", "protocolVersion": "0.2"}
+    rest = {"url": "http://agent/old/rest", "protocolBinding": "HTTP+JSON", "protocolVersion": "0.4"}
     card = agent_card()
     agent = FakeAgent(card=card | {"supportedInterfaces": [*card["supportedInterfaces"], rest]})
     async with serving(agent=agent) as served, httpx.AsyncClient() as client:

@@ -34,6 +34,7 @@ def sample(row: Option) -> tuple[str, Any]:
         return str(row.default + 1), row.default + 1
     url = "https://agent.example:9000/a"
     shaped = {"url": url, "urls": f"{url},http://b:1", "store": "sqlite:///x.db", "address": "a.example:1"}
+    shaped |= {"agent": f"{url}?assistant_id=one", "endpoint": "/a2a/"}
     text = shaped.get(row.shape, "word")
     return text, text
 
@@ -67,6 +68,8 @@ def test_flag_over_variable_over_file_over_default(row: Option, tmp_path: Path) 
         return
     third = {
         "url": "http://c.example",
+        "agent": "http://c.example",
+        "endpoint": "http://c.example/a2a/",
         "urls": "http://c.example,http://d.example",
         "store": "sqlite:///c.db",
         "address": "c.example:2",

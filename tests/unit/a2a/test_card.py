@@ -217,9 +217,9 @@ def test_a_signed_card_is_left_alone_where_it_is_right_and_loses_its_signatures_
 def test_ways_round_the_sidecar_are_known(root: str) -> None:
     agent = card(
         interface("http://h/rpc"),
-        interface(f"http://h{root}/", "HTTP+JSON", "0.2"),
+        interface(f"http://h{root}/", "HTTP+JSON", "0.4"),
         interface("h:2", "GRPC"),
-        interface("http://h/old", version="0.2"),
+        interface("http://h/old", version="0.4"),
         interface("http://h/next", "HTTP+JSON", "2.0"),
     )
     pattern = bypass(rewrite(agent, PUBLIC).dropped)

@@ -1,0 +1,281 @@
+"""Finds and fetches an agent's card.
+
+Every path at which A2A clients look for a card is tried, first without credentials and then with those of
+``--agent-authorization-file``. The place that worked is tried first the next time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import zlib
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import urljoin, urlsplit
+
+import aiohttp
+from yarl import URL
+
+from bridge.a2a.faults import REFUSALS
+from bridge.a2a.interfaces import interfaces
+from bridge.a2a.labels import normalise
+from bridge.a2a.source import CardSource, digested
+from bridge.errors import MalformedJson
+from bridge.jsontext import parse
+from sidecar.agent.answers import FAULTS, end_of
+from sidecar.agent.card import without_queries
+from sidecar.agent.headers import printable
+from sidecar.agent.redirects import HOPS_MAX, REDIRECTS, is_below
+from sidecar.agent.wire import AgentWire
+from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
+from sidecar.ports import EndKind
+from sidecar.records import Json
+
+CARD_BYTES_MAX = 2**20
+_TO_CONNECT = 0.75
+"""The share of the card timeout allowed for connecting. In 2 s it is enough for one lost first packet."""
+_CARD_MEMBERS = frozenset({"skills", "capabilities", "supportedInterfaces", "supported_interfaces"})
+_GIVE_CREDENTIALS = (
+    "put the value of an Authorization header, such as 'Bearer …', into a file and give --agent-authorization-file"
+)
+_GIVE_URL = "check --agent; it may be the card's full URL, query included"
+
+
+@dataclass(frozen=True, slots=True)
+class FoundCard:
+    """A card as the agent wrote it, with its source and its ``ETag`` ("" for none)."""
+
+    card: Json
+    source: CardSource
+    etag: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Miss:
+    """Why a path gave no card."""
+
+    status: int
+    problem: str
+    busy: bool = False
+
+
+class CardBusy(AgentError):
+    """The agent is there, and asks that its card be fetched later."""
+
+
+class CardSearch:
+    """Reads the card of one agent.
+
+    Args:
+        wire: connections to the agent.
+
+    Attributes:
+        last: the card that was found most recently.
+    """
+
+    def __init__(self, wire: AgentWire) -> None:
+        self.last: FoundCard | None = None
+        self._wire, self._address = wire, wire.address
+
+    def authorization(self) -> str:
+        """The content of the authorization file, read now because tokens are rotated; "" without a file.
+
+        Raises:
+            AgentRefuses: the file cannot be read, or holds no header value.
+        """
+        file = self._wire.settings.authorization_file
+        if not file:
+            return ""
+        try:
+            value = Path(file).read_text(encoding="utf-8-sig").strip()
+        except (OSError, ValueError) as error:
+            why = error.strerror if isinstance(error, OSError) else "it is not text"
+            raise AgentRefuses(f"cannot read {file}: {why}", "check --agent-authorization-file") from None
+        if not value or not printable(value):
+            hint = "--agent-authorization-file needs one line, such as 'Bearer …'"
+            raise AgentRefuses(f"{file} is empty or has several lines", hint)
+        return value
+
+    async def find(self) -> FoundCard:
+        """Fetch the card.
+
+        Raises:
+            TimeoutError: the agent accepted a connection and did not answer in time.
+            AgentTimeout: no connection in time.
+            AgentUnavailable: the connection was refused or broke.
+            AgentRefuses: the card needs credentials that the sidecar does not have.
+            CardBusy: the agent limits the rate of requests.
+            AgentError: no path has a card.
+        """
+        last = self.last
+        if last is not None and self._is_ours(last):
+            again = await self._try(last.source.path, last)
+            if isinstance(again, FoundCard):
+                self.last = again
+                return again
+            if again.busy:
+                raise CardBusy(again.problem)
+        self.last = await self._search()
+        return self.last
+
+    async def _search(self) -> FoundCard:
+        misses: list[_Miss] = []
+        sparse: FoundCard | None = None
+        for path in self._address.card_paths():
+            try:
+                found = await self._try(path)
+            except AgentUnavailable as fault:
+                if not misses:
+                    raise
+                found = _Miss(502, fault.message)  # the agent is there, and drops requests for unknown paths
+            if isinstance(found, _Miss):
+                misses.append(found)
+            elif not (found.card.keys() & _CARD_MEMBERS or found.card.keys() >= {"name", "url"}):
+                # A catch-all page can look like this, so a fuller card at a later path wins.
+                sparse = sparse or (found if "/.well-known/" in path or path.endswith(".json") else None)
+            elif self._is_ours(found) or not any(_hides_a_card(each) for each in misses):
+                return await self._with_privacy(found)
+        if sparse is not None and not any(_hides_a_card(each) for each in misses):
+            return await self._with_privacy(sparse)
+        if refusal := next((each for each in misses if each.status in REFUSALS), None):
+            if self.authorization():
+                hint = "the agent does not accept the credentials in --agent-authorization-file; replace them"
+                raise AgentRefuses(refusal.problem, hint)
+            raise AgentRefuses(refusal.problem, _GIVE_CREDENTIALS)
+        telling = next((each for each in misses if each.status != 404), misses[0])
+        raise AgentError(f"no agent card found: {telling.problem}", _GIVE_URL)
+
+    def _is_ours(self, found: FoundCard) -> bool:
+        """Whether a card or one of its endpoints is below the configured prefix; else it may be a neighbour's."""
+        paths = (urlsplit(each.url).path for each in interfaces(normalise(found.card, self._address.origin)))
+        return any(is_below(path, self._address.prefix) for path in (found.source.path, *paths))
+
+    async def _with_privacy(self, found: FoundCard) -> FoundCard:
+        """A card is private too if the agent refuses it without the configured query, which is then a key."""
+        if found.source.private or not self._address.query:
+            return found
+        bare = await self._get(found.source.path, "", "")
+        private = isinstance(bare, _Miss) and bare.status in REFUSALS
+        return replace(found, source=replace(found.source, private=private))
+
+    async def _try(self, path: str, known: FoundCard | None = None) -> FoundCard | _Miss:
+        """Fetch one path. A card that was private stays so: asking anonymously each time would fill logs."""
+        query, private = self._address.query, known is not None and known.source.private
+        authorization = ""
+        with suppress(AgentRefuses):  # reported only if the card turns out to need it
+            authorization = self.authorization()
+        found = await self._get(path, query, authorization if private else "", known)
+        if isinstance(found, _Miss) and authorization and not private and not _is_passing(found):
+            refused, found, private = found.status in REFUSALS, await self._get(path, query, authorization), True
+            if isinstance(found, FoundCard) and not refused:
+                # Some servers hide a card behind 404 or a login page. Others were just starting: ask again.
+                private = isinstance(await self._get(path, query, ""), _Miss)
+        return found if isinstance(found, _Miss) else replace(found, source=replace(found.source, private=private))
+
+    async def _get(
+        self, path: str, query: str, authorization: str, known: FoundCard | None = None
+    ) -> FoundCard | _Miss:
+        headers = {"Accept": "application/json", "Accept-Encoding": "identity"}
+        if known is not None and known.etag:
+            headers["If-None-Match"] = known.etag
+        origin, target = self._address.card_origin, f"{path}?{query}" if query else path
+        for _ in range(HOPS_MAX + 1):
+            ours = origin == self._address.card_origin
+            sent = {**headers, "Authorization": authorization} if authorization and ours else headers
+            try:
+                response, body = await self._request(origin + target, sent)
+            except (AgentError, TimeoutError):
+                if ours:
+                    raise
+                return _Miss(302, f"{path} redirects to {origin}, which does not answer")
+            location = response.headers.get("Location", "")
+            if response.status not in REDIRECTS or not location:
+                return self._read(path, response, body, known)
+            hop = self._hop(origin, target, location)
+            if hop is None:
+                return _Miss(response.status, f"{path} redirects to {without_queries(location)}")
+            origin, target = hop
+        return _Miss(302, f"{path} redirects more than {HOPS_MAX} times")
+
+    def _hop(self, origin: str, target: str, location: str) -> tuple[str, str] | None:
+        """Origin and target of a redirect; None if it is no HTTP address or leads back to the same place."""
+        own = self._address.card_origin
+        if origin == own and (local := self._wire.redirects.local(target, location)) is not None:
+            return None if local == target else (own, local)
+        try:
+            parts = urlsplit(urljoin(origin + target, location))
+        except ValueError:
+            return None
+        if parts.scheme not in ("http", "https") or "@" in parts.netloc:
+            return None
+        return f"{parts.scheme}://{parts.netloc}", (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+
+    async def _request(self, url: str, headers: dict[str, str]) -> tuple[aiohttp.ClientResponse, bytes]:
+        """One GET, with a body that is cut off just above the limit."""
+        limit_s = self._wire.settings.card_timeout_s
+        # With TLS a slow agent is slow to connect too, and must not be taken for an unreachable one.
+        patience = aiohttp.ClientTimeout(sock_connect=limit_s * _TO_CONNECT if url.startswith("http:") else None)
+        body = bytearray()
+        async with asyncio.timeout(limit_s):
+            try:
+                async with self._wire.session.get(
+                    URL(url, encoded=True), headers=headers, allow_redirects=False, timeout=patience
+                ) as response:
+                    wanted = response.status == 200 and response.content_type != "text/event-stream"
+                    while wanted and len(body) <= CARD_BYTES_MAX and (chunk := await response.content.readany()):
+                        body += chunk
+            except aiohttp.ConnectionTimeoutError as fault:
+                raise AgentTimeout(f"no connection to the agent in time: {without_queries(str(fault))}") from None
+            except FAULTS as fault:
+                end = end_of(fault)
+                what = "" if end.kind is EndKind.REFUSED else "the agent's card cannot be read: "
+                raise AgentUnavailable(what + without_queries(end.detail)) from None
+        return response, bytes(body)
+
+    def _read(
+        self, path: str, response: aiohttp.ClientResponse, body: bytes, known: FoundCard | None
+    ) -> FoundCard | _Miss:
+        if response.status == 304 and known is not None:
+            return known
+        if response.status != 200:
+            # A 503 without Retry-After is what a proxy answers for an agent that is gone.
+            busy = response.status == 429 or (response.status == 503 and "Retry-After" in response.headers)
+            return _Miss(response.status, f"the agent answers {response.status} to a request for {path}", busy)
+        try:
+            card = _decoded(body, response.headers.get("Content-Encoding", "").lower())
+        except OverflowError:
+            return _Miss(500, f"the answer at {path} is larger than {CARD_BYTES_MAX} bytes")
+        except (MalformedJson, ValueError, zlib.error):
+            return _Miss(200, f"the answer at {path} is not JSON (it is labelled {response.content_type})")
+        if not isinstance(card, dict) or not card.keys() & {"name", "url", *_CARD_MEMBERS}:
+            return _Miss(200, f"the answer at {path} is JSON, but not an agent card")
+        cache_control = ", ".join(response.headers.getall("Cache-Control", ()))
+        plain = cache_control.isascii() and printable(cache_control)
+        source = CardSource(path, False, cache_control if plain else "", digested(self._address.query))
+        return FoundCard(card, source, response.headers.get("ETag", ""))
+
+
+def _is_passing(miss: _Miss) -> bool:
+    """Whether the failure is of a kind that passes, whoever asks."""
+    return miss.status == 429 or (miss.status >= 500 and miss.status != 501)
+
+
+def _hides_a_card(miss: _Miss) -> bool:
+    """Whether the path may have a card that could not be read just now."""
+    return miss.status in REFUSALS or _is_passing(miss)
+
+
+def _decoded(body: bytes, encoding: str) -> Any:
+    """The JSON value of a body that may be compressed, begin with a byte order mark, or be UTF-16.
+
+    Raises:
+        OverflowError: it is larger than the limit.
+        MalformedJson, ValueError, zlib.error: it is not JSON.
+    """
+    if len(body) <= CARD_BYTES_MAX and (encoding == "deflate" or body.startswith(b"\x1f\x8b")):
+        body = zlib.decompressobj(wbits=32 + zlib.MAX_WBITS).decompress(body, CARD_BYTES_MAX + 1)
+    if len(body) > CARD_BYTES_MAX:
+        raise OverflowError
+    return parse(body.decode(json.detect_encoding(body)))

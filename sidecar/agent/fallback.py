@@ -1,0 +1,137 @@
+"""Repeats a request by another binding, version or path if the card's own turns out to be wrong.
+
+A request is repeated only after an answer which shows that the agent did not recognise it (method not found,
+version not supported, 404 and the like), so no message runs twice. If no other interface does better, the caller
+gets the first answer. Once an interface has answered, the link no longer uses this wrapper.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing
+from typing import Any, cast
+
+from bridge.a2a.labels import JSONRPC
+from sidecar.agent.binding import Binding, Noticed
+from sidecar.agent.card import CardView
+from sidecar.agent.endpoint import Endpoint
+from sidecar.agent.overhttp import HttpBinding
+from sidecar.agent.survey import INVALID_REQUEST, METHOD_NOT_FOUND, TASK_NOT_FOUND, VERSION_NOT_SUPPORTED
+from sidecar.agent.wire import AgentWire
+from sidecar.agent.wordings import wording_of
+from sidecar.ports import AgentRun, EndKind, RunEnd
+from sidecar.records import Json
+
+_UNKNOWN_CODES = (METHOD_NOT_FOUND, VERSION_NOT_SUPPORTED, INVALID_REQUEST)
+_UNKNOWN_STATUSES = frozenset({400, 404, 405, 415, 422, 501})
+#: Agents may lack the other operations, so a rejection of those says nothing about the interface.
+_TELLING = frozenset({"SendMessage", "SendStreamingMessage", "GetTask", "SubscribeToTask", "CancelTask"})
+
+
+def is_unrecognised(end: RunEnd | None, binding: str = JSONRPC) -> bool:
+    """Whether a request was rejected before any work, in a way that a wrong binding, version or path causes."""
+    if end is None or end.kind not in (EndKind.RPC_FAILURE, EndKind.HTTP_FAILURE):
+        return False
+    code = (end.error or {}).get("code")
+    if code in _UNKNOWN_CODES:
+        return True
+    if code == TASK_NOT_FOUND and binding != JSONRPC:  # over HTTP+JSON, any 404 is read as this
+        return "task" not in end.detail.lower()
+    return end.status in _UNKNOWN_STATUSES and not (isinstance(code, int) and code < 0)
+
+
+class FallbackBinding:
+    """A ``Binding`` for an interface that has not answered yet.
+
+    Args:
+        wire: connections to the agent.
+        endpoint: knows the alternatives, and is told which one works.
+        view: the interface to try first.
+        binding: of that interface.
+    """
+
+    def __init__(self, wire: AgentWire, endpoint: Endpoint, view: CardView, binding: Binding) -> None:
+        self._wire, self.endpoint, self.view, self._binding = wire, endpoint, view, binding
+
+    async def ask(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
+        """See ``Binding``."""
+        first = await self._binding.ask(operation, params, headers)
+        if not isinstance(first, RunEnd):
+            self.endpoint.confirm(self.view)
+            return first
+        for view in await self.alternatives(operation, first, headers):
+            answer = await (await self.binding_of(view)).ask(operation, params, headers)
+            if not isinstance(answer, RunEnd):
+                self.endpoint.confirm(view)
+                return answer
+            if not is_unrecognised(answer, view.interface.binding):
+                return answer
+        return first
+
+    def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> AgentRun:
+        """See ``Binding``."""
+        first = self._binding.stream(operation, params, headers, noticed)
+        return _FallbackRun(self, first, (operation, params, headers, noticed))
+
+    async def reached(self) -> bool:
+        """See ``Binding``."""
+        return await self._binding.reached()
+
+    async def close(self) -> None:
+        """See ``Binding``. The link closes the wrapped binding."""
+
+    async def alternatives(self, operation: str, end: RunEnd | None, headers: Mapping[str, str]) -> list[CardView]:
+        """The interfaces to try after the first one ended like this."""
+        if operation in _TELLING and is_unrecognised(end, self.view.interface.binding):
+            return await self.endpoint.alternatives(self.view, headers)
+        return []
+
+    async def binding_of(self, view: CardView) -> Binding:
+        """The binding of an alternative."""
+        return HttpBinding(self._wire, view, await wording_of(view.interface))
+
+
+class _FallbackRun:
+    """A streamed request that starts again by an alternative if it was rejected before its first event."""
+
+    def __init__(
+        self, fallback: FallbackBinding, first: AgentRun, request: tuple[str, Json, Mapping[str, str], Noticed]
+    ) -> None:
+        self.end: RunEnd | None = None
+        self._fallback, self._run, self._request = fallback, first, request
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._run, name)
+
+    async def batches(self) -> AsyncIterator[list[Json]]:
+        """See ``AgentRun``."""
+        fallback, first, view = self._fallback, self._run, self._fallback.view
+        operation, _, headers, _ = self._request
+        others: list[CardView] | None = None
+        try:
+            while True:
+                answered = False
+                async with aclosing(cast("Any", self._run.batches())) as batches:
+                    async for batch in batches:
+                        if not answered:
+                            answered = True
+                            fallback.endpoint.confirm(view)
+                        yield batch
+                if answered or not is_unrecognised(self._run.end, view.interface.binding):
+                    return
+                if others is None:
+                    others = await fallback.alternatives(operation, first.end, headers)
+                if not others:
+                    self._run = first
+                    return
+                binding = await fallback.binding_of(view := others.pop(0))
+                if self.end is not None:  # closed during the probes
+                    return
+                self._run = binding.stream(*self._request)
+        finally:
+            self.end = self.end or self._run.end
+
+    async def close(self) -> None:
+        """See ``AgentRun``."""
+        self.end = self.end or RunEnd(EndKind.CLOSED)
+        await self._run.close()
