@@ -176,6 +176,7 @@ class RunEnd:
         error: the JSON-RPC error object of an ``RPC_FAILURE``.
         challenge: which credentials are wanted (``WWW-Authenticate``), where the agent refuses its caller.
         response: the HTTP failure as the client should see it.
+        empty: the agent accepted a streaming request, and its answer carried no event.
     """
 
     kind: EndKind
@@ -183,6 +184,7 @@ class RunEnd:
     status: int = 0
     error: Json | None = None
     challenge: str = ""
+    empty: bool = False
     response: AgentResponse | None = None
 
     @property
@@ -237,7 +239,9 @@ class AgentLink(Protocol):
     ready: bool
     reason: str
 
-    async def start(self, params: Json, headers: Mapping[str, str]) -> AgentRun: ...
+    async def start(self, params: Json, headers: Mapping[str, str], unary: Json | None = None) -> AgentRun:
+        """Send a message. ``unary`` holds the parameters of the client's own call, if that was not a stream."""
+        ...
 
     # The tenant is the one that the run began in: to agents that have several, a task exists in its own alone.
 

@@ -196,6 +196,7 @@ class SendCall:
         size: bytes of the request that brought it.
         protocol: version of A2A that the client speaks; the task keeps that of its first message.
         receiver: who is to be told of the task's events, as a change of its outbox (``bridge.push``).
+        unary: the client called SendMessage, not SendStreamingMessage.
     """
 
     params: Json
@@ -205,6 +206,7 @@ class SendCall:
     size: int = 0
     protocol: str = "1.0"
     receiver: Json | None = None
+    unary: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -103,6 +103,16 @@ class TaskFold:
         self._status = {name: value for name, value in self._status.items() if name != "message"}
         self._history.append(message)
 
+    def patch(self, patch: Json) -> None:
+        """Applies what only the agent's stored Task had at the end of a turn (see ``stored.patch_for``)."""
+        if "history" in patch:
+            self._history = [self._history[each] if isinstance(each, int) else each for each in patch["history"]]
+        if "message" in patch:
+            self._status = {**self._status, "message": patch["message"]}
+        if "metadata" in patch:
+            self._metadata = {**(self._metadata or {}), **patch["metadata"]}
+        self._rest = {**self._rest, **patch.get("members", {})}
+
     def task(self) -> Json:
         """The Task object now: its containers are copies, later events do not show in it.
 

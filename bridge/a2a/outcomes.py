@@ -27,11 +27,13 @@ class Show:
         event: StreamResponse with public ids.
         agent: the agent's own id of the artifact where it is not the public one.
         replaces: how often the artifact has been replaced after this event, where that changes.
+        stored: what the agent's stored Task adds after this event (``stored.patch_for``).
     """
 
     event: Json
     agent: str | None = None
     replaces: int | None = None
+    stored: Json | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,18 +98,24 @@ class Finish:
         kind: the terminal entry.
         event: StreamResponse with the terminal status.
         reason: why, where the sidecar ended it.
+        stored: see ``Show``.
     """
 
     kind: Kind
     event: Json
     reason: str | None = None
+    stored: Json | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """The agent answered with a Message instead of a task."""
+    """The agent answered with a Message instead of a task.
 
-    event: Json
+    Attributes:
+        event: the last Message; None if the agent's Messages have all been shown as events already.
+    """
+
+    event: Json | None
 
 
 Outcome = Show | Rewind | Step | Receipts | Replay | Suspend | Finish | Reply
@@ -125,15 +133,16 @@ def drafts(outcomes: Iterable[Outcome]) -> list[Draft]:
 
 
 def _event_body(shown: Show) -> bytes:
-    event = write(shown.event)
-    if shown.agent is None and shown.replaces is None:
-        return b'{"event":' + event + b"}"
-    head: Json = {}
-    if shown.agent is not None:
-        head["agent"] = shown.agent
-    if shown.replaces is not None:
-        head["replaces"] = shown.replaces
-    return write(head)[:-1] + b',"event":' + event + b"}"
+    if shown.agent is None and shown.replaces is None and shown.stored is None:
+        return b'{"event":' + write(shown.event) + b"}"
+    return _body(shown.event, agent=shown.agent, replaces=shown.replaces, stored=shown.stored)
+
+
+def _body(event: Json, **others: Any) -> bytes:
+    head = write({name: value for name, value in others.items() if value is not None})
+    # Readers cut the event out at the first "event": in the body, so an agent's key of that name is escaped.
+    head = head.replace(b'"event":', rb'"\u0065vent":')
+    return b'%b%b"event":%b}' % (head[:-1], b"," if len(head) > 2 else b"", write(event))
 
 
 def _draft(outcome: Rewind | Step | Receipts | Suspend | Finish | Reply) -> Draft:
@@ -150,10 +159,9 @@ def _draft(outcome: Rewind | Step | Receipts | Suspend | Finish | Reply) -> Draf
             return Draft(
                 Kind.SUSPENDED, write({"state": state, **({} if repeated is None else {"repeated": repeated})})
             )
-        case Finish(kind=kind, event=event, reason=reason):
-            head = {} if reason is None else {"reason": reason}
-            return Draft(kind, write({**head, "event": event}))
-        case Reply(event=event):
-            return Draft(Kind.REPLY, write({"event": event}))
+        case Finish(kind=kind, event=event, reason=reason, stored=stored):
+            return Draft(kind, _body(event, reason=reason, stored=stored))
+        case Reply(event=last):
+            return Draft(Kind.REPLY, write({"streamed": True} if last is None else {"event": last}))
         case _:
             assert_never(outcome)

@@ -15,14 +15,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from bridge.a2a.dialect import COMPLETED, ENDS_STREAM, INPUT_REQUIRED, SUBMITTED, TERMINAL_KIND
+from bridge.a2a.dialect import COMPLETED, ENDS_STREAM, INPUT_REQUIRED, SUBMITTED, TERMINAL_KIND, WORKING
 from bridge.a2a.extension import NO_MARKS, Marks
 from bridge.a2a.outcomes import Finish, Outcome, Receipts, Replay, Reply, Rewind, Show, Step, Suspend, drafts
 from bridge.a2a.remaking import Remaking
 from bridge.a2a.retelling import Retelling
 from bridge.a2a.shown import Shown, tells_of
 from bridge.a2a.snapshot import Made, artifact_differences
-from bridge.a2a.statuses import is_bare, same_status
+from bridge.a2a.statuses import is_bare, same_message, same_status
+from bridge.a2a.stored import unstreamed
+from bridge.a2a.turn_end import INTERIM
 
 __all__ = [
     "Finish", "Outcome", "Receipts", "Replay", "Reply", "Rewind", "Run", "Show", "Step", "Suspend", "drafts",
@@ -46,13 +48,14 @@ class Run:
         shown: as given.
     """
 
-    __slots__ = ("_made", "_seed", "_told", "fresh", "shown")
+    __slots__ = ("_made", "_replied", "_seed", "_told", "fresh", "shown")
 
     def __init__(self, shown: Shown, *, fresh: bool, reattached: bool = False, seed: Json | None = None) -> None:
         self.shown = shown
         # Where nothing was shown there is nothing to repeat.
         self.fresh = fresh or not shown.begun
         self._seed = seed
+        self._replied = 0
         if not fresh and not reattached:
             shown.begin_run()
         self._made = None if self.fresh else Remaking(shown)
@@ -136,6 +139,22 @@ class Run:
             outcomes += self._status(self._status_event(status))
         return outcomes
 
+    def stored_artifacts(self, task: Json) -> list[Outcome]:
+        """Shows the artifacts that the agent's Task has at the end of a turn and that its stream did not carry."""
+        made = self.shown.artifacts if self._made is None else self._made.made
+        artifacts = unstreamed(task.get("artifacts") or (), made.values())
+        outcomes: list[Outcome] = []
+        for event in artifact_differences({**task, "artifacts": artifacts}, self._made_of):
+            event["artifactUpdate"]["lastChunk"] = True
+            outcomes += [*self._seeded(event), *self._artifact(event)]
+        return outcomes
+
+    def close_turn(self) -> list[Outcome]:
+        """Ends a turn whose stream closed after its result, without a terminal status."""
+        return (
+            self._status(self._status_event({"state": COMPLETED})) if self.shown.begun else self._emit(Reply(None))
+        )
+
     def said_by_sidecar(
         self, state: str, message: Json | None = None, *, reason: str | None = None
     ) -> list[Outcome]:
@@ -165,9 +184,19 @@ class Run:
         if message is None:
             return []
         if not self.shown.begun:
-            return self._emit(Reply(event))
-        # Clients follow a task by now: for them the answer is how it ends.
-        return self._status(self._status_event({"state": COMPLETED, "message": message}))
+            return self._reply(event)
+        # Clients follow a task by now: for them a Message is a status, and the last one is how the task ends.
+        state = WORKING if event.get(INTERIM) else COMPLETED
+        return self._status(self._status_event({"state": state, "message": message}))
+
+    def _reply(self, event: Json) -> list[Outcome]:
+        """A Message before any Task. A re-run's Messages are skipped for as long as they repeat the shown ones."""
+        replies = self.shown.replies
+        repeated = self._replied < len(replies) and same_message(replies[self._replied], event["message"])
+        self._replied = self._replied + 1 if repeated else len(replies) + 1
+        if not event.get(INTERIM):
+            return self._emit(Reply(None if repeated else event))
+        return [] if repeated else self._emit(Show({"message": event["message"]}))
 
     def _begin(self, task: Json) -> list[Outcome]:
         # A Task that is over, or waits, at once: shown as begun, and then what became of it, because the terminal

@@ -45,6 +45,8 @@ def advance(fold: TaskFold, kind: Kind, body: dict[str, Any]) -> TaskFold:
         fold.add_message(body["message"])
     elif kind in FOLDED and "event" in body:
         fold.apply(body["event"])
+        if "stored" in body:
+            fold.patch(body["stored"])
     return fold
 
 

@@ -105,6 +105,19 @@ def followup_message(entry: Json, ids: IdMap, attempt: Attempt, progress: Progre
     return params
 
 
+def unary_message(params: Json, source: Json) -> Json:
+    """The same parameters for a SendMessage call, with the client's own choice of whether to wait.
+
+    Args:
+        params: as the functions above return them.
+        source: the client's parameters as journalled.
+    """
+    if "configuration" not in source:
+        return params
+    waiting = {name: value for name, value in source["configuration"].items() if name == "returnImmediately"}
+    return {**params, "configuration": {**params.get("configuration", {}), **waiting}}
+
+
 def delivered(task: Json, statuses: int) -> Json:
     """How much of a task's output clients have: ``{artifacts: {id: {parts, chars}}, statuses}``.
 

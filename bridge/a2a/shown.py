@@ -77,6 +77,7 @@ class Shown:
         asked: number of questions before the running run began.
         told: the running run has shown a status: it has told all of ``statuses``.
         receipts: of all steps, oldest first.
+        replies: Messages that were shown before any Task.
         finished: the terminal entry's kind.
     """
 
@@ -94,6 +95,7 @@ class Shown:
         "own",
         "questions",
         "receipts",
+        "replies",
         "status",
         "statuses",
         "task_id",
@@ -119,6 +121,7 @@ class Shown:
         self.asked = 0
         self.told = False
         self.receipts: list[Any] = []
+        self.replies: list[Json] = []
         self.finished: Kind | None = None
 
     @classmethod
@@ -188,6 +191,8 @@ class Shown:
             self._show_status(update.get("status") or {})
         elif (task := event.get("task")) is not None:
             self._show_task(task)
+        elif (message := event.get("message")) is not None:
+            self.replies.append(message)
 
     def rewind(self, status: int | None) -> None:
         """What is shown from this status on is superseded; an artifact's rewind changes nothing by itself."""

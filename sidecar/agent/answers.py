@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import json
 import re
+from collections.abc import Callable
 from typing import Any
 
 import aiohttp
@@ -18,6 +20,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from bridge.a2a.dialect import STREAM_KINDS
 from bridge.a2a.faults import error_object
+from bridge.a2a.lenient import Layout, read_events, read_result
 from bridge.errors import MalformedJson
 from bridge.jsontext import parse
 from sidecar.ports import EndKind, RunEnd
@@ -36,6 +39,7 @@ FAULTS = (
 _NEVER_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
 _KINDS = frozenset(STREAM_KINDS)
 _EXCERPT_BYTES = 200
+_INTERNAL = -32603
 
 
 class Unsayable(ValueError):
@@ -77,7 +81,16 @@ def decode(payload: bytes) -> Any:
     try:
         return parse(payload)
     except MalformedJson as fault:
-        return RunEnd(EndKind.MALFORMED, f"not JSON ({fault}): {excerpt(payload)}")
+        try:
+            return parse(_strict_json(payload))
+        except (MalformedJson, ValueError, RecursionError):
+            return RunEnd(EndKind.MALFORMED, f"not JSON ({fault}): {excerpt(payload)}")
+
+
+def _strict_json(payload: bytes) -> str:
+    """Rewrites what Python's own JSON parser accepts: NaN becomes null, and a broken character becomes U+FFFD."""
+    value = json.loads(payload.decode("utf-8-sig", "replace"), strict=False, parse_constant=lambda _: None)
+    return json.dumps(value, ensure_ascii=False).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
 def refused(error: Json) -> RunEnd:
@@ -94,13 +107,23 @@ def result_of(frame: Any) -> Any:
     if isinstance(frame, RunEnd):
         return frame
     if isinstance(frame, dict):
-        error = frame.get("error")
-        if isinstance(error, dict):
+        if (error := error_in(frame)) is not None:
             return refused(error)
         result = frame.get("result")
         if isinstance(result, dict):
             return result
     return RunEnd(EndKind.MALFORMED, "not a JSON-RPC answer with a result or an error object")
+
+
+def error_in(frame: Json) -> Json | None:
+    """Returns the error of a JSON-RPC answer, with a numeric code and a text message; None if it has none."""
+    error = frame.get("error")
+    if not error:
+        return None
+    if not isinstance(error, dict):
+        return {"code": _INTERNAL, "message": str(error)}
+    code = error.get("code")
+    return {**error, "code": code if type(code) is int else _INTERNAL, "message": str(error.get("message", ""))}
 
 
 def is_event(result: Json) -> bool:
@@ -112,21 +135,37 @@ def is_event(result: Json) -> bool:
     return len(known) == 1 and type(known[0]) is dict
 
 
-def events_of(payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-    """Unwrap the answers that one chunk carried.
+def task_or_message(value: Json, layout: Layout) -> Json | RunEnd:
+    """Returns the result of SendMessage, GetTask or CancelTask: a Task, or an object that holds a Message."""
+    event = read_result(value, layout)
+    if event is None:
+        return RunEnd(EndKind.MALFORMED, "the answer is neither a Task nor a Message")
+    task: Json = event.get("task", event)
+    return task
+
+
+def events_of(
+    payloads: list[bytes], layout: Layout = Layout.V10, error_of: Callable[[Json], Json | None] = error_in
+) -> tuple[list[Json], RunEnd | None]:
+    """Reads the frames that one chunk of a stream carried, with or without their JSON-RPC envelope.
+
+    A frame that is not A2A, such as a heartbeat or ``[DONE]``, is skipped.
+
+    Args:
+        payloads: the data of each frame.
+        layout: what the agent's interface promises.
+        error_of: returns the JSON-RPC error that a frame stands for, or None.
 
     Returns:
-        The events up to the first answer that is none, and what that one means.
+        The events up to the first error or broken JSON object, and what that one means.
     """
     events: list[Json] = []
     for payload in payloads:
         frame = decode(payload)
-        result = frame.get("result") if type(frame) is dict and "error" not in frame else None
-        if type(result) is not dict:
-            result = result_of(frame)
-        if isinstance(result, RunEnd):
-            return events, result
-        if not is_event(result):
-            return events, RunEnd(EndKind.MALFORMED, f"not a StreamResponse: {excerpt(payload)}")
-        events.append(result)
+        if type(frame) is dict:
+            if (error := error_of(frame)) is not None:
+                return events, refused(error)
+            events += read_events(frame["result"] if type(frame.get("result")) is dict else frame, layout)
+        elif isinstance(frame, RunEnd) and payload.lstrip().startswith(b"{"):
+            return events, frame
     return events, None

@@ -89,7 +89,7 @@ class GroupLink:
                 self._on_change()
             await asyncio.sleep(LOOK_S if self.card is not None and view.url else LOOK_MISSING_S)
 
-    async def start(self, params: Json, headers: Mapping[str, str]) -> AgentRun:  # noqa: ARG002
+    async def start(self, params: Json, headers: Mapping[str, str], unary: Json | None = None) -> AgentRun:  # noqa: ARG002
         """Refused: the agent saw nothing."""
         return EndedRun(RunEnd(EndKind.REFUSED, _ABSENT))
 

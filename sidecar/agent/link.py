@@ -10,11 +10,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from typing import Any
 
+from bridge.a2a.dialect import V03
 from bridge.a2a.faults import refusal_object
 from bridge.a2a.receiver import of_agent
+from bridge.a2a.shown import tells_of
 from sidecar.agent.answers import FAULTS, end_of
 from sidecar.agent.binding import Binding
 from sidecar.agent.card import Address, CardView
@@ -24,13 +27,15 @@ from sidecar.agent.passthrough import Passed, forward
 from sidecar.agent.poll import Asked, PollRun
 from sidecar.agent.presence import AgentPresence
 from sidecar.agent.run import EndedRun
+from sidecar.agent.streaming import StreamingSupport, StreamOrSend
 from sidecar.agent.wire import AgentSettings, AgentWire, gauges
-from sidecar.agent.wording import CARD, RECEIVERS
+from sidecar.agent.wording import CARD, LIST, RECEIVERS
 from sidecar.agent.wordings import wording_of
 from sidecar.deadlines import Deadlines
 from sidecar.errors import (
     AgentBusy,
     AgentError,
+    AgentLacksOperation,
     AgentRefuses,
     AgentTimeout,
     AgentTooLarge,
@@ -43,7 +48,9 @@ from sidecar.responses import TaskHeaders
 
 _NOT_FOUND = -32001
 _NOT_CANCELABLE = -32002
-_NO_RECEIVERS = {_NOT_FOUND, -32003, -32004, -32601}  # no push, no such operation, no such method
+_NO_OPERATION = {-32004, -32601}
+_NO_ROUTE = {405, 501}
+_NO_RECEIVERS = {_NOT_FOUND, -32003, *_NO_OPERATION}
 _CARDS_MAX = 8
 _PAGES_MAX = 20
 
@@ -81,6 +88,7 @@ class HttpAgentLink(AgentPresence):
         self._settings = settings
         self._deadlines = Deadlines(settings.call_timeout_s)
         self._bindings: dict[CardView, Binding] = {}
+        self._streams = StreamingSupport()
         self._grpc: Any = None  # the module, imported for an agent that has nothing else
 
     @property
@@ -93,23 +101,45 @@ class HttpAgentLink(AgentPresence):
         """Whether the agent declares the durability extension."""
         return self._view is not None and self._view.durable
 
-    async def start(self, params: Json, headers: Mapping[str, str] | None = None) -> AgentRun:
+    async def start(
+        self, params: Json, headers: Mapping[str, str] | None = None, unary: Json | None = None
+    ) -> AgentRun:
         """Send a message. The request is under way when this returns; its answer comes through the run.
 
         Args:
             params: SendMessageRequest (message, configuration, metadata) with the agent's own ids.
             headers: end-to-end headers of the call, ``A2A-Extensions`` among them.
+            unary: the parameters of the client's SendMessage call; None if the client asked for a stream.
         """
         view, given = await self._present(), TaskHeaders.of(headers)
         if view is None:
             return self._refused()
         binding, params = await self._binding(view), _addressed(view, params)
-        if view.streaming:
-            return binding.stream("SendStreamingMessage", params, given, self.noticed)
-        configuration = {**(params.get("configuration") or {}), "returnImmediately": True}
-        params = {**params, "configuration": configuration}
-        first = binding.ask("SendMessage", params, given)
-        return self._poll(view, first, given, params.get("tenant") or "")
+        tenant = params.get("tenant") or ""
+
+        def send() -> AgentRun:
+            first = binding.ask("SendMessage", _addressed(view, unary or _not_waiting(view, params)), given)
+            return self._poll(view, first, given, tenant)
+
+        if not view.streaming or (unary is not None and self._streams.works is False):
+            return send()
+        run = binding.stream("SendStreamingMessage", params, given, self.noticed)
+        if self._streams.works:
+            return run
+        return StreamOrSend(run, self._streams, partial(self._find, view, params, given), send if unary else None)
+
+    async def _find(self, view: CardView, params: Json, headers: Mapping[str, str]) -> AgentRun | None:
+        """Polls the task that the agent has started for this message, if the agent lists one."""
+        message, tenant = params["message"], params.get("tenant") or ""
+        if view.interface.version == V03:
+            return None  # it has no list
+        with suppress(AgentError, AttributeError, KeyError, TypeError):  # the list may have any shape
+            page = await self._call(LIST, {"tenant": tenant} if tenant else {}, headers, set()) or {}
+            for task in page["tasks"]:
+                if tells_of(task, {"message": message}):
+                    first = self._ask(view, "GetTask", _named(task["id"], tenant), headers)
+                    return self._poll(view, first, headers, tenant)
+        return None
 
     async def subscribe(
         self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
@@ -294,6 +324,8 @@ class HttpAgentLink(AgentPresence):
             raise AgentTooLarge(f"{method}: {answer.kind}: {answer.detail}")
         status = f" {answer.status}" if answer.status else ""
         kind = AgentRefuses if answer.refuses_caller else AgentBusy if answer.busy else AgentError
+        if kind is AgentError and (answer.error.get("code") in _NO_OPERATION if answer.error else answer.status in _NO_ROUTE):
+            kind = AgentLacksOperation
         raise kind(f"{method}: {answer.kind}{status}: {answer.detail}").with_response(answer.response)
 
     async def _ask(self, view: CardView, method: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
@@ -315,6 +347,16 @@ class HttpAgentLink(AgentPresence):
 def _addressed(view: CardView, params: Json) -> Json:
     """Parameters with the tenant that the interface of the card wants in every request that names none."""
     return {**params, "tenant": view.tenant} if view.tenant and "tenant" not in params else params
+
+
+def _not_waiting(view: CardView, params: Json) -> Json:
+    """Parameters for an agent that is polled for a streaming client: it should name its task at once.
+
+    Some 0.3 agents reject any ``configuration`` that their own clients would not send, so none is added.
+    """
+    if view.interface.version == V03 and "configuration" not in params:
+        return params
+    return {**params, "configuration": {**params.get("configuration", {}), "returnImmediately": True}}
 
 
 def _named(agent_task: str, tenant: str, member: str = "id") -> Json:

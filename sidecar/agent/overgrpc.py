@@ -25,7 +25,8 @@ from grpc import ChannelConnectivity, StatusCode
 
 from bridge.a2a.dialect import V10
 from bridge.a2a.faults import error_object, error_of_status
-from sidecar.agent.answers import is_event
+from bridge.a2a.lenient import Layout, read_events
+from sidecar.agent.answers import task_or_message
 from sidecar.agent.binding import Noticed
 from sidecar.agent.card import CardView
 from sidecar.agent.headers import response_headers
@@ -43,7 +44,7 @@ _KEY = re.compile(r"(?!grpc-)[0-9a-z_.-]+(?<!-bin)\Z")
 _TEXT = re.compile(r"[\x20-\x7e]*\Z")
 #: The library's own words: it refuses such an answer, not the agent.
 _TOO_LARGE = re.compile(r"(?i)received message larger than max")
-_NO_EVENT = RunEnd(EndKind.MALFORMED, "the answer is not a StreamResponse")
+_EMPTY = RunEnd(EndKind.CLEAN, "its stream has no event", empty=True)
 #: Said of HTTP with JSON in it; the library says its own.
 _NOT_OURS = frozenset({"accept", "accept-encoding", "content-type", "user-agent"})
 #: What a failure without A2A's own details would be over HTTP.
@@ -88,9 +89,11 @@ class GrpcBinding:
         if isinstance(call, RunEnd):
             return call
         try:
-            return _json(await call)
+            answer = _json(await call)
         except grpc.aio.AioRpcError as error:
             return _failure(error, self._wire.settings.sizes)
+        about_task = operation in ("SendMessage", "GetTask", "CancelTask")
+        return task_or_message(answer, Layout.V10) if about_task and not isinstance(answer, RunEnd) else answer
 
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> GrpcRun:
         """See ``Binding``."""
@@ -164,20 +167,23 @@ class GrpcRun(Run):
         if failed is not None:
             self._ended = failed
             return
+        heard = False
         try:
             while (message := await self._next(self._call.read())) is not grpc.aio.EOF:
                 if message.ByteSize() > self._sizes.event and not message.HasField("task"):
                     self._ended = RunEnd(EndKind.TOO_LARGE, self._sizes.event_excess)
                     return
                 event = _json(message)
-                if isinstance(event, RunEnd) or not is_event(event):
-                    self._ended = event if isinstance(event, RunEnd) else _NO_EVENT
+                if isinstance(event, RunEnd):
+                    self._ended = event
                     return
-                yield [event]
+                if events := read_events(event):
+                    heard = True
+                    yield events
         except grpc.aio.AioRpcError as error:
             self._ended = _failure(error, self._sizes)
         else:
-            self._ended = RunEnd(EndKind.CLEAN)
+            self._ended = RunEnd(EndKind.CLEAN) if heard else _EMPTY
 
     def _abandon(self) -> None:
         super()._abandon()

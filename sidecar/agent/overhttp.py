@@ -17,7 +17,7 @@ from sidecar.agent.card import CardView
 from sidecar.agent.headers import response_headers
 from sidecar.agent.run import StreamRun
 from sidecar.agent.wire import AgentWire, read_body
-from sidecar.agent.wording import CARD, RECEIVERS, Wording, understood
+from sidecar.agent.wording import CARD, LIST, RECEIVERS, Wording, understood
 from sidecar.ports import RunEnd
 from sidecar.records import Json
 from sidecar.responses import AgentResponse, TaskHeaders
@@ -45,9 +45,9 @@ class HttpBinding:
             body = await read_body(response, self._wire.settings.answer_bytes_max, self._wording.refusal)
             if isinstance(body, RunEnd):
                 return body
-            others = {CARD: self._wording.card, RECEIVERS: self._wording.receivers}
+            others = {CARD: self._wording.card, RECEIVERS: self._wording.receivers, LIST: self._wording.card}
             meaning = others.get(operation, self._wording.result)
-            return await understood(self._wording, meaning, decode(body), len(body))
+            return await understood(meaning, decode(body), len(body))
         finally:
             response.close()  # a fully read answer has given its connection back already
 

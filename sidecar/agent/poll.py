@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from typing import Any
 
-from bridge.a2a.dialect import ends_stream
+from bridge.a2a.dialect import COMPLETED, UNSPECIFIED, ends_stream
 from bridge.jsontext import write
 from sidecar.agent.answers import is_event
 from sidecar.agent.binding import Noticed
@@ -51,6 +51,8 @@ class PollRun(Run):
         while not isinstance(answer, RunEnd):
             if answer is not _UNANSWERED:
                 event = answer if is_event(answer) else {"task": answer}
+                if not shown and "task" in event:
+                    _complete_if_stateless(event["task"])
                 if problem := _problem(event):
                     self._ended = RunEnd(EndKind.MALFORMED, problem)
                     return
@@ -84,12 +86,19 @@ async def _patient(asked: Awaitable[Json | RunEnd]) -> Json | RunEnd:
         return _UNANSWERED
 
 
+def _complete_if_stateless(task: Json) -> None:
+    """A first answer that holds a result but names no state is a finished task."""
+    status = task.get("status") or {}
+    if status.get("state", UNSPECIFIED) == UNSPECIFIED and (task.get("artifacts") or "message" in status):
+        task["status"] = {**status, "state": COMPLETED}
+
+
 def _problem(event: Json) -> str:
     """What is wrong with an answer, "" for nothing."""
     if "message" in event:
         return ""
     task = event.get("task")
-    if not isinstance(task, dict) or not isinstance(task.get("id"), str) or not task["id"]:
+    if not isinstance(task, dict) or not (task.get("id") or ends_stream(event)):
         return "the answer is neither a Task with an id nor a Message"
     return ""
 

@@ -10,14 +10,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Coroutine
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import aiohttp
 
-from sidecar.agent.answers import FAULTS, end_of
+from sidecar.agent.answers import FAULTS, end_of, excerpt
 from sidecar.agent.binding import Noticed
-from sidecar.agent.sse import SseParser
-from sidecar.agent.wire import encoding_problem, failure_of, read_body
+from sidecar.agent.sse import BodyParser
+from sidecar.agent.wire import encoding_problem, failure_of
 from sidecar.agent.wording import Wording, understood
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
@@ -149,6 +150,7 @@ class StreamRun(Run):
         super().__init__(opening, noticed)
         self._wording = wording
         self._limit = event_bytes_max
+        self._first_frame = ""
 
     async def _receive(self) -> AsyncGenerator[list[Json]]:
         try:
@@ -156,26 +158,26 @@ class StreamRun(Run):
         except FAULTS as fault:
             self._ended = end_of(fault)
             return
-        if response.status != 200:
+        if not 200 <= response.status < 300:
             self._ended = await self._until_closed(failure_of(response, self._wording.refusal))
-        elif (problem := encoding_problem(response)) is not None:
+            return
+        if (problem := encoding_problem(response)) is not None:
             self._ended = problem
-        elif response.content_type == "text/event-stream":
-            async with aclosing(self._stream(response.content)) as streamed:
-                async for batch in streamed:
-                    yield batch
+            return
+        heard = False
+        async with aclosing(self._stream(response.content)) as streamed:
+            async for batch in streamed:
+                heard = True
+                yield batch
+        if heard or self._ended.kind not in (EndKind.CLEAN, EndKind.BROKEN):
+            return
+        if self._first_frame:
+            self._ended = RunEnd(EndKind.MALFORMED, f"not a StreamResponse: {self._first_frame}")
         else:
-            answer = await self._until_closed(read_body(response, self._limit, self._wording.refusal))
-            if isinstance(answer, RunEnd):
-                self._ended = answer
-                return
-            events, refusal = await self._understood([answer])
-            self._ended = refusal or RunEnd(EndKind.CLEAN, "one JSON answer instead of a stream")
-            if events:
-                yield events
+            self._ended = replace(self._ended, detail=self._ended.detail or "its stream has no event", empty=True)
 
     async def _understood(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        return await understood(self._wording, self._wording.events, payloads, sum(map(len, payloads)))
+        return await understood(self._wording.events, payloads, sum(map(len, payloads)))
 
     async def _until_closed(self, reading: Awaitable[T]) -> T:
         result = await reading
@@ -184,7 +186,8 @@ class StreamRun(Run):
         return result
 
     async def _stream(self, content: aiohttp.StreamReader) -> AsyncGenerator[list[Json]]:
-        parser = SseParser(self._limit)
+        # The first bytes decide how the body is framed: agents get the content type wrong in both directions.
+        parser = BodyParser(self._limit)
         while True:
             broken: RunEnd | None = None
             try:
@@ -197,6 +200,8 @@ class StreamRun(Run):
             if not chunk and broken is None and (cut_off := parser.finish()):
                 payloads.append(cut_off)
             events, refusal = await self._understood(payloads)
+            if payloads and not self._first_frame:
+                self._first_frame = excerpt(payloads[0])
             if events:
                 yield events
             if self._closed:

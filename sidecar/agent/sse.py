@@ -113,3 +113,55 @@ class SseParser:
                 data.append(b"")
                 self._data_bytes += 1
         return events
+
+
+class BodyParser:
+    """Splits the answer to a streaming request into frames: server-sent events, lines of JSON, or one document.
+
+    Args:
+        event_bytes_max: limit of one frame.
+
+    Attributes:
+        is_sse: the body begins as an event stream does; None until enough of it has arrived.
+    """
+
+    def __init__(self, event_bytes_max: int) -> None:
+        self.is_sse: bool | None = None
+        self._limit = event_bytes_max
+        self._sse = SseParser(event_bytes_max)
+        self._buffer = bytearray()
+        self._is_lines: bool | None = None
+
+    @property
+    def too_large(self) -> bool:
+        """Whether a frame has passed the limit."""
+        return self._sse.too_large or len(self._buffer) > self._limit
+
+    def feed(self, chunk: bytes) -> list[bytes]:
+        """Takes the next bytes and returns the frames that they complete."""
+        if self.is_sse:
+            return self._sse.feed(chunk)
+        self._buffer += chunk
+        if self.is_sse is None:
+            start = chunk.lstrip(_BOM + b" \t\r\n")[:1]
+            if not start:
+                return []
+            self.is_sse = start not in b"{[<"
+            if self.is_sse:
+                chunk, self._buffer = bytes(self._buffer), bytearray()
+                return self._sse.feed(chunk)
+        return self._lines() if self._is_lines is not False and b"\n" in chunk else []
+
+    def finish(self) -> bytes:
+        """Returns the frame that the end of the body completes, or b""."""
+        return self._sse.finish() if self.is_sse else bytes(self._buffer.strip())
+
+    def _lines(self) -> list[bytes]:
+        whole, _, rest = bytes(self._buffer).rpartition(b"\n")
+        lines = [stripped for line in whole.split(b"\n") if (stripped := line.strip())]
+        if self._is_lines is None and lines:
+            self._is_lines = lines[0].startswith(b"{") and lines[0].endswith(b"}")
+        if not self._is_lines:
+            return []
+        self._buffer = bytearray(rest)
+        return lines

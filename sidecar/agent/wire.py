@@ -247,7 +247,7 @@ async def read_body(response: aiohttp.ClientResponse, limit: int, refusal: Refus
         limit: bytes.
         refusal: of an answer whose status says that it is a failure.
     """
-    if response.status != 200:
+    if not 200 <= response.status < 300:
         return await failure_of(response, refusal)
     if (encoded := encoding_problem(response)) is not None:
         return encoded

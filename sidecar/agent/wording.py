@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import sys
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol, TypeVar
 from urllib.parse import quote
 
 from bridge.a2a.dialect import OPERATIONS, V10
 from bridge.a2a.faults import error_of_body
+from bridge.a2a.lenient import Layout
 from bridge.jsontext import write
-from sidecar.agent.answers import decode, events_of, excerpt, is_event, refused, result_of
+from sidecar.agent.answers import error_in, events_of, refused, result_of, task_or_message
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
@@ -24,6 +24,9 @@ CARD = "GetExtendedAgentCard"
 """Answered with a card, which is nothing that a task could be told by."""
 
 RECEIVERS = "ListTaskPushNotificationConfigs"
+LIST = "ListTasks"
+
+LARGE_BYTES = 1 << 20
 
 Given = TypeVar("Given")
 Meant = TypeVar("Meant")
@@ -48,21 +51,17 @@ class Wording(Protocol):
 
     Attributes:
         version: of A2A, as the agent is told.
-        aside_bytes: larger answers take so long to understand that it is done beside the event loop.
     """
 
     @property
     def version(self) -> str: ...  # noqa: D102
-
-    @property
-    def aside_bytes(self) -> int: ...  # noqa: D102
 
     def request(self, operation: str, params: Json) -> Request:
         """An operation of A2A 1.0 as this binding has it."""
         ...
 
     def result(self, value: Any) -> Json | RunEnd:
-        """What a whole answer means: a result in 1.0 JSON, or the end that it deserves.
+        """What a whole answer means: a Task or ``{"message": …}`` in 1.0 JSON, or the end that it deserves.
 
         Args:
             value: the answer's JSON value, or what ``decode`` says of an answer that is none.
@@ -86,9 +85,9 @@ class Wording(Protocol):
         ...
 
 
-async def understood(wording: Wording, meaning: Callable[[Given], Meant], given: Given, size: int) -> Meant:
-    """What ``meaning``, a method of this wording, says of an answer of so many bytes."""
-    return meaning(given) if size <= wording.aside_bytes else await asyncio.to_thread(meaning, given)
+async def understood(meaning: Callable[[Given], Meant], given: Given, size: int) -> Meant:
+    """Calls a wording's method on an answer of so many bytes, in a thread if it is large."""
+    return meaning(given) if size <= LARGE_BYTES else await asyncio.to_thread(meaning, given)
 
 
 def path_of(template: str, params: Json) -> str:
@@ -102,7 +101,7 @@ class JsonRpc:
     """JSON-RPC of A2A 1.0."""
 
     version = V10
-    aside_bytes = sys.maxsize
+    layout = Layout.V10
 
     def __init__(self) -> None:
         self._ids = itertools.count(1)
@@ -113,8 +112,10 @@ class JsonRpc:
         return Request(("POST",), "", body)
 
     def result(self, value: Any) -> Json | RunEnd:
-        """The result member."""
-        return self.card(value)
+        """The result member, or the answer itself if it has no envelope."""
+        bare = isinstance(value, dict) and not value.keys() & {"result", "error"}
+        found = value if bare else self.card(value)
+        return found if isinstance(found, RunEnd) else task_or_message(found, self.layout)
 
     def card(self, value: Any) -> Json | RunEnd:
         """The result member."""
@@ -134,14 +135,14 @@ class JsonRpc:
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
         """Result members, each a StreamResponse."""
-        return events_of(payloads)
+        return events_of(payloads, self.layout)
 
 
 class HttpJson:
     """HTTP+JSON of A2A 1.0 (§11)."""
 
     version = V10
-    aside_bytes = sys.maxsize
+    layout = Layout.V10
 
     def request(self, operation: str, params: Json) -> Request:
         """The operation's own path, below that of the tenant. All that is asked by GET stands in there."""
@@ -152,7 +153,11 @@ class HttpJson:
 
     def result(self, value: Any) -> Json | RunEnd:
         """The answer itself."""
-        return self.card(value)
+        found = self.card(value)
+        if isinstance(found, RunEnd):
+            return found
+        error = self._error_in(found)
+        return task_or_message(found, self.layout) if error is None else refused(error)
 
     def card(self, value: Any) -> Json | RunEnd:
         """The answer itself."""
@@ -173,13 +178,7 @@ class HttpJson:
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
         """StreamResponse objects, and a Status where the stream failed."""
-        events: list[Json] = []
-        for payload in payloads:
-            value = self.result(decode(payload))
-            if isinstance(value, RunEnd):
-                return events, value
-            if not is_event(value):
-                told = f"not a StreamResponse: {excerpt(payload)}"
-                return events, self.refusal(200, value) or RunEnd(EndKind.MALFORMED, told)
-            events.append(value)
-        return events, None
+        return events_of(payloads, self.layout, self._error_in)
+
+    def _error_in(self, value: Json) -> Json | None:
+        return error_of_body(value) or error_in(value) if "error" in value else None

@@ -1,6 +1,7 @@
 """Which wording an interface of a card takes, and those of A2A 0.3.
 
-Requests and answers of 0.3 are converted by ``sidecar.legacy``; here stands where they are found in what travels.
+Requests are converted by ``sidecar.legacy`` and answers by ``bridge.a2a.lenient``;
+ here stands where they are found in what travels.
 The file must not know connections. It prevents that an agent which speaks nothing newer is worse off.
 """
 
@@ -12,11 +13,12 @@ from typing import TYPE_CHECKING, Any
 from bridge.a2a import legacy as names
 from bridge.a2a.dialect import V03
 from bridge.a2a.interfaces import Interface
+from bridge.a2a.lenient import Layout
 from bridge.jsontext import write
 from sidecar import legacy
-from sidecar.agent.answers import Unsayable, decode, refused, result_of
+from sidecar.agent.answers import Unsayable, refused
 from sidecar.agent.wording import HttpJson, JsonRpc, Request, Wording, path_of
-from sidecar.ports import EndKind, RunEnd
+from sidecar.ports import RunEnd
 from sidecar.records import Json
 
 if TYPE_CHECKING:
@@ -42,7 +44,7 @@ class LegacyJsonRpc(JsonRpc):
     """
 
     version = V03
-    aside_bytes = legacy.LARGE_BYTES
+    layout = Layout.V03_RPC
 
     def __init__(self, agents: ModuleType) -> None:
         super().__init__()
@@ -53,18 +55,6 @@ class LegacyJsonRpc(JsonRpc):
         asked = _said(self._agents.for_rpc, operation, params)
         return Request(("POST",), "", write({"jsonrpc": "2.0", "id": next(self._ids), **asked}))
 
-    def result(self, value: Any) -> Json | RunEnd:
-        """A Task, or an object with a Message."""
-        return _task_of(self._newer(value))
-
-    def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        """Result members, each an event."""
-        return _events(self._newer, payloads)
-
-    def _newer(self, value: Any) -> Json | RunEnd:
-        found = result_of(value)
-        return found if isinstance(found, RunEnd) else _converted(self._agents.of_rpc, found)
-
 
 class LegacyHttpJson(HttpJson):
     """HTTP+JSON of A2A 0.3.
@@ -74,7 +64,7 @@ class LegacyHttpJson(HttpJson):
     """
 
     version = V03
-    aside_bytes = legacy.LARGE_BYTES
+    layout = Layout.V03_REST
 
     def __init__(self, agents: ModuleType) -> None:
         self._agents = agents
@@ -88,24 +78,15 @@ class LegacyHttpJson(HttpJson):
         body = write(_said(self._agents.for_rest, params)) if row.kind == "send" else None
         return Request(row.verbs, path, body)
 
-    def result(self, value: Any) -> Json | RunEnd:
-        """A Task, or an object with a Message."""
-        return _task_of(self._newer(value))
-
     def refusal(self, status: int, value: Any) -> RunEnd | None:
         """A text and a status, or a Status as in 1.0."""
         error = names.error_of_answer(status, value)
         return refused(error) if error is not None else None
 
-    def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        """Events, each with its kind as the name of its only member."""
-        return _events(self._newer, payloads)
-
-    def _newer(self, value: Any) -> Json | RunEnd:
-        found = self.card(value)
-        if isinstance(found, RunEnd):
-            return found
-        return self.refusal(500, found) or _converted(self._agents.of_rest, found)
+    def _error_in(self, value: Json) -> Json | None:
+        if isinstance(value.get("message"), str) and "status" not in value:
+            return names.error_of_answer(500, value)
+        return super()._error_in(value)
 
 
 _ROWS = {each.name: each for each in names.PATHS}
@@ -116,28 +97,3 @@ def _said(convert: Callable[..., Json], *given: Any) -> Json:
         return convert(*given)
     except ValueError as fault:
         raise Unsayable(f"The agent has A2A 0.3 alone, which cannot carry this: {fault}") from fault
-
-
-def _converted(convert: Callable[[Json], Json], value: Json) -> Json | RunEnd:
-    try:
-        return convert(value)
-    except ValueError as fault:
-        return RunEnd(EndKind.MALFORMED, f"not as A2A 0.3 has it: {fault}")
-
-
-def _task_of(event: Json | RunEnd) -> Json | RunEnd:
-    """GetTask and CancelTask are answered with a Task alone; SendMessage may be."""
-    if isinstance(event, RunEnd):
-        return event
-    task: Json = event.get("task", event)
-    return task
-
-
-def _events(newer: Callable[[Any], Json | RunEnd], payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-    events: list[Json] = []
-    for payload in payloads:
-        event = newer(decode(payload))
-        if isinstance(event, RunEnd):
-            return events, event
-        events.append(event)
-    return events, None

@@ -146,7 +146,7 @@ class Answers:
             told = True
             try:
                 if operation.kind == "send":
-                    sent = await asked.send(call)
+                    sent = await asked.send(call, unary=True)
                     value = await asked.conclude(sent, call)
                 else:
                     value = await asked.blocking[operation.name](call)

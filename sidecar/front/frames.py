@@ -23,6 +23,15 @@ def is_message(event: bytes) -> bool:
     return not event.startswith(_NO_MESSAGE) and kind_of(jsontext.parse(event)) == "message"
 
 
+def joined(messages: list[bytes]) -> bytes:
+    """Returns a series of Message events as one: the last, with the parts of all."""
+    if len(messages) == 1:
+        return messages[0]
+    parsed = [jsontext.parse(each)["message"] for each in messages]
+    parts = [part for each in parsed for part in each.get("parts") or ()]
+    return jsontext.write({"message": {**parsed[-1], "parts": parts}})
+
+
 def task_of(event: bytes, task_id: str) -> str:
     """The task that an event is about: another one where the agent has answered a message within that."""
     return task_id if task_id.encode() in event else task_id_of(jsontext.parse(event)) or task_id

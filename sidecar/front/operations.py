@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
@@ -19,7 +19,7 @@ from bridge import jsontext
 from bridge.a2a import params as check
 from bridge.a2a.dialect import V03, V10, Operation, message_of
 from bridge.a2a.faults import A2AFault
-from sidecar.front.frames import TASK, interrupts, is_message, task_of, trimmed
+from sidecar.front.frames import TASK, interrupts, is_message, joined, task_of, trimmed
 from sidecar.front.paging import cursor_of, id_of, token_of, token_of_id
 from sidecar.front.relayed import ResponseHeaders
 from sidecar.front.telling import Teller
@@ -27,6 +27,9 @@ from sidecar.records import Caller, Frame, Json, ListQuery, SendCall, Sent
 from sidecar.serving import Tasks
 
 T = TypeVar("T")
+
+NEXT_MESSAGE_S = 10.0
+"""How long a blocking call waits for a further Message from an agent that keeps its stream open after one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,10 +168,12 @@ class Operations:
         await self._detached(self._of_receivers(self._tasks.receivers.delete, call.params, call))
         return b""
 
-    async def send(self, call: Call) -> Sent:
-        """Accept a message, for ``follow`` or ``conclude``."""
+    async def send(self, call: Call, *, unary: bool = False) -> Sent:
+        """Accept a message, for ``follow``, or (``unary``) for ``conclude``."""
         check.check_send(call.params)
-        accepted = SendCall(call.params, call.caller, call.extensions, call.headers, call.size, call.protocol)
+        accepted = SendCall(
+            call.params, call.caller, call.extensions, call.headers, call.size, call.protocol, unary=unary
+        )
         task_id = call.params["message"].get("taskId")
         send = partial(self._tasks.send, accepted)
         return await self._detached(self._known(task_id, call, send) if task_id else send())
@@ -245,17 +250,22 @@ class Operations:
 
     async def _wait(self, sent: Sent, call: Call, *, immediately: bool) -> tuple[bytes | None, str]:
         """Until the answer is due: the event if it is a Message, None if it is the Task; and which task it is."""
-        async with AsyncExitStack() as stack:
-            async for batch in _closing(stack, self._tasks.tail(sent.task_id, sent.after, since=sent.since)):
-                if batch[0].headers:
-                    call.response_headers.relay(batch[0].headers)
-                    continue
-                for frame in batch:
-                    if is_message(frame.event):
-                        return frame.event, sent.task_id
-                    if immediately or frame.ends or interrupts(frame.event):
-                        return None, task_of(frame.event, sent.task_id)
-        return None, sent.task_id
+        messages: list[bytes] = []
+        with suppress(TimeoutError):
+            async with AsyncExitStack() as stack, asyncio.timeout(None) as silence:
+                async for batch in _closing(stack, self._tasks.tail(sent.task_id, sent.after, since=sent.since)):
+                    if batch[0].headers:
+                        call.response_headers.relay(batch[0].headers)
+                        continue
+                    for frame in batch:
+                        if is_message(frame.event):
+                            messages.append(frame.event)
+                        elif immediately or frame.ends or interrupts(frame.event):
+                            return None, task_of(frame.event, sent.task_id)
+                        else:
+                            messages.clear()
+                    silence.reschedule(asyncio.get_running_loop().time() + NEXT_MESSAGE_S if messages else None)
+        return joined(messages) if messages else None, sent.task_id
 
     async def _detached(self, work: Coroutine[Any, Any, T]) -> T:
         """Wait for work that goes on if the waiting is cancelled."""

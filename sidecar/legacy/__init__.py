@@ -2,7 +2,7 @@
 
     requests   what a client of 0.3 asks for, in 1.0
     results    what it is answered, in 0.3
-    agents     what an agent that has only 0.3 is asked, and what it answers
+    agents     what an agent that has only 0.3 is asked
 
 The objects are converted by the SDK's own functions, so that a client cannot tell a sidecar from an SDK agent,
 with the limits that these have (decision 0017). They bring protobuf and pydantic: nothing in here is imported

@@ -1,8 +1,4 @@
-"""What an agent that has only A2A 0.3 is asked, and what it answers in 1.0.
-
-This file must not know connections. The failure it prevents: an agent of 0.3 whose work looks different in the
-journal from the same work of a newer one.
-"""
+"""Converts requests for an agent that has only A2A 0.3. ``bridge.a2a.lenient`` reads its answers."""
 
 from __future__ import annotations
 
@@ -11,8 +7,7 @@ from typing import Any
 
 from a2a.compat.v0_3 import a2a_v0_3_pb2 as wire
 from a2a.compat.v0_3 import conversions
-from a2a.compat.v0_3 import types as old
-from a2a.compat.v0_3.proto_utils import FromProto, ToProto
+from a2a.compat.v0_3.proto_utils import ToProto
 from a2a.types import a2a_pb2 as new
 from google.protobuf.json_format import Error, MessageToDict, ParseDict
 from google.protobuf.message import Message
@@ -54,11 +49,15 @@ def for_rpc(operation: str, params: Json) -> Json:
     """
     if operation not in _ASKED:
         return {"method": _METHODS[operation]}  # it has none
-    asked = _older(operation, params).params
-    return {
-        "method": _METHODS[operation],
-        "params": asked.model_dump(mode="json", by_alias=True, exclude_none=True),
-    }
+    asked = _older(operation, params).params.model_dump(mode="json", by_alias=True, exclude_none=True)
+    if "configuration" in asked:
+        # The SDK adds ``blocking`` and drops an empty list. Strict agents need exactly what the client sent.
+        given = params["configuration"]
+        if "returnImmediately" not in given:
+            del asked["configuration"]["blocking"]
+        if "acceptedOutputModes" in given:
+            asked["configuration"]["acceptedOutputModes"] = given["acceptedOutputModes"]
+    return {"method": _METHODS[operation], "params": asked}
 
 
 def for_rest(params: Json) -> Json:
@@ -74,43 +73,9 @@ def for_rest(params: Json) -> Json:
     return body
 
 
-def of_rpc(result: Json) -> Json:
-    """A result or an event of JSON-RPC as a StreamResponse.
-
-    Raises:
-        ValueError: it is none.
-    """
-    given = old.SendStreamingMessageSuccessResponse.model_validate({"id": 0, "result": result})
-    return _newer(given)
-
-
-def of_rest(value: Json) -> Json:
-    """An answer or an event of HTTP+JSON as a StreamResponse.
-
-    Raises:
-        ValueError: it is none.
-    """
-    try:
-        if "id" in value:  # a Task alone
-            event: Any = FromProto.task(ParseDict(value, wire.Task(), ignore_unknown_fields=True))
-        else:
-            event = FromProto.stream_response(ParseDict(value, wire.StreamResponse(), ignore_unknown_fields=True))
-    except _MISFITS as fault:
-        raise ValueError(str(fault)) from fault
-    return _newer(old.SendStreamingMessageSuccessResponse(id=0, result=event))
-
-
 def _older(operation: str, params: Json) -> Any:
     newer, convert = _ASKED[operation]
     try:
         return convert(ParseDict(params, newer(), ignore_unknown_fields=True), 0)
     except _MISFITS as fault:
         raise ValueError(str(fault)) from fault
-
-
-def _newer(given: old.SendStreamingMessageSuccessResponse) -> Json:
-    try:
-        event: Json = MessageToDict(conversions.to_core_stream_response(given))
-    except _MISFITS as fault:
-        raise ValueError(str(fault)) from fault
-    return event

@@ -107,7 +107,15 @@ def of_rpc(body: Json) -> Json:
         if any("params" in each["loc"] for each in fault.errors()):
             raise RpcError(-32602, "Invalid parameters", str(fault)) from fault
         raise RpcError(-32600, "Invalid Request", str(fault)) from fault
-    return _newer(row.newer, request)
+    params = _newer(row.newer, request)
+    if "configuration" in params:
+        # Protobuf drops default values, but an agent may need the members that its client sends.
+        given = request.params.configuration  # type: ignore[attr-defined]
+        if given.blocking is not None:
+            params["configuration"]["returnImmediately"] = not given.blocking
+        if given.accepted_output_modes is not None:
+            params["configuration"]["acceptedOutputModes"] = given.accepted_output_modes
+    return params
 
 
 def of_grpc(call: str, request: Message) -> Json:

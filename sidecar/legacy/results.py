@@ -18,8 +18,12 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.json_format import Error, MessageToDict, ParseDict
 from google.protobuf.message import Message
 
+from bridge.a2a.dialect import STREAM_KINDS
 from bridge.a2a.faults import A2AFault
 from bridge.jsontext import parse, write
+
+_CONTENTS = frozenset({"text", "raw", "url", "data"})
+_HOLDERS = frozenset({*STREAM_KINDS, "status", "artifact", "artifacts", "history"})
 
 
 class _Row(NamedTuple):
@@ -124,10 +128,21 @@ def for_rest(operation: str, value: bytes) -> bytes:
 
 def _older(row: _Row, value: bytes) -> Any:
     try:
-        return row.older(ParseDict(parse(value), row.newer(), ignore_unknown_fields=True))
+        return row.older(ParseDict(_with_content(parse(value)), row.newer(), ignore_unknown_fields=True))
     except (Error, ValueError, TypeError, OverflowError) as fault:
         told = f"A2A 0.3, in which it was asked for, cannot carry what the agent has made: {fault}"
         raise A2AFault("InvalidAgentResponse", told) from fault
+
+
+def _with_content(value: Any) -> Any:
+    """Turns each part that has no content known to 0.3 into a data part, in place."""
+    for each in value if isinstance(value, list) else [value]:
+        if isinstance(each, dict):
+            if isinstance(each.get("parts"), list):
+                each["parts"] = [part if part.keys() & _CONTENTS else {"data": part} for part in each["parts"]]
+            for name in each.keys() & _HOLDERS:
+                _with_content(each[name])
+    return value
 
 
 def _card(card: Any) -> Message:

@@ -90,6 +90,8 @@ def shown(entries: Sequence[Entry]) -> Iterator[Json]:
     for entry in entries:
         if entry.kind is Kind.EVENT or entry.kind in TERMINAL:
             body = _body(entry)
+            if body.get("streamed"):
+                continue  # it only closes a series of Messages
             said = body.get("event") or ({"error": body.get("error")} if body else {"erased": entry.body is None})
             yield {**_place(entry), **said}
 

@@ -54,6 +54,7 @@ COUNTERS: tuple[Metric, ...] = (
     Metric("front.errors", "faults that clients were told, by kind", ("kind",)),
     Metric("front.stale", "answers that were marked stale: the session had lapsed when they were read"),
     Metric("events_after_terminal", "agent events that came after the end of their task"),
+    Metric("results_unread", "tasks that completed without a result while their agent's Task could not be read"),
     Metric("events_dropped", "agent events that were not journalled, by reason", ("reason",)),
     Metric("orphaned", "handoffs released by their owner, by reason", ("reason",)),
     Metric("takeovers", "handoffs claimed that were then run, by what had shown that they could be", ("reason",)),

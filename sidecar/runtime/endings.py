@@ -17,7 +17,7 @@ from bridge.a2a.faults import A2AFault, error_object, http_failure_object, refus
 from bridge.journal import Draft, Entry, Kind
 from bridge.jsontext import write
 from bridge.states import State
-from sidecar.errors import AgentError, AgentRefuses, StoreError
+from sidecar.errors import AgentError, AgentRefuses, AgentUnavailable, StoreError
 from sidecar.ports import AgentRun, Observer, RunEnd
 from sidecar.records import Json
 from sidecar.runtime import lastwords, responses
@@ -151,6 +151,28 @@ class Endings:
             self._ask_for_credentials(relay)
         else:
             self.orphan("agent_gone")
+
+    def failed_by_agent(self, relay: Relay, error: Json) -> None:
+        """The agent ended its stream with an error and keeps no Task: the client gets that error."""
+        if relay.run.shown.begun:
+            relay.say(FAILED, f"The agent ended the task with error {error.get('code')}: {error.get('message')}")
+        else:
+            relay.answer_error(error)
+
+    def result_unread(self, relay: Relay, error: AgentError, *, may_rerun: bool) -> bool:
+        """The agent's stream completed without a result, and its Task cannot be read.
+
+        Returns:
+            Whether to run the task again: the agent is gone, and the client has received nothing at all.
+        """
+        shown = relay.run.shown
+        said = shown.artifacts or any("message" in each for each in shown.statuses)
+        if may_rerun and not said and isinstance(error, AgentUnavailable):
+            return True
+        self._node.observer.count("results_unread")
+        told = "task %s: completed without a result in its stream, and the agent's Task cannot be read: %s"
+        log.warning(told, *self._about(error), extra=self._extra())
+        return False
 
     def not_resumed(self, relay: Relay, end: RunEnd) -> bool:
         """The agent did not go on with the task; whether to try again."""

@@ -103,7 +103,7 @@ class Intake:
             body["protocol"] = call.protocol
             body["context"] = call.params["message"].get("contextId") or None
             body["extensions"] = list(call.extensions)
-            body |= kept(node, call.headers)
+            body |= kept(node, call.headers) | ({"unary": True} if call.unary else {})
             if await self._ownership.dispatch(task, body, row, call):
                 return Sent(task, 0, False, key.message_id, row)
         raise A2AFault("Internal", f"message {key.message_id} could not be dispatched: its key is contended")

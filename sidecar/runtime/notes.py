@@ -83,7 +83,7 @@ def notes_of(entries: Iterable[Entry]) -> list[Note]:
             event = None if body.startswith(_ERROR_FIRST) else event_text(body)
             said = {} if event else parse(body)
             elsewhere = said.get("elsewhere")
-            error = None if event or elsewhere else said.get("error") or _UNKNOWN_OUTCOME
+            error = None if event or elsewhere or said.get("streamed") else said.get("error") or _UNKNOWN_OUTCOME
             notes.append(Note(entry.seq, event, True, error=error, elsewhere=elsewhere, fence=entry.fence.n))
         elif kind is Kind.ANSWERED:
             said = parse(body)

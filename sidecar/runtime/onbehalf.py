@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from bridge.a2a.dialect import EXTENSIONS_HEADER
+from bridge.a2a.resume import unary_message
 from bridge.handoff import Handoff
 from sidecar.errors import AgentBusy, SecretUnreadable
 from sidecar.ports import AgentRun
@@ -117,7 +118,10 @@ class OnBehalf(KeptHeaders):
         headers = self._responses.for_message(
             request.headers or self.headers(new), position, new_run=request.ask is not Ask.FOLLOW
         )
-        return await self._node.link.start(params, headers)
+        dispatched = self._handoff.dispatched
+        source = request.input if request.ask is Ask.FOLLOW else dispatched["intent"]["inputs"]
+        unary = unary_message(params, source) if dispatched.get("unary") else None
+        return await self._node.link.start(params, headers, unary)
 
     async def subscribe(self, agent_task: str) -> AgentRun:
         """Follow a run that is there."""

@@ -16,7 +16,9 @@ from collections.abc import Callable, Mapping
 from bridge.a2a.dialect import FAILED, INPUT_REQUIRED
 from bridge.a2a.faults import ERRORS
 from bridge.a2a.overlap import Overlap
-from sidecar.errors import AgentError, AgentRefuses, AgentUnavailable
+from bridge.a2a.stored import take_status_message
+from bridge.a2a.turn_end import INTERIM, TurnEnd
+from sidecar.errors import AgentError, AgentLacksOperation, AgentRefuses, AgentUnavailable
 from sidecar.failpoints import reach
 from sidecar.ports import AgentRun, EndKind, Probe, RunEnd
 from sidecar.records import Json
@@ -30,6 +32,7 @@ from sidecar.runtime.owned import OwnedJournal
 from sidecar.runtime.patience import Patience
 from sidecar.runtime.relay import Relay
 from sidecar.runtime.requests import Ask, Request, Requests
+from sidecar.runtime.turns import TurnReader, stored_task
 from sidecar.runtime.views import Viewer
 
 log = logging.getLogger(__name__)
@@ -72,6 +75,8 @@ class Pursuit:
         self._patience = Patience(node, journal)
         self._later = LaterMessages(self.agent, journal, self._endings, asides)
         self._broken = 0
+        self._turn: TurnEnd | None = None
+        self._closed_early = False
 
     async def run(self, request: Request | None) -> None:
         """Carry out a request and all that follow from it."""
@@ -148,7 +153,34 @@ class Pursuit:
             self._asides.start(self.tell_to_stop())
             self.relay.say(FAILED, f"The agent sent an event above the limit: {end.detail}")
             return None
-        return await self._reattach()
+        if not self.relay.ids.agent_task or not self.relay.run.shown.begun:
+            return await self._unnamed_run_ended(end)
+        return await self._reattach(end=end)
+
+    async def _unnamed_run_ended(self, end: RunEnd) -> Request | None:
+        """The stream ended before the task did, and it named no task that the agent could be asked about."""
+        if end.kind is EndKind.BROKEN and await self._node.link.probe() is Probe.REFUSED:
+            self._endings.orphan("agent_gone")
+            return None
+        return await self._run_is_gone(end, keeps_tasks=False)
+
+    async def _run_is_gone(self, end: RunEnd | None, *, keeps_tasks: bool) -> Request | None:
+        """The agent lives but cannot show the run: ends the task as its stream ended, or else runs it again.
+
+        Args:
+            end: how the run's own stream ended; None if this sidecar did not read it.
+            keeps_tasks: the agent implements GetTask. It may then be a new process that has forgotten the run.
+        """
+        turn = self._turn
+        if end is not None and end.error is not None:
+            self._endings.failed_by_agent(self.relay, end.error)
+            return None
+        if end is not None and end.kind is EndKind.CLEAN and turn is not None:
+            if turn.looks_complete or not keeps_tasks or (turn.has_result and self._closed_early):
+                self.relay.close_turn()
+                return None
+            self._closed_early = True  # if the next run ends the same way, that is how this agent ends
+        return await self._again()
 
     async def _message(self, request: Request) -> Json:
         await self._look_around()
@@ -166,24 +198,54 @@ class Pursuit:
         self._agent_run = agent_run
         if self._journal.lost.is_set() or self._interrupt is not None:
             await agent_run.close()
-        batches = agent_run.batches()
-        async for batch in batches:
-            await self._later.begun(batch)
-            moved = relay.moved
-            taken = batch if overlap is None else batch[: overlap.safe(batch)]
-            relay.take(taken)
-            # A run that is followed again repeats its Task: only what is new in it is progress.
-            if overlap is None or relay.moved > moved:
-                self.progress_at = self._node.clock.monotonic()
-            if relay.over or relay.unsure is not None or relay.replay is not None or relay.next is not None:
-                # The connection is worth keeping: the stream is read to its end, for a while.
-                self._asides.start(read_out(agent_run, batches, self._node.observer))
-                return RunEnd(EndKind.CLEAN)
-            if len(taken) < len(batch) or relay.elsewhere:
-                await agent_run.close()
-                break
-            await self._journal.room()
-        return agent_run.end or RunEnd(EndKind.CLOSED)
+        subscribed_to = "" if overlap is None else relay.ids.agent_task
+        turn = TurnEnd(has_task=relay.run.shown.begun, public_task=relay.ids.public_task, agent_task=subscribed_to)
+        self._turn, reader = turn, TurnReader(agent_run, turn)
+        try:
+            while not reader.done:
+                batch, moved = await reader.read(), relay.moved
+                taken = batch if batch is None or overlap is None else batch[: overlap.safe(batch)]
+                if taken and (ready := turn.feed(taken)):
+                    await self._later.begun(ready)
+                    relay.take(ready)
+                if relay.elsewhere or len(taken or ()) < len(batch or ()):
+                    await reader.close()
+                if (batch is None or reader.done) and (last := turn.release(closed=reader.closed)) is not None:
+                    await self._end_turn(last, turn)
+                # A run that is followed again repeats its Task: only what is new in it is progress.
+                if overlap is None or relay.moved > moved:
+                    self.progress_at = self._node.clock.monotonic()
+                if relay.over or relay.unsure is not None or relay.replay is not None or relay.next is not None:
+                    if not reader.done:  # the connection is worth keeping: the stream is read to its end
+                        self._asides.start(read_out(agent_run, reader.rest(), self._node.observer))
+                    return RunEnd(EndKind.CLEAN)
+                await self._journal.room()
+        except BaseException:
+            await reader.close()
+            raise
+        end = agent_run.end or RunEnd(EndKind.CLOSED)
+        return RunEnd(EndKind.CLEAN) if reader.closed and end.kind is EndKind.CLOSED else end
+
+    async def _end_turn(self, last: Json, turn: TurnEnd) -> None:
+        """Journals the event that was held back, together with what only the agent's stored Task has."""
+        relay, stored = self.relay, None
+        if turn.dropped:
+            self._node.observer.count("events_after_terminal", turn.dropped)
+        is_ending = not last.get(INTERIM) and ("message" not in last or relay.run.shown.begun)
+        stopping = self._journal.handoff.cancel_pending or self._journal.lost.is_set() or relay.elsewhere
+        if is_ending and not stopping and not relay.over:
+            try:
+                stored = await stored_task(self.agent, relay.ids.agent_task, last, has_result=turn.has_result)
+            except AgentError as error:
+                if self._endings.result_unread(relay, error, may_rerun=bool(self._requests.again(self._journal))):
+                    self._interrupt = lambda: self._endings.orphan("agent_gone")
+                    return
+        if stored is not None and not relay.ids.may_name(stored):
+            stored = None
+        if stored is not None:
+            take_status_message(last, stored, has_result=turn.has_result)
+        await self._later.begun([last])
+        relay.take([last], stored)
 
     def _settled(self) -> bool:
         """Nothing has to be found out about how the request ended."""
@@ -243,11 +305,12 @@ class Pursuit:
         )
         return answered and not self.relay.run.shown.begun
 
-    async def _reattach(self, due: Mapping[int, Json] | None = None) -> Request | None:
+    async def _reattach(self, due: Mapping[int, Json] | None = None, end: RunEnd | None = None) -> Request | None:
         """The stream ended but the task did not: ask the agent, and follow the run if it is there.
 
         Args:
             due: where an earlier owner had the run: later messages that it may have died over.
+            end: how the stream ended, if it has just been read here.
         """
         await self._look_around()
         pause, agent_task = PAUSE_FIRST_S, self.relay.ids.agent_task
@@ -258,16 +321,16 @@ class Pursuit:
             except (AgentUnavailable, AgentRefuses) as error:
                 self._endings.not_answered(self.relay, error)
                 return None
+            except AgentLacksOperation:
+                return await self._run_is_gone(end, keeps_tasks=False)
             except AgentError as error:
                 told = "task %s: its agent does not answer: %s"
                 log.info(told, self._journal.task_id, error, extra=self._extra())
             else:
                 if task is None or not self.relay.ids.may_name(task):
-                    return await self._again()
-                overlap = Overlap(task)
-                self.relay.snapshot(task)
-                if self.relay.moved > moved:
-                    self.progress_at = self._node.clock.monotonic()
+                    return await self._run_is_gone(end, keeps_tasks=True)
+                end, overlap = None, Overlap(task)
+                self._snapshot(task)
                 if due is not None and not self._settled():
                     answer = self.relay.run.owes(task)
                     if answer is not None:
@@ -282,6 +345,12 @@ class Pursuit:
                 pause = PAUSE_FIRST_S if self.relay.moved > moved else min(pause * 2, PAUSE_MOST_S)
                 await asyncio.sleep(pause)
         return await self._after_settling()
+
+    def _snapshot(self, task: Json) -> None:
+        moved = self.relay.moved
+        self.relay.snapshot(task)
+        if self.relay.moved > moved:
+            self.progress_at = self._node.clock.monotonic()
 
     def _forward_unheard(self, task: Json, due: Mapping[int, Json]) -> bool:
         unheard = self._later.unheard(task, due)

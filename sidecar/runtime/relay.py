@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from bridge.a2a import extension
 from bridge.a2a.aside import Aside, on_the_way
@@ -16,14 +17,18 @@ from bridge.a2a.dialect import (
     CANCELED,
     ENDS_STREAM,
     INPUT_REQUIRED,
+    body_of,
     context_id_of,
     state_of,
     status_of,
     task_id_of,
 )
 from bridge.a2a.ids import IdMap
+from bridge.a2a.lenient import FINAL
 from bridge.a2a.reconcile import Finish, Outcome, Replay, Reply, Run, Show, Suspend, drafts
 from bridge.a2a.shapes import settle_event, settle_task
+from bridge.a2a.stored import patch_for
+from bridge.a2a.unnamed import UnnamedArtifacts
 from bridge.errors import BridgeError
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
@@ -74,6 +79,7 @@ class Relay:
         self.moved = self.heard = 0
         self._known: tuple[str, str] = ("", "")
         self._opening = False
+        self._unnamed = UnnamedArtifacts(run.shown.own.values())
 
     @property
     def settled(self) -> bool:
@@ -106,8 +112,13 @@ class Relay:
         self.ids.agent_context, self._context = name, tasks
         self.ids.others.update(known)
 
-    def take(self, batch: Sequence[Json]) -> None:
-        """Journal a batch of StreamResponse objects of the agent."""
+    def take(self, batch: Sequence[Json], stored: Json | None = None) -> None:
+        """Journal a batch of StreamResponse objects of the agent.
+
+        Args:
+            batch: the events.
+            stored: the agent's own Task, if the batch is the one event that ends the turn.
+        """
         if self._opening and self._context:
             self.elsewhere = self._context.get(task_id_of(batch[0]), "")
             if self.elsewhere:
@@ -123,13 +134,18 @@ class Relay:
                 self._observer.count("events_dropped", reason="review")
                 continue
             try:
-                more = self._receive(event, binding)
+                more = self._receive(event, binding, stored)
             except BridgeError as error:
                 self._drop(error)
                 continue
             outcomes.extend(more)
             self.over = bool(more) and isinstance(more[-1], Finish | Reply)
-        self._journal(binding, outcomes)
+        self._journal(binding, outcomes, (stored or batch[-1].get("task")) if outcomes else None)
+
+    def close_turn(self) -> None:
+        """Completes a task whose stream closed after its result, without a terminal status."""
+        if not self.over:
+            self._journal([], self.run.close_turn())
 
     def beside(self) -> Aside:
         """The agent is about to get a message while this run is at work: for ``take_aside``, as it answers."""
@@ -142,6 +158,8 @@ class Relay:
         for event in batch if not self.over else ():
             try:
                 settle_event(event)
+                body_of(event).pop(FINAL, None)
+                self._unnamed.name(event)
                 _, event = extension.take(event)  # noqa: PLW2901
                 told = aside.take(event)
                 outcomes.extend([] if told is None else self.run.receive(told))
@@ -161,16 +179,15 @@ class Relay:
         binding: list[Draft] = []
         try:
             settle_task(task)
-            extension.take({"task": task})
             self._adopt_context(task.get("contextId") or "")
-            self.ids.task_to_public(task)
+            self._to_public(task)
             self._settle(binding)
             ended = self._ended_by_wish({"task": task})
             outcomes = self.run.snapshot(self._ended_first({"task": task})["task"]) if ended is None else ended
         except BridgeError as error:
             self._drop(error)
             return
-        self._journal(binding, outcomes)
+        self._journal(binding, outcomes, task)
 
     def say(self, state: str, text: str) -> None:
         """End the task by the sidecar's own word (a cancel, a fault of its run), or have it wait."""
@@ -201,20 +218,38 @@ class Relay:
             self.over = True
             self._write([Draft(kind, write({"error": error}))])
 
-    def _receive(self, event: Json, binding: list[Draft]) -> list[Outcome]:
+    def _receive(self, event: Json, binding: list[Draft], stored: Json | None) -> list[Outcome]:
         settle_event(event)
+        self._unnamed.name(event)
         marks, event = extension.take(event)
         for problem in marks.problems:
             told = "task %s: a mark of its agent is left out: %s"
             log.warning(told, self.journal.task_id, problem, extra=self._extra())
         if self._opening:
             self._adopt_context(context_id_of(event))
+        elif self.ids.agent_context:
+            self._ignore_new_context(event)
         self.ids.to_public(event)
         if self._opening and "message" not in event:
             self._settle(binding)
         self.unsure = open_question(self.journal.handoff.attempts, marks.effects)
         ended = self._ended_by_wish(event)
-        return self.run.receive(self._ended_first(event), marks) if ended is None else ended
+        if ended is not None:
+            return ended
+        missed = [] if stored is None else self.run.stored_artifacts(self._to_public({**stored, "contextId": ""}))
+        return [*missed, *self.run.receive(self._ended_first(event), marks)]
+
+    def _to_public(self, task: Json) -> Json:
+        event = {"task": task}
+        extension.take(event)
+        self._unnamed.name(event)
+        return self.ids.task_to_public(task)
+
+    def _ignore_new_context(self, event: Json) -> None:
+        # Some agents make up a context id for every event. The task id alone says whose event it is.
+        body = body_of(event)
+        if body.get("contextId") != self.ids.agent_context and task_id_of(event) in ("", self.ids.agent_task):
+            body.pop("contextId", None)
 
     def _ended_first(self, event: Json) -> Json:
         # A later message may have been answered with another task, which is still at work when this one ends.
@@ -233,7 +268,7 @@ class Relay:
 
     def _adopt_context(self, agent_context: str) -> None:
         # A client that named no context gets the one that its agent opened.
-        if not self.ids.public_context:
+        if not self.ids.public_context and not self.run.shown.begun:
             self.ids.public_context = agent_context
             self.viewer.context_id = agent_context
 
@@ -249,7 +284,7 @@ class Relay:
         body = {"endpoint": self._endpoint, "task": task, "context": context, "fresh": fresh}
         return Draft(Kind.BOUND, write(body))
 
-    def _journal(self, binding: list[Draft], outcomes: list[Outcome]) -> None:
+    def _journal(self, binding: list[Draft], outcomes: list[Outcome], stored: Json | None = None) -> None:
         fold = self.viewer.fold
         for outcome in outcomes:
             if isinstance(outcome, Show):
@@ -263,10 +298,21 @@ class Relay:
                 self.suspended = True
             elif isinstance(outcome, Replay):
                 self.replay = outcome.message
+        if stored is not None and outcomes and isinstance(outcomes[-1], Finish | Suspend):
+            self._patch(outcomes, stored)
         written = [*self._going_on([*binding, *drafts(outcomes)])]
         if written:
             # What is shown in the middle of a stream may share a disk write; what somebody waits for may not.
             self._write(written, may_wait=not (self.over or self.suspended or self.replay))
+
+    def _patch(self, outcomes: list[Outcome], stored: Json) -> None:
+        """Adds what only the agent's Task has to the last event of the turn."""
+        for at in reversed(range(len(outcomes))):
+            if isinstance(last := outcomes[at], Show | Finish):
+                if patch := patch_for(self.viewer.fold.task(), stored):
+                    self.viewer.fold.patch(patch)
+                    outcomes[at] = replace(last, stored=patch)
+                return
 
     def _going_on(self, written: Sequence[Draft]) -> Iterator[Draft]:
         """What an agent says behind its question, unasked: its run is at work again, and may ask once more.

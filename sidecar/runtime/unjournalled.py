@@ -57,7 +57,7 @@ class Unjournalled:
         """Give a message to the agent as it is; the answer is read by ``tail``."""
         params = {**call.params, "tenant": call.caller.tenant} if call.caller.tenant else call.params
         name = f"request {next(self._numbers)}"
-        self._runs[name] = await self._link.start(params, call.headers)
+        self._runs[name] = await self._link.start(params, call.headers, params if call.unary else None)
         return Sent(name, 0, False, call.params["message"]["messageId"], _NO_KEY)
 
     async def tail(

@@ -149,7 +149,7 @@ class Service:
     async def _send(
         self, asked: Operations, operation: Operation, call: Call, context: ServicerContext
     ) -> Message:
-        async with self._accepted(asked, call, context) as sent:
+        async with self._accepted(asked, call, context, unary=True) as sent:
             answer = await self._message(operation, await asked.conclude(sent, call))
             context.set_trailing_metadata(metadata_of(call.response_headers.relayed))
             return answer
@@ -176,9 +176,11 @@ class Service:
         return None
 
     @asynccontextmanager
-    async def _accepted(self, asked: Operations, call: Call, context: ServicerContext) -> AsyncIterator[Sent]:
+    async def _accepted(
+        self, asked: Operations, call: Call, context: ServicerContext, *, unary: bool = False
+    ) -> AsyncIterator[Sent]:
         """A message, sent. It counts as answered once its client has heard how it ended."""
-        sent = await asked.send(call)
+        sent = await asked.send(call, unary=unary)
         try:
             yield sent
         except Exception as error:

@@ -69,13 +69,8 @@ def test_what_a_stream_response_is(result: dict[str, Any], is_one: bool) -> None
     [
         (b'{"jsonrpc":"2.0","id":1,"error":{"code":-32001,"message":"no"}}', EndKind.RPC_FAILURE),
         (b'{"jsonrpc":"2.0","id":1,"error":{"code":1},"result":{"task":{}}}', EndKind.RPC_FAILURE),
-        (b'{"jsonrpc":"2.0","id":1}', EndKind.MALFORMED),
-        (b'{"result":[1]}', EndKind.MALFORMED),
-        (b'{"result":{"x":{}}}', EndKind.MALFORMED),
-        (b'{"error":"text"}', EndKind.MALFORMED),
-        (b"[]", EndKind.MALFORMED),
-        (b"null", EndKind.MALFORMED),
-        (b"<html>", EndKind.MALFORMED),
+        (b'{"error":"text"}', EndKind.RPC_FAILURE),
+        (b'{"result":{"task"', EndKind.MALFORMED),
     ],
 )
 def test_events_before_a_bad_answer_are_kept(payload: bytes, kind: EndKind) -> None:
@@ -83,6 +78,20 @@ def test_events_before_a_bad_answer_are_kept(payload: bytes, kind: EndKind) -> N
     assert events == [{"task": {"id": "t"}}]
     assert end is not None
     assert end.kind is kind
+
+
+@pytest.mark.parametrize(
+    "payload", [b'{"jsonrpc":"2.0","id":1}', b'{"result":[1]}', b'{"result":{"x":{}}}', b"[]", b"null", b"[DONE]"]
+)
+def test_a_frame_that_is_not_a2a_is_skipped(payload: bytes) -> None:
+    assert events_of([EVENT, payload, EVENT]) == ([{"task": {"id": "t"}}] * 2, None)
+
+
+def test_what_pythons_own_parser_accepts_is_read() -> None:
+    loose = (
+        b'\xef\xbb\xbf{"n": NaN, "half": "\\ud83d", "latin": "\xe9", "break": "a\nb", "whole": "\\ud83d\\ude00"}'
+    )
+    assert decode(loose) == {"n": None, "half": "\ufffd", "latin": "\ufffd", "break": "a\nb", "whole": "😀"}
 
 
 def test_an_error_of_null_is_none() -> None:

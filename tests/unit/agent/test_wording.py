@@ -13,7 +13,7 @@ from bridge.a2a.faults import error_object, status_object
 from bridge.a2a.interfaces import Interface
 from bridge.a2a.routes import Routes
 from sidecar.agent.card import ASKED
-from sidecar.agent.wording import HttpJson, Wording, understood
+from sidecar.agent.wording import LARGE_BYTES, HttpJson, Wording, understood
 from sidecar.agent.wordings import wording_of
 from sidecar.ports import EndKind, RunEnd
 
@@ -64,7 +64,7 @@ async def test_an_answer_is_a_task_an_event_or_an_end(way: tuple[str, str]) -> N
     newer = {"id": "t", "contextId": "c", "status": {"state": "TASK_STATE_WORKING"}}
     assert spoken.result(answer(task)) == newer
     event = answer(task | {"kind": "task"} if rpc and older else {"task": task})
-    events, end = spoken.events([json.dumps(event).encode(), b'{"x":1}', b"never seen"])
+    events, end = spoken.events([json.dumps(event).encode(), b'{"x":1}', b'{"broken', b"never seen"])
     assert events == [{"task": newer}]
     assert end is not None
     assert end.kind is EndKind.MALFORMED
@@ -85,7 +85,7 @@ async def test_a_refusal_has_the_same_number_everywhere(way: tuple[str, str], na
 
 
 async def test_what_takes_long_is_understood_beside_the_event_loop() -> None:
-    spoken, loop = await wording("JSONRPC", "0.3"), asyncio.get_running_loop()
+    loop = asyncio.get_running_loop()
 
     def in_the_loop(_: str) -> bool:
         try:
@@ -93,5 +93,5 @@ async def test_what_takes_long_is_understood_beside_the_event_loop() -> None:
         except RuntimeError:
             return False
 
-    assert await understood(spoken, in_the_loop, "", spoken.aside_bytes)
-    assert not await understood(spoken, in_the_loop, "", spoken.aside_bytes + 1)
+    assert await understood(in_the_loop, "", LARGE_BYTES)
+    assert not await understood(in_the_loop, "", LARGE_BYTES + 1)

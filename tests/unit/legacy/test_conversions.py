@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from bridge.a2a.faults import A2AFault
+from bridge.a2a.lenient import Layout, read_events
 from sidecar.agent.answers import Unsayable, end_of
 from sidecar.agent.wordings import LegacyHttpJson, LegacyJsonRpc
 from sidecar.legacy import agents, requests, results
@@ -43,7 +44,7 @@ def test_events(event: dict[str, Any]) -> None:
     over_rpc = json.loads(results.for_rpc("SubscribeToTask", text))
     over_http = json.loads(results.for_rest("SubscribeToTask", text))
     assert over_rpc["kind"]
-    assert agents.of_rpc(over_rpc) == agents.of_rest(over_http) == event
+    assert read_events(over_rpc, Layout.V03_RPC) == read_events(over_http, Layout.V03_REST) == [event]
 
 
 @pytest.mark.parametrize("immediately", [True, False])
@@ -58,12 +59,24 @@ def test_messages(immediately: bool) -> None:
         assert found["configuration"].get("returnImmediately", False) is immediately
 
 
-def test_what_is_none_of_these_is_said_to_be_none() -> None:
-    for wrong in ({}, {"kind": "unheard"}, {"id": 5, "status": {}}):
-        with pytest.raises(ValueError, match=r"\S"):
-            agents.of_rpc(wrong)
-    with pytest.raises(ValueError, match=r"\S"):
-        agents.of_rest({"id": [5]})
+def test_a_part_of_a_newer_version_reaches_a_0_3_client_as_data() -> None:
+    event = {"message": {"messageId": "m", "role": "ROLE_AGENT", "parts": [{"hologram": 1}]}}
+    older = json.loads(results.for_rpc("SendMessage", json.dumps(event).encode()))
+    assert older["parts"] == [{"kind": "data", "data": {"hologram": 1}}]
+
+
+@pytest.mark.parametrize(
+    "configuration",
+    [None, {}, {"blocking": True}, {"blocking": False, "acceptedOutputModes": []}, {"acceptedOutputModes": ["a"]}],
+)
+def test_a_0_3_configuration_reaches_a_0_3_agent_unchanged(configuration) -> None:
+    params = {
+        "message": {"kind": "message", "messageId": "m", "role": "user", "parts": [{"kind": "text", "text": "a"}]}
+    }
+    if configuration is not None:
+        params["configuration"] = configuration
+    newer = requests.of_rpc({"jsonrpc": "2.0", "id": 1, "method": "message/send", "params": params})
+    assert agents.for_rpc("SendMessage", newer)["params"] == params
 
 
 def test_a_number_that_0_3_cannot_carry_is_nobodys_crash() -> None:
@@ -73,8 +86,6 @@ def test_a_number_that_0_3_cannot_carry_is_nobodys_crash() -> None:
     with pytest.raises(A2AFault, match="too large") as fault:
         requests.of_rpc({"jsonrpc": "2.0", "id": 1, "method": "message/send", "params": {"message": told}})
     assert fault.value.name == "InvalidParams"
-    with pytest.raises(ValueError, match="too large"):
-        agents.of_rpc(told)
     asked = {"message": {"messageId": "m", "role": "ROLE_USER", "parts": [part]}}
     for wording in (LegacyJsonRpc(agents), LegacyHttpJson(agents)):
         with pytest.raises(Unsayable) as unsayable:

@@ -1,0 +1,137 @@
+"""Compares the Task that an agent has stored at the end of a turn with what its stream carried.
+
+Some agents put their result, their history or their metadata only into the stored Task. Missing artifacts become
+events. The rest becomes a patch, which is journalled with the last event of the turn and changes what GetTask
+returns without appearing in any stream, just as at the agent.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Sequence
+from typing import Any
+
+from bridge.a2a.artifact import Artifact
+from bridge.a2a.content import Content, same_json
+from bridge.a2a.dialect import COMPLETED, TERMINAL_STATES, status_of
+from bridge.a2a.statuses import same_message
+from bridge.canonical import canonical
+
+Json = dict[str, Any]
+
+_FOLDED_MEMBERS = frozenset({"id", "contextId", "status", "artifacts", "history", "metadata"})
+
+
+def unstreamed(stored: Sequence[Json], streamed: Collection[Artifact]) -> list[Json]:
+    """Returns the stored artifacts that may say something new.
+
+    An agent may store what it streamed under other ids, in other pieces, or only its last chunk. None of that is
+    news, and showing it would repeat or damage the result.
+    """
+    whole = Content(part for each in streamed for part in each.content.parts)
+    parts = [part for each in stored for part in each.get("parts") or ()]
+    if parts == whole.parts or Content(parts).same(whole):
+        return []
+    by_last_part: dict[bytes, list[Json]] = {}
+    for each in streamed:
+        if each.content.parts:
+            by_last_part[canonical(each.content.parts[-1])] = each.content.parts
+    contents = {_key(each.content.parts) for each in streamed}
+
+    def is_streamed(own: list[Json]) -> bool:
+        if own and by_last_part.get(canonical(own[-1]), [])[-len(own) :] == own:
+            return True
+        return _key(own) in contents
+
+    return [each for each in stored if not is_streamed(each.get("parts") or [])]
+
+
+def take_status_message(end: Json, stored: Json, *, has_result: bool) -> None:
+    """Gives the status that ends a turn the stored status's message, if the client has nothing else to go by.
+
+    That is a question without its text, or an ending without any result. Other stored messages, such as "Task
+    completed successfully", stay out of the stream, where a client could take them for the answer.
+    """
+    status, message = status_of(end), (stored.get("status") or {}).get("message")
+    if status is not None and message is not None and "message" not in status:
+        answered = has_result or bool(stored.get("artifacts"))
+        if status.get("state") != COMPLETED or not answered:
+            status["message"] = message
+
+
+def patch_for(shown: Json, stored: Json) -> Json:
+    """Returns what the stored Task adds to the Task that clients read; empty if it adds nothing.
+
+    Args:
+        shown: the Task as clients read it, after the last event of the turn.
+        stored: the agent's Task, with public ids.
+
+    Returns:
+        ``history``: the new history, where a number stands for the message at that position of the old one.
+        ``message``: the message of a terminal status that had none.
+        ``metadata`` and ``members``: new or changed values of the Task's metadata and of its unknown members.
+    """
+    history, own = stored.get("history") or [], shown["status"].get("message")
+    ended = shown["status"].get("state") in TERMINAL_STATES
+    if history and not ended and same_message(history[-1], own):
+        history = history[:-1]  # the question moves to the history when it is answered; it must not be there twice
+    patch = {
+        "history": _merged_history(shown.get("history") or [], history),
+        "message": None if own or not ended else (stored.get("status") or {}).get("message"),
+        "metadata": _changed(shown.get("metadata") or {}, stored.get("metadata") or {}),
+        "members": _changed(shown, {name: stored[name] for name in stored.keys() - _FOLDED_MEMBERS}),
+    }
+    return {name: value for name, value in patch.items() if value}
+
+
+def _changed(old: Json, new: Json) -> Json:
+    return {name: value for name, value in new.items() if name not in old or not same_json(old[name], value)}
+
+
+def _merged_history(shown: Sequence[Json], stored: Sequence[Json]) -> list[int | Json]:
+    """Returns the history in the form of a patch; empty if the stored one has no new message.
+
+    A stored history that has all of the client's messages is the whole story, and replaces the shown one. Another
+    may cover only the last turn, so its new messages are inserted.
+    """
+    matched = _match(shown, stored)
+    found = {each for each in matched if isinstance(each, int)}
+    if all(isinstance(each, int) for each in matched):
+        return []
+    if all(at in found for at, each in enumerate(shown) if each.get("role") != "ROLE_AGENT"):
+        return matched
+    merged: list[int | Json] = []
+    waiting: list[Json] = []
+    position = 0
+    for each in matched:
+        if not isinstance(each, int):
+            waiting.append(each)
+        elif each >= position:
+            merged += [*range(position, each), *waiting, each]
+            waiting, position = [], each + 1
+    return [*merged, *range(position, len(shown)), *waiting]
+
+
+def _match(shown: Sequence[Json], stored: Sequence[Json]) -> list[int | Json]:
+    """Replaces each stored message that was shown by its position.
+
+    Messages are matched by id, and the rest by content: a re-run repeats messages under new ids.
+    """
+    by_id = {each.get("messageId"): at for at, each in enumerate(shown)}
+    matched: list[int | Json] = [by_id.get(each.get("messageId"), each) for each in stored]
+    found = {each for each in matched if isinstance(each, int)}
+    if len(found) == len(matched):
+        return matched
+    by_content: dict[bytes, deque[int]] = {}
+    for at, each in enumerate(shown):
+        if at not in found:
+            by_content.setdefault(_key(each.get("parts") or ()), deque()).append(at)
+    for at, message in enumerate(matched):
+        if not isinstance(message, int) and (same := by_content.get(_key(message.get("parts") or ()))):
+            matched[at] = same.popleft()
+    return matched
+
+
+def _key(parts: Sequence[Json]) -> bytes:
+    """Returns a value that is equal for equal content, however its text is cut into parts."""
+    return canonical([list(run) for run in Content(parts).runs()])

@@ -1,0 +1,152 @@
+"""Decides where an agent's turn ends in its stream.
+
+By the specification, a terminal status, a question or a Message is the last event of a stream. Some agents send
+more: the result after ``completed``, or one Message per sentence. A journal takes nothing after its terminal
+entry, so such an event is held back until the stream closes or falls silent, and later events go ahead of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from bridge.a2a.dialect import (
+    ENDS_STREAM,
+    INPUT_REQUIRED,
+    TERMINAL_STATES,
+    WORKING,
+    body_of,
+    state_of,
+    status_of,
+    task_id_of,
+)
+from bridge.a2a.lenient import FINAL
+from bridge.a2a.statuses import same_message
+
+Json = dict[str, Any]
+
+INTERIM = "interim"
+"""Marks a Message event that does not end the turn."""
+
+BRIEF_WAIT_S = 0.05
+"""For a question, or a Message without a task: their streams often stay open, and the client is waiting."""
+
+WAIT_S = 1.0
+NO_RESULT_WAIT_S = 3.0
+MESSAGE_SILENCE_S = 300.0
+"""A stream that has only carried Messages and never closes counts as complete after this much silence."""
+
+
+class TurnEnd:
+    """Filters one stream so that the event that ends the turn comes last.
+
+    Args:
+        has_task: the client has already been shown a Task.
+        public_task: the public task id, which some agents adopt.
+        agent_task: the agent's id of the task if the stream must be about it; "" if its first event decides.
+
+    Attributes:
+        has_result: the stream has carried an artifact, a Message, or an ending with a message.
+        looks_complete: its last event was a whole artifact, a Message, or a status marked ``final``.
+        dropped: the number of statuses that followed the ending and carried nothing new.
+    """
+
+    def __init__(self, *, has_task: bool, public_task: str = "", agent_task: str = "") -> None:
+        self._has_task, self._public_task, self._agent_task = has_task, public_task, agent_task
+        self._held: Json | None = None
+        self.has_result = self.looks_complete = False
+        self.dropped = 0
+
+    @property
+    def holds(self) -> bool:
+        """Whether an event is held back."""
+        return self._held is not None
+
+    @property
+    def ended(self) -> bool:
+        """Whether the agent has sent a terminal status."""
+        return self._held is not None and state_of(self._held) in TERMINAL_STATES
+
+    @property
+    def wait_s(self) -> float | None:
+        """How long to wait for the next event before calling ``release``; None for no limit."""
+        if self._held is None:
+            return MESSAGE_SILENCE_S if self.has_result and not self._has_task else None
+        if not self._has_task or state_of(self._held) == INPUT_REQUIRED:
+            return BRIEF_WAIT_S
+        return WAIT_S if self.has_result else NO_RESULT_WAIT_S
+
+    def feed(self, events: Sequence[Json]) -> list[Json]:
+        """Takes the next events of the stream and returns those that can be journalled now."""
+        ready: list[Json] = []
+        for event in events:
+            update = event.get("artifactUpdate")
+            if update is not None and self._held is None and self._agent_task:
+                self._note_artifact(update)
+                ready.append(event)
+            elif self._is_foreign(event):
+                ready.append(event)  # the relay drops and counts it
+            else:
+                self._take(event, ready)
+        return ready
+
+    def release(self, *, closed: bool) -> Json | None:
+        """Returns the event that was held back, if any.
+
+        Args:
+            closed: the agent has closed the stream in an orderly way. Otherwise a Message does not end the turn.
+        """
+        held, self._held = self._held, None
+        return {**held, INTERIM: True} if held is not None and "message" in held and not closed else held
+
+    def _is_foreign(self, event: Json) -> bool:
+        named = task_id_of(event)
+        self._agent_task = self._agent_task or named
+        return named not in ("", self._agent_task, self._public_task)
+
+    def _note_artifact(self, update: Json) -> None:
+        self._has_task = self.has_result = True
+        self.looks_complete = bool(update.get("lastChunk", not update.get("append")))
+
+    def _take(self, event: Json, ready: list[Json]) -> None:
+        body, state = body_of(event), state_of(event)
+        if "artifactUpdate" in event:
+            self._note_artifact(body)
+        elif "message" in event:
+            self.has_result = self.looks_complete = True
+        else:
+            self._has_task = True
+            self.looks_complete = bool(body.pop(FINAL, False))
+            answers = state in ENDS_STREAM and "message" in body["status"]
+            self.has_result = self.has_result or answers or bool(body.get("artifacts"))
+        held = self._held
+        if held is not None and (self.ended or ("task" in event and state == state_of(held))):
+            self._held = self._merge(held, event, ready)
+            return
+        if (released := self.release(closed=False)) is not None:
+            ready.append(released)
+        if "message" in event or state in ENDS_STREAM:
+            self._held = event
+        else:
+            ready.append(event)
+
+    def _merge(self, end: Json, late: Json, ready: list[Json]) -> Json:
+        """Puts an event that followed the ending ahead of it, and returns the ending. Its first state stands."""
+        if "artifactUpdate" in late:
+            ready.append(late)
+            return end
+        status, late_status = body_of(end)["status"], status_of(late) or {}
+        message = late.get("message") or late_status.get("message")
+        if message is not None and not same_message(message, status.get("message")):
+            if "message" in late or late_status.get("state") == status["state"]:
+                message, status["message"] = status.get("message"), message
+            if message is not None:
+                ready.append({"statusUpdate": {"status": {"state": WORKING, "message": message}}})
+        elif "task" not in late:
+            self.dropped += 1
+        if "task" not in late:
+            return end
+        task = {**(end.get("task") or {}), **late["task"], "status": status}
+        if metadata := body_of(end).get("metadata"):
+            task["metadata"] = {**metadata, **task.get("metadata", {})}
+        return {"task": task}
