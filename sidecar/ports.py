@@ -184,8 +184,8 @@ class RunEnd:
     status: int = 0
     error: Json | None = None
     challenge: str = ""
-    empty: bool = False
     response: AgentResponse | None = None
+    empty: bool = False
 
     @property
     def busy(self) -> bool:

@@ -173,7 +173,7 @@ def _repair(value: Json, shape: shapes.Shape, layout: Layout) -> Json:
     """Gives each member that the shape knows its JSON name and its type."""
     for name in [name for name in value if name not in shape or value[name] is None]:
         camel = re.sub(r"_([a-z])", lambda found: found[1].upper(), name)
-        if value[name] is None and (camel in shape or layout is not Layout.V10):
+        if value[name] is None:
             del value[name]
         elif camel in shape:
             member = value.pop(name)

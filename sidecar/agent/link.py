@@ -324,7 +324,9 @@ class HttpAgentLink(AgentPresence):
             raise AgentTooLarge(f"{method}: {answer.kind}: {answer.detail}")
         status = f" {answer.status}" if answer.status else ""
         kind = AgentRefuses if answer.refuses_caller else AgentBusy if answer.busy else AgentError
-        if kind is AgentError and (answer.error.get("code") in _NO_OPERATION if answer.error else answer.status in _NO_ROUTE):
+        if kind is AgentError and (
+            answer.error.get("code") in _NO_OPERATION if answer.error else answer.status in _NO_ROUTE
+        ):
             kind = AgentLacksOperation
         raise kind(f"{method}: {answer.kind}{status}: {answer.detail}").with_response(answer.response)
 

@@ -1,0 +1,187 @@
+"""The event that ends a turn comes last, and what only the stored Task has is added to it."""
+
+import pytest
+
+from bridge.a2a import turn_end
+from bridge.a2a.artifact import Artifact
+from bridge.a2a.fold import TaskFold
+from bridge.a2a.outcomes import Finish, Reply, Show, drafts
+from bridge.a2a.reconcile import Run
+from bridge.a2a.refold import advance
+from bridge.a2a.resume import unary_message
+from bridge.a2a.shown import Shown
+from bridge.a2a.stored import patch_for, take_status_message, unstreamed
+from bridge.a2a.turn_end import INTERIM, TurnEnd
+from bridge.journal import Kind
+from bridge.jsontext import parse
+from sidecar.runtime.notes import event_text
+
+WORKING, DONE, ASKS = "TASK_STATE_WORKING", "TASK_STATE_COMPLETED", "TASK_STATE_INPUT_REQUIRED"
+
+
+def said(text, role="ROLE_AGENT", id_=None):
+    return {"messageId": id_ or text, "role": role, "parts": [{"text": text}]}
+
+
+def state(name, text=None):
+    return {"state": name, **({"message": said(text)} if text else {})}
+
+
+def status(name, text=None, **more):
+    return {"statusUpdate": {"status": state(name, text), **more}}
+
+
+def task(name, text=None, **more):
+    return {"task": {"id": "t", "status": state(name, text), **more}}
+
+
+def artifact(*texts, id_="a"):
+    return {"artifactId": id_, "parts": [{"text": text} for text in texts]}
+
+
+def chunk(text, **more):
+    return {"artifactUpdate": {"artifact": artifact(text), **more}}
+
+
+def message(text):
+    return {"message": said(text)}
+
+
+@pytest.mark.parametrize(
+    ("events", "ordered"),
+    [
+        ([status(DONE), chunk("a")], [chunk("a"), status(DONE)]),
+        ([status(DONE, "a"), status(DONE, "a"), status("TASK_STATE_FAILED")], [status(DONE, "a")]),
+        ([status(DONE, "a"), message("b")], [status(WORKING, "a"), status(DONE, "b")]),
+        ([status(DONE), message("b")], [status(DONE, "b")]),
+        ([status(DONE), status(WORKING, "b")], [status(WORKING, "b"), status(DONE)]),
+        ([status(DONE, metadata={"n": 1}), task(WORKING, artifacts=[])], [task(DONE, artifacts=[], metadata={"n": 1})]),
+        ([status(ASKS), task(ASKS, "which?")], [task(ASKS, "which?")]),
+        ([status(ASKS), chunk("a")], [status(ASKS), chunk("a")]),
+        ([message("a"), message("b")], [{**message("a"), INTERIM: True}, message("b")]),
+        ([status(DONE, taskId="other"), chunk("a")], [status(DONE, taskId="other"), chunk("a")]),
+    ],
+)  # fmt: skip
+def test_late_events_go_ahead_of_the_ending(events, ordered):
+    turn = TurnEnd(has_task=True, agent_task="t")
+    ready = turn.feed(events)
+    assert ready + ([turn.release(closed=True)] if turn.holds else []) == ordered
+
+
+@pytest.mark.parametrize(
+    ("events", "wait_s"),
+    [
+        ([task(WORKING)], None),
+        ([task(WORKING), status(DONE)], turn_end.NO_RESULT_WAIT_S),
+        ([chunk("a"), status(DONE)], turn_end.WAIT_S),
+        ([status(ASKS)], turn_end.BRIEF_WAIT_S),
+        ([message("a")], turn_end.BRIEF_WAIT_S),
+    ],
+)
+def test_an_ending_without_a_result_is_held_longest(events, wait_s):
+    turn = TurnEnd(has_task=False)
+    turn.feed(events)
+    assert turn.wait_s == wait_s
+
+
+@pytest.mark.parametrize(
+    ("last", "complete"),
+    [
+        (chunk("a"), True),
+        (chunk("a", append=True, lastChunk=True), True),
+        (status(WORKING, final=True), True),
+        (chunk("a", lastChunk=False), False),
+        (chunk("a", append=True), False),
+        (status(WORKING), False),
+    ],
+)
+def test_a_stream_looks_complete_after_a_whole_result(last, complete):
+    turn = TurnEnd(has_task=False)
+    assert "final" not in str(turn.feed([task(WORKING), last]))
+    assert turn.looks_complete is complete
+
+
+def test_a_rerun_skips_the_messages_that_were_shown():
+    shown, interim = Shown(), {**message("a"), INTERIM: True}
+    assert Run(shown, fresh=True).receive(interim) == [Show(message("a"))]
+    assert Run(shown, fresh=False).receive(interim) == []
+    assert Run(shown, fresh=False).receive(message("b")) == [Reply(message("b"))]
+    assert Run(shown, fresh=False).receive(message("a")) == Run(shown, fresh=False).close_turn() == [Reply(None)]
+
+
+def test_stored_artifacts_and_a_closed_stream_complete_a_task():
+    run = Run(Shown(), fresh=True)
+    run.receive(task(WORKING))
+    (shown,) = run.stored_artifacts({"artifacts": [artifact("x")]})
+    assert (shown.event["artifactUpdate"]["artifact"], shown.event["artifactUpdate"]["lastChunk"]) == (
+        artifact("x"),
+        True,
+    )
+    assert run.close_turn()[-1].kind is Kind.COMPLETED
+
+
+@pytest.mark.parametrize(
+    ("stored", "new"),
+    [
+        ([artifact("a", "b")], []),
+        ([artifact("ab", id_="other")], []),
+        ([artifact("b")], []),
+        ([artifact("ab", id_="other"), artifact("c", id_="more")], [artifact("c", id_="more")]),
+        ([artifact("final")], [artifact("final")]),
+    ],
+)
+def test_only_new_stored_artifacts_count(stored, new):
+    assert unstreamed(stored, [Artifact(artifact("a", "b"), last=True), Artifact({}, last=True)]) == new
+
+
+@pytest.mark.parametrize(
+    ("end", "has_result", "taken"),
+    [
+        (status(DONE), False, True),
+        (status(DONE), True, False),
+        (status(ASKS), True, True),
+        (message("a"), False, False),
+    ],
+)
+def test_a_stored_status_message_enters_the_stream_only_where_it_is_needed(end, has_result, taken):
+    take_status_message(end, task(DONE, "stored")["task"], has_result=has_result)
+    assert ("stored" in str(end)) is taken
+
+
+ONE, TWO = said("one", "ROLE_USER"), said("two", "ROLE_USER")
+
+
+@pytest.mark.parametrize(
+    ("shown", "stored", "history"),
+    [
+        ([ONE, said("a")], [ONE], "one a"),
+        ([ONE, said("a")], [ONE, said("a", id_="again")], "one a"),
+        ([ONE, said("token")], [ONE, said("whole")], "one whole"),
+        ([ONE, said("a"), TWO], [said("x"), TWO, said("a"), said("b")], "one a x two b"),
+    ],
+)
+def test_the_stored_history_replaces_the_shown_one_only_if_it_covers_all_turns(shown, stored, history):
+    fold = TaskFold.from_task(task(DONE, history=shown)["task"])
+    fold.patch(patch_for(fold.task(), {"history": stored}))
+    assert " ".join(each["parts"][0]["text"] for each in fold.task()["history"]) == history
+
+
+def test_a_question_is_not_added_to_the_history():
+    assert patch_for(task(ASKS, "which?")["task"], {"history": [said("which?")]}) == {}
+
+
+@pytest.mark.parametrize("kind", [Kind.EVENT, Kind.COMPLETED])
+def test_a_patch_is_journalled_beside_its_event(kind):
+    stored = task(DONE, "bye", metadata={"event": 1}, own=2)["task"]
+    patch, event = patch_for(task(DONE)["task"], stored), status(DONE)
+    (draft,) = drafts([Show(event, stored=patch) if kind is Kind.EVENT else Finish(kind, event, stored=patch)])
+    assert parse(event_text(draft.body)) == event
+    fold = advance(TaskFold.from_task(task(WORKING)["task"]), kind, parse(draft.body))
+    assert fold.task() == {**stored, "contextId": ""}
+
+
+def test_a_unary_call_gets_a_configuration_only_from_its_client():
+    params = {"message": ONE}
+    assert unary_message(params, params) == params
+    given = {**params, "configuration": {"returnImmediately": True, "historyLength": 1}}
+    assert unary_message(params, given) == {**params, "configuration": {"returnImmediately": True}}
