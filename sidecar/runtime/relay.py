@@ -26,7 +26,7 @@ from bridge.a2a.dialect import (
 from bridge.a2a.ids import IdMap
 from bridge.a2a.lenient import FINAL
 from bridge.a2a.reconcile import Finish, Outcome, Replay, Reply, Run, Show, Suspend, drafts
-from bridge.a2a.shapes import settle_event, settle_task
+from bridge.a2a.shapes import settle_task
 from bridge.a2a.stored import patch_for
 from bridge.a2a.unnamed import UnnamedArtifacts
 from bridge.errors import BridgeError
@@ -157,7 +157,6 @@ class Relay:
         outcomes: list[Outcome] = []
         for event in batch if not self.over else ():
             try:
-                settle_event(event)
                 body_of(event).pop(FINAL, None)
                 self._unnamed.name(event)
                 _, event = extension.take(event)  # noqa: PLW2901
@@ -219,7 +218,6 @@ class Relay:
             self._write([Draft(kind, write({"error": error}))])
 
     def _receive(self, event: Json, binding: list[Draft], stored: Json | None) -> list[Outcome]:
-        settle_event(event)
         self._unnamed.name(event)
         marks, event = extension.take(event)
         for problem in marks.problems:

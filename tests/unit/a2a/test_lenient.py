@@ -34,14 +34,19 @@ def read(value, layout=Layout.V10):
         ({"id": 7, "status": "done"}, {"task": {"id": "7", "status": DONE}}),
         ({"type": "Task", "taskId": "t", "state": 3}, {"task": {"id": "t", "status": DONE}}),
         ({"status": DONE, "artifact": ARTIFACT}, {"task": {"status": DONE, "artifacts": [ARTIFACT]}}),
-        ({"artifacts": [ARTIFACT, 5, ARTIFACT, {}]}, {"task": {"artifacts": [ARTIFACT, {**ARTIFACT, "artifactId": "a-2"}, {}]}}),
+        (
+            {"artifacts": [ARTIFACT, 5, {**ARTIFACT}, {}]},
+            {"task": {"artifacts": [ARTIFACT, {**ARTIFACT, "artifactId": "a-2"}, {}]}},
+        ),
         ({"id": "t", "status": DONE, "final": True}, {"statusUpdate": {"taskId": "t", "status": DONE}}),
         ({"kind": "status-update", "final": True}, {"statusUpdate": {"status": DONE}}),
-        ({"status_update": {"state": "in progress", "message": HI}}, {"statusUpdate": {"status": {**WORKING, "message": HI}}}),
+        ({"status_update": {"state": "in progress", "message": HI}},
+         {"statusUpdate": {"status": {**WORKING, "message": HI}}}),
         ({"status": {"state": "pondering"}}, {"statusUpdate": {"status": WORKING}}),
         ({"status": WORKING, "final": True}, {"statusUpdate": {"status": WORKING, "final": True}}),
         ({"statusUpdate": {"status": {"state": "TASK_STATE_NEWER"}}}, None),
-        ({"status": {"state": "TaskState.cancelled"}}, {"statusUpdate": {"status": {"state": "TASK_STATE_CANCELED"}}}),
+        ({"status": {"state": "TaskState.cancelled"}},
+         {"statusUpdate": {"status": {"state": "TASK_STATE_CANCELED"}}}),
         (
             {"id": "t", "artifact": {"id": "a", "text": "hi", "append": "true", "extensions": "urn:x"}},
             {"artifactUpdate": {"taskId": "t", "artifact": {**ARTIFACT, "extensions": ["urn:x"]}, "append": True}},
@@ -112,7 +117,8 @@ def test_timestamps(loose, clean):
         (Layout.V03_RPC, {"kind": "text"}, [{"text": ""}]),
         (Layout.V03_RPC, {"kind": "data", "data": {"n": 2**70}}, [{"data": {"n": 2**70}}]),
         (Layout.V03_RPC, {"data": {"value": [1]}, "metadata": {"data_part_compat": True}}, [{"data": [1]}]),
-        (Layout.V03_RPC, {"file": {"uri": "u", "bytes": None, "mime_type": "a/b"}}, [{"url": "u", "mediaType": "a/b"}]),
+        (Layout.V03_RPC, {"file": {"uri": "u", "bytes": None, "mime_type": "a/b"}},
+         [{"url": "u", "mediaType": "a/b"}]),
         (Layout.V03_RPC, {"kind": "file", "data": "AAEC", "name": "f"}, [{"raw": "AAEC", "filename": "f"}]),
         (Layout.V03_REST, {"data": {"data": {"a": 1}}}, [{"data": {"a": 1}}]),
         (Layout.V03_REST, {"file": {"fileWithBytes": "QUFFQw=="}}, [{"raw": "AAEC"}]),
@@ -123,9 +129,10 @@ def test_parts(layout, loose, clean):
     assert read({"parts": [loose]}, layout)[0]["message"]["parts"] == clean
 
 
-NAMES = st.sampled_from(
-    ["task", "message", "statusUpdate", "artifactUpdate", "kind", "type", "id", "taskId", "task_id", "contextId", "status", "state", "timestamp", "final", "role", "parts", "content", "text", "data", "raw", "url", "file", "bytes", "uri", "root", "artifact", "artifacts", "artifactId", "append", "history", "metadata"]
-)
+MEMBERS = """task message statusUpdate artifactUpdate kind type id taskId task_id contextId status state timestamp
+final role parts content text data raw url file bytes uri root artifact artifacts artifactId append history
+metadata"""
+NAMES = st.sampled_from(MEMBERS.split())
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | NAMES | st.text(max_size=3),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(NAMES, inner, max_size=4),

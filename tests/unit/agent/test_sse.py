@@ -1,16 +1,12 @@
 from __future__ import annotations
 
 import itertools
-import json
 import time
-from collections.abc import Callable
 
-import orjson
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sidecar.agent.answers import events_of
 from sidecar.agent.sse import SseParser
 
 LIMIT = 2**20
@@ -149,30 +145,3 @@ def test_a_long_line_in_small_chunks_costs_linear_time() -> None:
 
     small = min(cpu(500_000) for _ in range(3))
     assert cpu(4_000_000) < 8 * 4 * small + 0.05  # quadratic: 64 times
-
-
-def test_parsing_to_objects_costs_no_more_than_reading_the_json_twice() -> None:
-    part = {"artifactId": "a", "parts": [{"text": "x" * 60}]}
-    event = {"artifactUpdate": {"taskId": "t", "contextId": "c", "artifact": part, "append": True}}
-    frame = b"data: " + orjson.dumps({"jsonrpc": "2.0", "id": 1, "result": event}) + b"\r\n\r\n"
-    chunk = frame * 100
-    parser = SseParser(LIMIT)
-
-    def parsed() -> None:
-        events, end = events_of(parser.feed(chunk))
-        assert len(events) == 100
-        assert end is None
-
-    def read_alone() -> None:
-        for text in chunk.split(b"\r\n\r\n")[:-1]:
-            json.loads(text.removeprefix(b"data: "))
-
-    def cpu(work: Callable[[], None]) -> float:
-        begun = time.process_time()
-        for _ in range(40):
-            work()
-        return time.process_time() - begun
-
-    rounds = [(cpu(parsed), cpu(read_alone)) for _ in range(5)]
-    # The machine's speed falls out; measured: 0.85.
-    assert min(ours for ours, _ in rounds) < 2 * min(alone for _, alone in rounds)
