@@ -11,7 +11,6 @@ them. Clients' requests are checked strictly, by ``shapes``.
 
 from __future__ import annotations
 
-import binascii
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable
@@ -179,7 +178,7 @@ def _repair(value: Json, shape: shapes.Shape, layout: Layout) -> Json:
             member = value.pop(name)
             if value.get(camel) is None:
                 value[camel] = member
-    before, after = _RULES[id(shape)]
+    before, after = next((before, after) for each, before, after in _RULES if each is shape)
     before(value, layout)
     for name, member in list(value.items()):
         kind = shape.get(name)
@@ -385,7 +384,7 @@ def _decoded_once(text: Any) -> Any:
     """Undoes the second base64 encoding that the Python SDK applies to files over 0.3 HTTP+JSON."""
     try:
         inner = b64decode(text, validate=True).decode("ascii")
-    except (binascii.Error, ValueError, TypeError):
+    except (ValueError, TypeError):
         return text
     return inner if len(inner) % 4 == 0 and _is_base64(inner) else text
 
@@ -410,12 +409,12 @@ def _nothing(*_: Any) -> None:
 
 
 #: For each shape: what to do before its members are given their types, and what to do afterwards.
-_RULES: dict[int, tuple[Callable[[Json, Layout], None], Callable[[Json], None]]] = {
-    id(shapes.TASK): (_prepare_task, _finish_task),
-    id(shapes.STATUS_UPDATE): (_prepare_status_update, _finish_status_update),
-    id(shapes.ARTIFACT_UPDATE): (_prepare_artifact_update, _nothing),
-    id(shapes.STATUS): (_prepare_status, _nothing),
-    id(shapes.MESSAGE): (_prepare_message, _finish_message),
-    id(shapes.ARTIFACT): (_prepare_artifact, _nothing),
-    id(shapes.PART): (_nothing, _nothing),
-}
+_RULES: tuple[tuple[shapes.Shape, Callable[[Json, Layout], None], Callable[[Json], None]], ...] = (
+    (shapes.MESSAGE, _prepare_message, _finish_message),
+    (shapes.STATUS, _prepare_status, _nothing),
+    (shapes.STATUS_UPDATE, _prepare_status_update, _finish_status_update),
+    (shapes.PART, _nothing, _nothing),
+    (shapes.ARTIFACT, _prepare_artifact, _nothing),
+    (shapes.ARTIFACT_UPDATE, _prepare_artifact_update, _nothing),
+    (shapes.TASK, _prepare_task, _finish_task),
+)

@@ -79,7 +79,7 @@ def patch_for(shown: Json, stored: Json) -> Json:
         "history": _merged_history(shown.get("history") or [], history),
         "message": None if own or not ended else (stored.get("status") or {}).get("message"),
         "metadata": _changed(shown.get("metadata") or {}, stored.get("metadata") or {}),
-        "members": _changed(shown, {name: stored[name] for name in stored.keys() - _FOLDED_MEMBERS}),
+        "members": _changed(shown, {name: stored[name] for name in stored if name not in _FOLDED_MEMBERS}),
     }
     return {name: value for name, value in patch.items() if value}
 
