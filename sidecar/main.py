@@ -69,11 +69,12 @@ class Sidecar:
         metrics: what it counts.
         cluster: the peers, if it has any.
         signatures: what becomes of those of the agent's card.
+        follows_host: the public URL is the default one; see ``FrontSettings``.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self, config: Config, store: Store, session: Session, metrics: Metrics, cluster: Cluster | None = None,
-        signatures: Signatures = STRIPPED,
+        signatures: Signatures = STRIPPED, *, follows_host: bool = False,
     ) -> None:  # fmt: skip
         self.store, self.session, self.metrics, self.cluster = store, session, metrics, cluster
         self.link = self._link(config)
@@ -96,7 +97,7 @@ class Sidecar:
         self.front = Front(
             self.tasks,
             AgentGate(self.link),
-            FrontSettings.of(config, signatures),
+            FrontSettings.of(config, signatures, follows_host=follows_host),
             self.metrics,
         )
         told = "transactions of this process that are on disk; each is one fsync"
@@ -196,12 +197,16 @@ async def serve(config: Config) -> int:
     listener = bind(config.host, config.port, "the A2A side")
     control = bind(config.host, config.control_port, "the control side") if config.control_port else None
     port = listener.getsockname()[1]
-    config = replace(config, port=port, public_url=config.public_url or f"http://{config.host}:{port}")
+    host, follows_host = (
+        f"[{config.host.strip('[]')}]" if ":" in config.host else config.host,
+        not config.public_url,
+    )
+    config = replace(config, port=port, public_url=config.public_url or f"http://{host}:{port}")
     metrics = Metrics()
     peers = bind(config.peer_host, config.peer_port, "the peer side") if config.peer_urls else None
     store, session, cluster = await opened(config, metrics, HostClock(), peers)
     configure(config.log, sidecar=config.name, session=session.session)
-    sidecar = Sidecar(config, store, session, metrics, cluster, signatures)
+    sidecar = Sidecar(config, store, session, metrics, cluster, signatures, follows_host=follows_host)
     await sidecar.cards.recall()
     servers = [(server(sidecar.front), listener)]
     if control is not None:

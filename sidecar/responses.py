@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from hashlib import sha256
@@ -55,6 +55,11 @@ class AgentResponse:
         text = self.header("retry-after").strip()
         seconds = float(text) if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) else _seconds_until(text)
         return min(max(seconds or 0.0, 0.0), RETRY_AFTER_MAX_S)
+
+    def without_body(self) -> AgentResponse:
+        """The same for a client that gets another body."""
+        kept = tuple(pair for pair in self.headers if pair[0] not in ("content-type", "content-encoding"))
+        return replace(self, headers=kept, body=None)
 
     def to_json(self) -> dict[str, Any]:
         """The response as a JSON object."""

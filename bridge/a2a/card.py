@@ -17,9 +17,11 @@ from typing import Any, TypeGuard
 from urllib.parse import urlsplit
 
 from bridge.a2a import extension, legacy
+from bridge.a2a.addresses import Readdresser, http_urls
 from bridge.a2a.dialect import V03, V10
 from bridge.a2a.interfaces import Interface, addresses, interfaces, minor
 from bridge.a2a.routes import ANY_PATH
+from bridge.a2a.source import WELL_KNOWN_OLD
 
 Json = dict[str, Any]
 
@@ -34,6 +36,7 @@ GRPC: frozenset[tuple[str, str]] = frozenset({("GRPC", V10), ("GRPC", V03)})
 
 #: Members of a 0.3 card that say where the agent is; the same facts as ``supportedInterfaces`` of 1.0.
 _LEGACY = ("url", "preferredTransport", "additionalInterfaces", "protocolVersion")
+ADDRESS_MEMBERS = (*_LEGACY, "supportedInterfaces")
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,13 +63,14 @@ class Rewritten:
     signature_stripped: bool
 
 
-def rewrite(card: Json, public_url: str, grpc: str = "") -> Rewritten:
+def rewrite(card: Json, public_url: str, grpc: str = "", agent_url: str = "") -> Rewritten:
     """What clients are told about an agent.
 
     Args:
         card: the agent's own; not changed.
         public_url: the sidecar's, with or without a path prefix or a trailing slash.
         grpc: ``host:port`` of its gRPC side, "" where it has none.
+        agent_url: where the sidecar reaches the agent, which the card's other members may name.
     """
     base = public_url.rstrip("/")
     every = interfaces(card)
@@ -80,6 +84,8 @@ def rewrite(card: Json, public_url: str, grpc: str = "") -> Rewritten:
         tenants.setdefault((each.binding, _place(base, each)), each.tenant)
 
     served = _readdressed(card, base, grpc, kept)
+    readdresser = Readdresser(base, [agent_url, *http_urls(card)])
+    served |= {name: readdresser.value(value) for name, value in served.items() if name not in ADDRESS_MEMBERS}
     signed = bool(card.get("signatures"))
     if signed and served == card:
         return Rewritten(card, rpc, rest, older, tenants, dropped, signature_stripped=False)
@@ -100,18 +106,18 @@ def public_url_of(base: str, url: str) -> str:
 
 
 def card_paths(paths: tuple[str, ...]) -> frozenset[str]:
-    """Where the card is served: at the root and below every prefix of an interface's path."""
+    """Where the card is served, by both names: at the root and below every prefix of an interface's path."""
     prefixes = {""}
     for path in paths:
         parts = path.split("/")
         prefixes.update("/".join(parts[:end]) for end in range(1, len(parts) + 1))
-    return frozenset(prefix + WELL_KNOWN for prefix in prefixes)
+    return frozenset(prefix + name for prefix in prefixes for name in (WELL_KNOWN, WELL_KNOWN_OLD))
 
 
 def bypass(dropped: tuple[Interface, ...]) -> re.Pattern[str]:
     """Paths at which the agent would answer A2A that this sidecar does not serve.
 
-    Clients that know them from before are refused: passed through, they would get tasks that die with the agent.
+    Calls there pass through and are marked, because their tasks die with the agent.
 
     Args:
         dropped: see ``Rewritten``.

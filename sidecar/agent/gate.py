@@ -82,7 +82,7 @@ class AgentGate:
         return await self._link.extended_card(headers, tenant=tenant)
 
     async def forward(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass a request through to the agent, untouched, and its answer back."""
+        """Pass a request through to the agent, untouched, and its answer back; see ``AgentSide``."""
         path = (scope.get("raw_path") or scope["path"].encode()).decode("latin-1")
         query = scope["query_string"].decode("latin-1")
         names = {name for name, _ in scope["headers"]}
@@ -96,7 +96,7 @@ class AgentGate:
             return
         try:
             start = {"type": "http.response.start", "status": passed.status, "headers": passed.headers}
-            await send(start)
+            await send({**start, "agent_origin": passed.origin})
             async for chunk in passed.body:
                 await send({"type": "http.response.body", "body": chunk, "more_body": True})
             await send({"type": "http.response.body", "body": b""})

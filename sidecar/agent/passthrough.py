@@ -35,12 +35,14 @@ class Passed:
         headers: end-to-end headers, as the agent wrote them.
         body: the bytes as they come. Raises AgentError where the agent breaks off: what was passed on is then
             incomplete, and the connection to the client must not end as if it were whole.
+        origin: of the server that answered.
     """
 
     status: int
     headers: RawHeaders
     body: AsyncIterator[bytes]
     _response: aiohttp.ClientResponse | None = None
+    origin: str = ""
 
     async def close(self) -> None:
         """Give the connection back; call it in any case, also when the body was not read."""
@@ -89,7 +91,7 @@ async def forward(
     if response.status in _BODILESS:  # a length would be that of a body which does not come
         kept.discard("content-length")
     raw = [(name, value) for name, value in response.raw_headers if _text(name).lower() in kept]
-    return Passed(response.status, raw, _body(response), response)
+    return Passed(response.status, raw, _body(response), response, wire.address.origin)
 
 
 async def _body(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:

@@ -32,7 +32,10 @@ class AgentSide(Protocol):
         ...
 
     async def forward(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass a request through to the agent, untouched, and its answer back, whether its client waits or not."""
+        """Pass a request through to the agent, untouched, and its answer back, whether its client waits or not.
+
+        The message that starts the response names, under ``agent_origin``, the server that answered.
+        """
         ...
 
     async def extended(self, headers: Mapping[str, str], tenant: str) -> Json | None:

@@ -1,7 +1,7 @@
 """The ASGI application that clients reach instead of the agent.
 
 Four kinds of path: the agent's JSON-RPC endpoint, its card, its HTTP+JSON operations, and what is not A2A, which
-passes through untouched. Which is which is read from the agent's card. This file must not know what an operation
+passes through to it. Which is which is read from the agent's card. This file must not know what an operation
 does. The failures it prevents: an address that works at the agent and not at the sidecar, and one that leads past
 the journal.
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 from sidecar.front.agentside import AgentSide
 from sidecar.front.answers import Answers
 from sidecar.front.asgi import Receive, Scope, Send, header, problem
-from sidecar.front.attend import Attendance, while_there
+from sidecar.front.attend import Attendance
 from sidecar.front.bypass import BypassGate
 from sidecar.front.card import CardDesk
 from sidecar.front.fasta2a import Fasta2aRpc
@@ -19,6 +19,7 @@ from sidecar.front.grpc.port import GrpcPort
 from sidecar.front.legacy import LegacyRest
 from sidecar.front.operations import Operations
 from sidecar.front.origins import Origins, is_preflight
+from sidecar.front.passage import Passage, replayed
 from sidecar.front.places import Places
 from sidecar.front.rest import Rest
 from sidecar.front.rpc import JsonRpc
@@ -47,9 +48,10 @@ class Front:
         self._desk = CardDesk(agent, settings)
         self._origins = Origins(agent)
         answers = Answers(self._operations, self._attendance, settings, observer)
-        self._bypass = BypassGate(tasks, agent, settings.request_bytes_max)
         fasta2a = Fasta2aRpc(self._operations, answers, observer, self._desk)
         self._rpc = JsonRpc(answers, settings, observer, self._desk, fasta2a)
+        self._passage = Passage(agent, self._desk)
+        self._bypass = BypassGate(tasks, agent, self._passage, settings.request_bytes_max)
         self._rest = Rest(answers, settings, observer, self._desk)
         self.grpc = GrpcPort(self._operations, self._attendance, self._desk, settings, observer)
         self._legacy_rest = LegacyRest(answers, settings, observer, self._desk)
@@ -91,46 +93,43 @@ class Front:
         if not path.startswith("/"):  # "*", which means a server as a whole
             await problem(send, 400, "Bad request target", "a request names a path")
             return
-        if header(scope, b"origin") is not None and places.knows(path):
-            if is_preflight(scope):
-                await self._origins.preflight(places.at_agent(scope), send)
-                return
-            send = await self._origins.telling(scope, send)
-        if self._operations.unjournalled and (path in places.rpc or places.rest.allowed(path)):
-            rest = await self._bypass.take(places, scope, receive, send)
-            if rest is None:
-                return
-            receive = rest
-        await self._route(places, scope, receive, send)
-
-    async def _route(self, places: Places, scope: Scope, receive: Receive, send: Send) -> None:
-        path = scope["path"]
-        if path in places.rpc:
-            if scope["method"] == "POST":
-                await self._rpc(scope, receive, send)
-            else:
-                await problem(send, 405, "Method not allowed", "JSON-RPC is POST only", [(b"allow", b"POST")])
-        elif path in places.card:
-            if scope["method"] in ("GET", "HEAD"):
-                await self._desk.serve(scope, send)
-            else:
-                await problem(send, 405, "Method not allowed", "a card is read", [(b"allow", b"GET, HEAD")])
-        elif match := places.legacy_rest.find(scope["method"], path):
-            await self._legacy_rest(match, scope, receive, send)
-        elif match := places.rest.find(scope["method"], path):
-            await self._rest(match, scope, receive, send)
-        elif places.bypass.fullmatch(path):
-            told = "this binding of A2A is not served through the sidecar; see /.well-known/agent-card.json"
-            await problem(send, 501, "Not implemented", told)
-        elif allowed := places.legacy_rest.allowed(path) or places.rest.allowed(path):
-            told = f"this operation of A2A is {' or '.join(allowed)}"
-            await problem(send, 405, "Method not allowed", told, [(b"allow", ", ".join(allowed).encode())])
+        query, method = scope["query_string"], scope["method"]
+        if query and path not in places.card and places.names_another(path, query.decode("latin-1")):
+            await self._passage.forward(places, scope, receive, send, call=places.means(method, path))
+        elif places.means(method, path):
+            await self._serve(places, scope, receive, send)
+        elif is_preflight(scope) and header(scope, b"origin") is not None and places.knows(path):
+            await self._origins.preflight(places.at_agent(scope), send)
         elif places.disguised(scope):
             told = "this path means an A2A endpoint to some servers: write it as it stands in the agent's card"
             await problem(send, 400, "Ambiguous path", told)
         else:
-            asked = places.at_agent(scope)
-            await while_there(lambda body: self._agent.forward(asked, body, send), scope, receive)
+            call = method == "POST" and places.bypass.fullmatch(path) is not None
+            await self._passage.forward(places, scope, receive, send, call=call)
+
+    async def _serve(self, places: Places, scope: Scope, receive: Receive, plain: Send) -> None:
+        """Answer a request that is A2A by its method and path."""
+        path, method, send = scope["path"], scope["method"], plain
+        for_card = method in ("GET", "HEAD") and path in places.card
+        if header(scope, b"origin") is not None:
+            at = places.at_agent(scope)
+            place = self._agent.source.path if for_card else places.base_of(path)
+            send = await self._origins.telling(at, plain, place, card=for_card)
+        if for_card:
+            await self._passage.card(places, scope, receive, send)
+            return
+        if self._operations.unjournalled:
+            rest = await self._bypass.take(places, scope, receive, send)
+            if rest is None:
+                return
+            receive = rest
+        if method == "POST" and path in places.rpc:
+            if (body := await self._rpc(scope, receive, send)) is not None:
+                await self._passage.forward(places, scope, replayed(body, receive), plain, call=True)
+        elif match := places.legacy_rest.find(method, path):
+            await self._legacy_rest(match, scope, receive, send)
+        elif match := places.rest.find(method, path):
+            await self._rest(match, scope, receive, send)
 
     async def _lifespan(self, receive: Receive, send: Send) -> None:
         while True:

@@ -14,9 +14,8 @@ from bridge.a2a.faults import A2AFault
 from bridge.a2a.shapes import settle_request
 from bridge.errors import MalformedJson
 from sidecar.front.agentside import AgentSide
-from sidecar.front.answers import UNJOURNALLED
-from sidecar.front.asgi import BodyTooLarge, ClientGone, Message, Receive, Scope, Send, problem, read_body
-from sidecar.front.attend import while_there
+from sidecar.front.asgi import BodyTooLarge, ClientGone, Receive, Scope, Send, problem, read_body
+from sidecar.front.passage import Passage, replayed
 from sidecar.front.places import Places
 from sidecar.serving import Tasks
 
@@ -26,12 +25,13 @@ class BypassGate:
 
     Args:
         tasks: says which ones.
-        agent: the way through.
+        agent: says what it understands.
+        passage: the way through.
         bytes_max: of a request.
     """
 
-    def __init__(self, tasks: Tasks, agent: AgentSide, bytes_max: int) -> None:
-        self._tasks, self._agent, self._bytes_max = tasks, agent, bytes_max
+    def __init__(self, tasks: Tasks, agent: AgentSide, passage: Passage, bytes_max: int) -> None:
+        self._tasks, self._agent, self._passage, self._bytes_max = tasks, agent, passage, bytes_max
 
     async def take(self, places: Places, scope: Scope, receive: Receive, send: Send) -> Receive | None:
         """Answer a request by the agent's own word, if it is one that passes.
@@ -46,12 +46,11 @@ class BypassGate:
         except BodyTooLarge:
             await problem(send, 413, "Payload too large", f"a request may have {self._bytes_max} bytes")
             return None
-        again = _again(body, receive)
+        again = replayed(body, receive)
         named = self._named(places, scope, body)
         if named is None or not await self._tasks.passes(named[0]):
             return again
-        asked, marked = places.at_agent(scope), _marked(send)
-        await while_there(lambda rest: self._agent.forward(asked, rest, marked), scope, again)
+        await self._passage.forward(places, scope, again, send, call=True)
         return None
 
     def _named(self, places: Places, scope: Scope, body: bytes) -> tuple[str | None] | None:
@@ -75,24 +74,3 @@ class BypassGate:
             return (params.get("message", {}).get("taskId") or None,)
         about_one = operation.kind in ("read", "cancel") and params.get("id")
         return (params["id"],) if about_one else None
-
-
-def _again(body: bytes, receive: Receive) -> Receive:
-    """The request's body once more, and then whatever else the client does."""
-    left = [body]
-
-    async def once_more() -> Message:
-        if left:
-            return {"type": "http.request", "body": left.pop(), "more_body": False}
-        return await receive()
-
-    return once_more
-
-
-def _marked(send: Send) -> Send:
-    async def marked(message: Message) -> None:
-        if message["type"] == "http.response.start":
-            message = {**message, "headers": [*message.get("headers", ()), UNJOURNALLED]}
-        await send(message)
-
-    return marked

@@ -12,21 +12,26 @@ import logging
 import time
 from email.utils import formatdate
 from hashlib import sha256
-from typing import Any
+from http import HTTPStatus
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from bridge import jsontext
+from bridge.a2a import addresses
 from bridge.a2a import card as rules
-from bridge.a2a.faults import REFUSALS, refusal_object
+from bridge.a2a.faults import REFUSALS, http_failure_object, refusal_object
 from bridge.a2a.interfaces import interfaces
+from bridge.a2a.source import digest, digested
 from bridge.errors import MalformedJson
 from sidecar.errors import AgentError, AgentTimeout, RpcError
 from sidecar.front.agentside import AgentSide
-from sidecar.front.asgi import ClientGone, Headers, Message, Receive, Scope, Send, end_to_end, header, respond
+from sidecar.front.asgi import JSON, ClientGone, Headers, Message, Receive, Scope, Send, header, respond
 from sidecar.front.attend import departure, end
+from sidecar.front.calls import headers_for_agent
 from sidecar.front.places import Places
 from sidecar.front.settings import FrontSettings
 from sidecar.records import Json
+from sidecar.responses import AgentResponse
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +39,33 @@ EXTENDED_BYTES_MAX = 2**20
 EXTENDED_WITHIN_S = 10.0
 REFUSAL_BYTES_MAX = 200
 ABSENT_PAUSE_S = 0.1
+NAMES_KEPT = 16
+NEIGHBOURS_KEPT = 1024
 _ABSENT = (502, 503, 504)
+_NO_ANSWER = (502, 504)
+_NOT_RELAYED = frozenset({"content-length", "date", "server", "etag", "last-modified"})
+
+
+class Served(NamedTuple):
+    """A card as JSON text, with its entity tag."""
+
+    text: bytes
+    etag: bytes
+
+    @classmethod
+    def of(cls, text: bytes) -> Served:
+        """Tag a text by its hash."""
+        return cls(text, b'"%b"' % sha256(text).hexdigest()[:32].encode())
+
+    async def send(self, scope: Scope, send: Send, headers: Headers) -> None:
+        """Answer a request with it, or with 304 where a GET or HEAD names its tag."""
+        headers, asked = [*headers, (b"etag", self.etag)], header(scope, b"if-none-match")
+        if asked is not None and scope["method"] in ("GET", "HEAD") and _matches(asked, self.etag.decode()):
+            bodiless = [pair for pair in headers if pair[0].lower() != b"content-type"]
+            await send({"type": "http.response.start", "status": 304, "headers": bodiless})
+            await send({"type": "http.response.body", "body": b""})
+        else:
+            await respond(send, 200, self.text, headers)
 
 
 class CardDesk:
@@ -53,12 +84,15 @@ class CardDesk:
         self._agent, self._signatures = agent, settings.signatures
         self._absent_s = settings.absent_s
         self._public_url = settings.public_url.rstrip("/")
-        self._cache_control = b"public, max-age=%d" % settings.card_max_age_s
+        self._agent_url, self._follows_host = settings.agent_url, settings.follows_host
+        self._max_age_s = settings.card_max_age_s
         self._seen: Json | None = None
         self._places: Places | None = None
         self._unusable = ""
         self.text = b""
-        self._etag = b""
+        self._card: Json = {}
+        self._served: dict[str, Served] = {}
+        self._neighbours: dict[str, None] = {}
         self._modified = b""
 
     @property
@@ -108,38 +142,84 @@ class CardDesk:
         if address != self._grpc:
             self._grpc, self._seen = address, None
 
-    async def serve(self, scope: Scope, send: Send) -> None:
-        """Answer GET or HEAD (§8.6)."""
-        headers: Headers = [
-            (b"etag", self._etag),
-            (b"cache-control", self._cache_control),
-            (b"last-modified", self._modified),
-        ]
-        asked = header(scope, b"if-none-match")
-        if asked is not None and _matches(asked, self._etag.decode()):
-            await send({"type": "http.response.start", "status": 304, "headers": headers})
-            await send({"type": "http.response.body", "body": b""})
-            return
-        await respond(send, 200, self.text, [(b"content-type", b"application/json"), *headers])
+    def depends_on(self, scope: Scope) -> bool:
+        """Whether the agent may answer this request for a card with anything but the one that is known."""
+        source, query = self._agent.source, scope["query_string"].decode("latin-1")
+        if source.private or (query and sorted(digested(query)) != sorted(source.query)):
+            return True
+        personal = header(scope, b"authorization") is not None or "private" in source.cache_control.lower()
+        return personal and bool(query or not source.query)
 
-    async def extended(self, scope: Scope, receive: Receive, body: bytes) -> tuple[int, Any, bytes]:
+    def stands_in(self, scope: Scope) -> bool:
+        """Whether the known card may answer this request while the agent is away."""
+        source, query = self._agent.source, scope["query_string"].decode("latin-1")
+        return not (source.private or source.names_another(query) or digest(query) in self._neighbours)
+
+    def cache_control(self, scope: Scope) -> bytes:
+        """For a card: the agent's own directives, else the default age, in shared caches only if it is public."""
+        source = self._agent.source
+        scope_of_cache = "private" if source.private or self.depends_on(scope) else "public"
+        return (source.cache_control or f"{scope_of_cache}, max-age={self._max_age_s}").encode(
+            "latin-1", "replace"
+        )
+
+    async def serve(self, scope: Scope, send: Send) -> None:
+        """Answer GET or HEAD with the known card (§8.6)."""
+        base = self._base(scope)
+        served = self._served.get(base) or Served.of(self.rewritten(self._card, scope))
+        if len(self._served) < NAMES_KEPT:
+            self._served[base] = served
+        headers = [JSON, (b"cache-control", self.cache_control(scope)), (b"last-modified", self._modified)]
+        await served.send(scope, send, headers)
+
+    def readdresser(self, scope: Scope, origin: str) -> addresses.Readdresser:
+        """Replaces the agent's address for this client; ``origin`` is that of the server which answered."""
+        own = [origin, self._agent_url, *addresses.http_urls(self._card)]
+        return addresses.Readdresser(self._base(scope), own)
+
+    def passed(self, scope: Scope, origin: str, card: Json) -> Json:
+        """A card in a response that passes through, as the client gets it: this agent's, or a neighbour's."""
+        readdresser, places, urls = self.readdresser(scope, origin), self._places, addresses.http_urls(card)
+        at_own_path = places is not None and scope["path"] in places.card
+        query = scope["query_string"].decode("latin-1")
+        if places is not None and any(readdresser.is_own(url) and places.serves(url) for url in urls):
+            tenants = {each.tenant for each in interfaces(card)} <= {each.tenant for each in interfaces(self._card)}
+            ours = tenants and not self._agent.source.names_another(query)
+        else:  # a card without a usable address of its own
+            ours = at_own_path and not query and card.get("name") == self._card.get("name")
+        if not ours:
+            if at_own_path and query and len(self._neighbours) < NEIGHBOURS_KEPT:
+                self._neighbours[digest(query)] = None
+            return readdresser.neighbour(card)
+        # The known card has the interfaces that are served, with their labels corrected.
+        known = {name: value for name, value in self._card.items() if name in rules.ADDRESS_MEMBERS}
+        rest = {name: value for name, value in card.items() if name not in rules.ADDRESS_MEMBERS}
+        return self._for_client(rest | known, scope, origin)
+
+    async def extended(self, scope: Scope, receive: Receive, body: bytes) -> tuple[AgentResponse, Any]:
         """GetExtendedAgentCard: the agent decides who may see it. One that is away is waited for, for a while.
 
         Returns:
-            HTTP status, JSON value (None where it is none) and text of the agent's answer.
+            The agent's answer, and its JSON value (None where it is none).
 
         Raises:
             AgentError: the answer is too large, or does not come to its end in time.
-            RpcError: the agent does not take the credentials.
+            RpcError: the agent answers with an HTTP failure that is not an A2A error.
             ClientGone: nobody waits for it any more.
         """
         if self._places is not None:
             scope = self._places.at_agent(scope)
-        status, answer = await _ask(self._agent, scope, receive, body, self._absent_s)
-        try:
-            return status, jsontext.parse(answer), answer
-        except MalformedJson:
-            return status, None, answer
+        return await _ask(self._agent, scope, receive, body, self._absent_s)
+
+    async def admitted(self, scope: Scope, receive: Receive) -> bytes:
+        """The card, for a caller that the agent would show it to. Raises as ``extended``."""
+        source = self._agent.source
+        if source.private:
+            asked = {**scope, "method": "GET", "path": source.path, "raw_path": source.path.encode()}
+            answer, _ = await _ask(self._agent, asked, receive, b"", self._absent_s)
+            if answer.status != HTTPStatus.OK:
+                raise AgentError(f"the agent answers a request for its card with HTTP status {answer.status}")
+        return self.text
 
     async def translated(self, scope: Scope, binding: str, tenant: str) -> bytes | None:
         """The extended card of an agent that would not understand a request of 1.0 by this binding, else None.
@@ -149,17 +229,31 @@ class CardDesk:
         """
         if self._agent.speaks(binding):
             return None
-        card = await self._agent.extended(end_to_end(scope), tenant)
-        return None if card is None else self.rewritten(card)
+        card = await self._agent.extended(headers_for_agent(scope), tenant)
+        return None if card is None else self.rewritten(card, scope)
 
-    def rewritten(self, card: Json) -> bytes:
-        """An extended card as clients may see it: like the other one."""
-        return jsontext.write(self._signatures.on(card, rules.rewrite(card, self._public_url, self._grpc)))
+    def rewritten(self, card: Json, scope: Scope) -> bytes:
+        """A card of this agent, such as the extended one, as the client of a request gets it."""
+        return jsontext.write(self._for_client(card, scope, self._agent_url))
+
+    def _for_client(self, card: Json, scope: Scope, agent_url: str) -> Json:
+        base, grpc = self._base(scope), self._grpc
+        usual, called = (urlsplit(each).netloc.rpartition(":")[0] for each in (self._public_url, base))
+        if called and grpc.startswith(f"{usual}:"):
+            grpc = called + grpc.removeprefix(usual)
+        return self._signatures.on(card, rules.rewrite(card, base, grpc, agent_url))
+
+    def _base(self, scope: Scope) -> str:
+        """The public URL for the client of a request."""
+        host = header(scope, b"host") if self._follows_host else None
+        return addresses.as_called(self._public_url, host) if host else self._public_url
 
     def _take(self, card: Json) -> None:
-        rewritten = rules.rewrite(card, self._public_url, self._grpc)
+        rewritten = rules.rewrite(card, self._public_url, self._grpc, self._agent_url)
         body = jsontext.write(self._signatures.on(card, rewritten))
-        self._places = Places(card, rewritten, urlsplit(self._public_url).path, self._places)
+        prefix = urlsplit(self._public_url).path
+        self._places = Places(card, rewritten, prefix, self._places, self._agent.source.path)
+        self._card = card
         self._signatures.tell(rewritten)
         for each in rewritten.dropped:
             log.info("not served through the sidecar and left out of the card: %s %s", each.binding, each.version)
@@ -167,7 +261,7 @@ class CardDesk:
             log.error("the agent's card has no interface that is served here: nothing can be made durable")
         if body != self.text:
             self.text = body
-            self._etag = b'"%b"' % sha256(body).hexdigest()[:32].encode()
+            self._served = {self._public_url: Served.of(body)}
             self._modified = formatdate(time.time(), usegmt=True).encode()
 
 
@@ -178,20 +272,20 @@ def _matches(asked: str, etag: str) -> bool:
 
 async def _ask(
     agent: AgentSide, scope: Scope, receive: Receive, body: bytes, absent_s: float
-) -> tuple[int, bytes]:
+) -> tuple[AgentResponse, Any]:
     """A request through ``forward``, its answer collected while its client waits for it, and within bounds."""
-    status, challenge = 0, ""
+    status, headers = 0, list[tuple[str, str]]()
     answer = bytearray()
 
     async def request() -> Message:
         return {"type": "http.request", "body": body, "more_body": False}
 
     async def collect(message: Message) -> None:
-        nonlocal status, challenge
+        nonlocal status, headers
         if message["type"] == "http.response.start":
             status = message["status"]
-            named = (value for name, value in message.get("headers", ()) if name.lower() == b"www-authenticate")
-            challenge = b", ".join(named).decode("latin-1")
+            pairs = ((key.decode("latin-1").lower(), text.decode("latin-1")) for key, text in message["headers"])
+            headers = [pair for pair in pairs if pair[0] not in _NOT_RELAYED]
         elif message["type"] == "http.response.body":
             answer.extend(message.get("body", b""))
             if len(answer) > EXTENDED_BYTES_MAX:
@@ -200,7 +294,7 @@ async def _ask(
     async def ask() -> None:
         until = time.monotonic() + absent_s
         await agent.forward(asked, request, collect)
-        while status in _ABSENT and time.monotonic() < until:
+        while status in _ABSENT and "retry-after" not in dict(headers) and time.monotonic() < until:
             await asyncio.sleep(ABSENT_PAUSE_S)
             answer.clear()
             await agent.forward(asked, request, collect)
@@ -217,13 +311,32 @@ async def _ask(
         await asyncio.wait((asking, leaving), timeout=EXTENDED_WITHIN_S, return_when=asyncio.FIRST_COMPLETED)
         if asking.done():
             asking.result()
-            if status in REFUSALS:
-                said = answer[:REFUSAL_BYTES_MAX].decode(errors="replace")
-                error = refusal_object(status, f"The agent refuses the credentials: {said}", challenge)
-                raise RpcError(error["code"], error["message"], error["data"])
-            return status, bytes(answer)
+            return _understood(AgentResponse(status, tuple(headers), bytes(answer)))
         if leaving.done():
             raise ClientGone
         raise AgentTimeout(f"the agent's extended card is not complete after {EXTENDED_WITHIN_S:g} s")
     finally:
         await end(asking, leaving)
+
+
+def _understood(answer: AgentResponse) -> tuple[AgentResponse, Any]:
+    """An answer with its JSON value.
+
+    Raises:
+        RpcError: it is a refusal of the credentials, or an HTTP failure of the agent without an error object.
+    """
+    body = answer.body or b""
+    try:
+        value = jsontext.parse(body)
+    except MalformedJson:
+        value = None
+    said = body[:REFUSAL_BYTES_MAX].decode(errors="replace")
+    if answer.status in REFUSALS:
+        challenge = answer.header("www-authenticate")
+        error = refusal_object(answer.status, f"The agent refuses the credentials: {said}", challenge)
+    elif answer.status < 400 or answer.status in _NO_ANSWER or (isinstance(value, dict) and "error" in value):
+        return answer, value
+    else:
+        error = http_failure_object(answer.status, said, answer.header("retry-after"))
+    told = RpcError(error["code"], error["message"], error["data"])
+    raise told.with_response(answer.without_body() if answer.status in REFUSALS and value is None else answer)

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from bridge.a2a.card import WELL_KNOWN
 from sidecar.errors import AgentError
 from sidecar.front.agentside import AgentSide
 from sidecar.front.asgi import Headers, Message, Scope, Send, header, problem, respond
@@ -28,6 +27,8 @@ HANGS_S = 5.0
 ORIGINS_MAX = 256
 _ALLOWS = b"access-control-"
 _METHOD, _HEADERS = b"access-control-request-method", b"access-control-request-headers"
+_ORIGIN = b"access-control-allow-origin"
+_OF_PREFLIGHTS = (b"access-control-allow-methods", b"access-control-allow-headers", b"access-control-max-age")
 _AWAY = (502, 503, 504)
 
 
@@ -66,19 +67,35 @@ class Origins:
         else:
             await respond(send, said.status, b"", said.headers)
 
-    async def telling(self, scope: Scope, send: Send) -> Send:
-        """A way to answer a request from a web page, on which the browser is told whether the page may read it."""
-        origin = header(scope, b"origin") or ""
-        # Of all that an agent serves, reading its card is sure to do nothing.
-        asking = {
-            **scope, "method": "GET", "path": WELL_KNOWN, "raw_path": WELL_KNOWN.encode(), "query_string": b"",
-            "headers": [(b"origin", origin.encode("latin-1"))],
-        }  # fmt: skip
-        said = await self._ask(asking, (origin,))
+    async def telling(self, scope: Scope, send: Send, place: str, *, card: bool = False) -> Send:
+        """A way to answer a request from a web page, on which the browser is told whether the page may read it.
+
+        Args:
+            scope: of the request, with the agent's own path.
+            send: of the request.
+            place: the path of the card, or of the interface; an agent may have other rules for each.
+            card: the request is for the card.
+        """
+        origin = (b"origin", (header(scope, b"origin") or "").encode("latin-1"))
+        asking = {**scope, "method": "OPTIONS", "headers": [origin]}
+        if card:
+            probes = [{**asking, "method": "GET", "path": place, "raw_path": place.encode()}]
+        else:
+            # OPTIONS is sure to do nothing. Middleware marks its response like any other; rules that are set
+            # route by route show only in a preflight.
+            probes = [asking, {**asking, "headers": [origin, (_METHOD, scope["method"].encode())]}]
+        headers: Headers = []
+        for number, probe in enumerate(probes):
+            said = await self._ask(probe, (str(origin), place, probe["method"], str(number)))
+            permits = any(name.lower() == _ORIGIN for name, _ in said.headers)
+            if not number or (permits and said.status < HTTPStatus.MULTIPLE_CHOICES):
+                headers = [each for each in said.headers if card or each[0].lower() not in _OF_PREFLIGHTS]
+            if permits or said.status in _AWAY:
+                break
 
         async def answer(message: Message) -> None:
             if message["type"] == "http.response.start" and not _allows(message["headers"]):
-                message = {**message, "headers": [*message["headers"], *said.headers]}
+                message = {**message, "headers": [*message["headers"], *headers]}
             await send(message)
 
         return answer

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
-from urllib.parse import quote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
+from bridge.a2a import addresses, legacy, routes
 from bridge.a2a import card as rules
-from bridge.a2a import legacy, routes
 from bridge.a2a.interfaces import Interface, interfaces
 from sidecar.front.asgi import Scope
 from sidecar.front.paths import plain, readings, spellings
@@ -28,13 +28,22 @@ class Places:
         rewritten: the card that clients see; its paths stand below the public URL.
         prefix: path of the public URL. Proxies in front may keep it or take it away: both are understood.
         earlier: those of the card before it.
+        found_at: the path at which the agent serves its card.
 
     Attributes:
         usable: the card itself has an endpoint that is served.
         legacy: bindings by which A2A 0.3 is served as well as 1.0.
+        own_prefix: the public prefix, if the agent does not know it.
     """
 
-    def __init__(self, card: Json, rewritten: rules.Rewritten, prefix: str, earlier: Places | None = None) -> None:
+    def __init__(
+        self,
+        card: Json,
+        rewritten: rules.Rewritten,
+        prefix: str,
+        earlier: Places | None = None,
+        found_at: str = rules.WELL_KNOWN,
+    ) -> None:
         bases = {"", prefix}
         self.rpc_paths: tuple[str, ...] = _with_earlier(rewritten.rpc_paths, earlier.rpc_paths if earlier else ())
         self.rest_paths: tuple[str, ...] = _with_earlier(
@@ -53,9 +62,15 @@ class Places:
         self.legacy_rest = routes.Routes(rest if "HTTP+JSON" in self.legacy else (), legacy.PATHS)
         self.bypass = rules.bypass(self.dropped)
         every = rules.card_paths((*self.rpc_paths, *self.rest_paths))
-        self.card = frozenset(base + path for path in every for base in bases)
+        cards = {base + path for path in (*every, unquote(found_at)) for base in bases}
+        self.card = frozenset(cards | {path + "/" for path in cards})
+        served = (urlsplit(url) for url in addresses.http_urls(rewritten.card))
+        queries = ((each.path.removeprefix(prefix).rstrip("/"), each.query) for each in served)
+        self._queries: tuple[tuple[str, str], ...] = tuple(
+            islice(dict.fromkeys((*queries, *(earlier._queries if earlier else ()))), EARLIER_MAX)  # noqa: SLF001
+        )
         own = [urlsplit(each.url).path + "/" for each in interfaces(card)]
-        self._ours = "" if any(path.startswith(prefix + "/") for path in own) else prefix
+        self.own_prefix = "" if any(path.startswith(prefix + "/") for path in own) else prefix
 
     def tenant(self, binding: str, path: str) -> str:
         """Of requests that name none: that of the interface at which they come in."""
@@ -64,6 +79,38 @@ class Places:
             place for place in offered if any(f"{path}/".startswith(f"{base}{place}/") for base in self._bases)
         ]
         return offered[max(here, key=len)] if here else next(iter(offered.values()), "")
+
+    def base_of(self, path: str) -> str:
+        """The path of the interface that a path is, or is below; the path itself where there is none."""
+        places = (base + place for place in (*self.rpc_paths, *self.rest_paths) for base in self._bases)
+        return max((each for each in places if f"{path}/".startswith(f"{each}/")), key=len, default=path)
+
+    def names_another(self, path: str, query: str) -> bool:
+        """Whether a query selects another agent at this path: it contradicts that of every interface there."""
+        here = self.base_of(path)
+        offered = [each for place, each in self._queries if any(base + place == here for base in self._bases)]
+        asked = parse_qsl(query, keep_blank_values=True)
+
+        def contradicts(own: list[tuple[str, str]]) -> bool:
+            return any(pair not in own and pair[0] in dict(own) for pair in asked)
+
+        return bool(offered) and all(contradicts(parse_qsl(each, keep_blank_values=True)) for each in offered)
+
+    def serves(self, url: str) -> bool:
+        """Whether a URL's path and query are those of an interface that is served."""
+        parts = urlsplit(url)
+        path = unquote(parts.path).rstrip("/")
+        rest = {base + place for place in self.rest_paths for base in self._bases}
+        return (path in self.rpc or path in rest) and not self.names_another(path, parts.query)
+
+    def means(self, method: str, path: str) -> bool:
+        """Whether a request is an A2A operation, or may be one."""
+        return bool(
+            (method == "POST" and path in self.rpc)
+            or (method in ("GET", "HEAD") and path in self.card)
+            or self.rest.find(method, path)
+            or self.legacy_rest.find(method, path)
+        )
 
     def knows(self, path: str) -> bool:
         """Whether a path is one of A2A's."""
@@ -76,13 +123,14 @@ class Places:
         )
 
     def disguised(self, scope: Scope) -> bool:
-        """Whether a path that is none of A2A's is one when it is read as some servers read it."""
+        """Whether a request that is no operation is one when its path is read as some servers read it."""
         raw = (scope.get("raw_path") or b"").decode("latin-1")
-        return any(each is None or self.knows(each) for each in readings(scope["path"], raw))
+        method = scope["method"]
+        return any(each is None or each in self.card or self.means(method, each) for each in readings(scope["path"], raw))
 
     def at_agent(self, scope: Scope) -> Scope:
         """A request as the agent knows it: a prefix that is ours alone is taken away."""
-        ours, path = self._ours, scope["path"]
+        ours, path = self.own_prefix, scope["path"]
         if not ours or not path.startswith(ours + "/"):
             return scope
         raw = scope.get("raw_path") or b""

@@ -23,6 +23,7 @@ from sidecar.front.asgi import JSON, BodyTooLarge, ClientGone, Receive, Scope, S
 from sidecar.front.calls import call_of, caller_of, check_version, query_of
 from sidecar.front.card import CardDesk
 from sidecar.front.errors import Failure, error_of, refusal, response_of, too_large, unusable
+from sidecar.front.relayed import encoded
 from sidecar.front.settings import FrontSettings
 from sidecar.ports import Observer
 from sidecar.records import Json
@@ -112,13 +113,14 @@ class Rest:
             if translated is not None:
                 await respond(send, 200, translated, (A2A_JSON,))
                 return
-        status, value, answer = await self._desk.extended(scope, receive, b"")
-        if not isinstance(value, dict) or (status != 200 and "error" not in value):
-            raise unusable(status)
-        if status == 200:
-            await respond(send, status, self._desk.rewritten(value), (A2A_JSON,))
+        answer, value = await self._desk.extended(scope, receive, b"")
+        if not isinstance(value, dict) or (answer.status != 200 and "error" not in value):
+            raise unusable(answer.status)
+        headers = encoded(answer.without_body().headers)
+        if answer.status == 200:
+            await respond(send, 200, self._desk.rewritten(value, scope), (A2A_JSON, *headers))
         else:
-            await respond(send, status, answer)
+            await respond(send, answer.status, answer.body or b"", (JSON, *headers))
 
 
 def _params(operation: Operation, scope: Scope, body: bytes | bytearray) -> Json:

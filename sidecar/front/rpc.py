@@ -8,17 +8,20 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from bridge import jsontext
 from bridge.a2a.dialect import OPERATIONS, V03, V10, Operation
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.legacy import METHODS
 from bridge.a2a.shapes import settle_request
+from bridge.errors import MalformedJson
 from sidecar.front import jsonrpc, legacy
 from sidecar.front.answers import Answers
-from sidecar.front.asgi import JSON, BodyTooLarge, ClientGone, Receive, Scope, Send, read_body, respond
+from sidecar.front.asgi import JSON, BodyTooLarge, ClientGone, Receive, Scope, Send, header, read_body, respond
 from sidecar.front.calls import call_of, caller_of, check_version
 from sidecar.front.card import CardDesk
 from sidecar.front.errors import too_large, unusable
 from sidecar.front.fasta2a import Fasta2aRpc
+from sidecar.front.relayed import encoded
 from sidecar.front.settings import FrontSettings
 from sidecar.ports import Observer
 from sidecar.records import Json
@@ -44,30 +47,37 @@ class JsonRpc:
         self._desk = desk
         self._fasta2a = fasta2a
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one POST."""
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> bytes | None:
+        """Answer one POST.
+
+        Returns:
+            The request's body if it is not an operation that is served here: then it is the agent's to answer.
+        """
         try:
             body = await read_body(scope, receive, self._bytes_max)
-            request = jsonrpc.parse(body)
         except ClientGone:
-            return
+            return None
         except BodyTooLarge:
             answer = jsonrpc.failure(jsonrpc.NO_ID, too_large(self._bytes_max))
             await respond(send, 413, answer, (JSON, (b"connection", b"close")))
-            return
+            return None
+        try:
+            request = jsonrpc.parse(body)
         except jsonrpc.NotARequest as wrong:
             self._observer.count("front.requests", method="none")
+            if _is_foreign(scope, body):
+                return bytes(body)
             await respond(send, 200, jsonrpc.failure(wrong.id, wrong.fault))
-            return
+            return None
         if request.method in METHODS and await self._fasta2a.answered(request, len(body), scope, receive, send):
-            return
+            return None
         name = METHODS.get(request.method, "") if "JSONRPC" in self._desk.legacy else ""
         version, operation = (V03 if name else V10), OPERATIONS.get(name or request.method)
         self._observer.count("front.requests", method=operation.name if operation else "unknown")
-        wording = legacy.rpc_wording(request.id, operation) if name and operation else jsonrpc.wording(request.id)
+        if operation is None:
+            return bytes(body)
+        wording = legacy.rpc_wording(request.id, operation) if name else jsonrpc.wording(request.id)
         try:
-            if operation is None:
-                raise A2AFault("MethodNotFound")
             params = await _params(operation, request, version, scope, body)
             if operation.kind == "card":
                 translated = version == V10 and await self._desk.translated(
@@ -82,20 +92,41 @@ class JsonRpc:
                 call = call_of(scope, params, operation, len(body), caller)
                 await self._answers.give(operation, replace(call, protocol=version), wording, receive, send)
         except ClientGone:
-            return
+            pass
         except Exception as error:  # noqa: BLE001 - a client is always answered
             await self._answers.refuse(error, wording, send)
+        return None
 
     async def _extended(
         self, scope: Scope, receive: Receive, body: bytes | bytearray, id_text: bytes, send: Send
     ) -> None:
-        status, value, answer = await self._desk.extended(scope, receive, bytes(body))
+        answer, value = await self._desk.extended(scope, receive, bytes(body))
         if not isinstance(value, dict) or not {"result", "error"} & value.keys():
-            raise unusable(status)
+            raise unusable(answer.status)
+        text = answer.body or b""
         if isinstance(value.get("result"), dict):
             wording = jsonrpc.wording(id_text)
-            answer = wording.before + self._desk.rewritten(value["result"]) + wording.after
-        await respond(send, 200, answer)
+            text = wording.before + self._desk.rewritten(value["result"], scope) + wording.after
+        await respond(send, answer.status, text, (JSON, *encoded(answer.without_body().headers)))
+
+
+def _is_foreign(scope: Scope, body: bytes | bytearray) -> bool:
+    """Whether a body that is no JSON-RPC request may mean something to the agent: a form, a batch, other JSON."""
+    try:
+        value = jsontext.parse_request(body)
+    except MalformedJson:
+        media = (header(scope, b"content-type") or "json").lower()
+        return "json" not in media
+    if isinstance(value, list):
+        return any(isinstance(each, dict) for each in value)
+    if not isinstance(value, dict) or not value:
+        return False
+    method = value.get("method")
+    return (
+        method not in OPERATIONS and method not in METHODS
+        if method and isinstance(method, str)
+        else "jsonrpc" not in value
+    )
 
 
 async def _params(

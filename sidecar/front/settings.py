@@ -23,6 +23,8 @@ class FrontSettings:
         grpc_host, grpc_port: where gRPC clients are listened for; port 0 is off.
         public_grpc: ``host:port`` at which gRPC clients reach this sidecar, as the card says it.
         signatures: what becomes of those of the agent's card.
+        agent_url: where the sidecar reaches its agent; "" at a gateway.
+        follows_host: no public URL was configured, so a card keeps the loopback name that its client used.
     """
 
     public_url: str
@@ -34,9 +36,11 @@ class FrontSettings:
     grpc_port: int = 0
     public_grpc: str = ""
     signatures: Signatures = STRIPPED
+    agent_url: str = ""
+    follows_host: bool = False
 
     @classmethod
-    def of(cls, config: Config, signatures: Signatures) -> Self:
+    def of(cls, config: Config, signatures: Signatures, *, follows_host: bool = False) -> Self:
         """Those that the configuration says."""
         return cls(
             public_url=config.public_url,
@@ -47,4 +51,6 @@ class FrontSettings:
             grpc_port=config.grpc_port,
             public_grpc=config.grpc_address,
             signatures=signatures,
+            agent_url=config.agent.url,
+            follows_host=follows_host,
         )

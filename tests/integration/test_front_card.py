@@ -19,8 +19,7 @@ async def test_the_path_of_the_card_s_interface_with_and_without_a_slash_and_pos
         for path in ("/a2a/jsonrpc", "/a2a/jsonrpc/"):
             answer = await client.post(served.url + path, json=SEND, headers=V1)
             assert answer.json()["result"]["task"]["id"]
-        answer = await client.get(served.rpc)
-        assert (answer.status_code, answer.headers["allow"]) == (405, "POST")
+        assert (await client.get(served.rpc)).json() == {"passed": True}
 
 
 async def test_a_public_url_with_a_path_is_understood_with_and_without_it() -> None:
@@ -77,7 +76,7 @@ async def test_the_card_is_rewritten_and_revalidated() -> None:
         served.agent.card = {**agent_card(), "name": "renamed"}
         changed = await client.get(url, headers={"If-None-Match": etag})
         assert (changed.status_code, changed.json()["name"]) == (200, "renamed")
-        assert (await client.post(url)).status_code == 405
+        assert (await client.post(url)).json() == {"passed": True}
 
 
 async def test_the_last_known_card_serves_while_the_agent_is_away() -> None:
@@ -101,26 +100,23 @@ async def test_everything_else_passes_through() -> None:
         assert served.agent.seen == [("PUT", "/docs/x", b"body")]
 
 
-async def test_a_binding_that_is_not_served_is_refused_rather_than_passed_through() -> None:
+async def test_a_binding_that_is_not_served_passes_through_marked() -> None:
     """Case 95."""
     rest = {"url": "http://agent/old/rest", "protocolBinding": "HTTP+JSON", "protocolVersion": "0.4"}
     card = agent_card()
     agent = FakeAgent(card=card | {"supportedInterfaces": [*card["supportedInterfaces"], rest]})
     async with serving(agent=agent) as served, httpx.AsyncClient() as client:
         answer = await client.post(served.url + "/old/rest/v1/message:send", json={})
-        assert (answer.status_code, answer.headers["content-type"]) == (501, "application/problem+json")
-        assert not agent.seen
-        assert (await client.get(served.url + "/old/rest/docs")).status_code == 200
+        assert (answer.json(), answer.headers["dhp-unjournalled"]) == ({"passed": True}, "?1")
+        assert "dhp-unjournalled" not in (await client.get(served.url + "/old/rest/docs")).headers
 
 
-async def test_what_is_no_operation_of_http_json_passes_through_and_a_wrong_method_does_not() -> None:
+async def test_what_is_no_operation_of_http_json_passes_through_and_another_verb_is_marked() -> None:
     async with serving() as served, httpx.AsyncClient() as client:
         for method, path in (("GET", "/docs"), ("GET", ""), ("POST", "/message:other"), ("GET", "/tasks/1/2")):
             assert (await client.request(method, served.rest + path)).json() == {"passed": True}
-        seen = len(served.agent.seen)
         answer = await client.put(served.rest + "/tasks/1:subscribe")
-        assert (answer.status_code, answer.headers["allow"]) == (405, "GET, POST")
-        assert len(served.agent.seen) == seen
+        assert (answer.json(), answer.headers["dhp-unjournalled"]) == ({"passed": True}, "?1")
 
 
 async def test_the_extended_card_is_the_agent_s_rewritten() -> None:

@@ -39,7 +39,7 @@ async def both(caplog: pytest.LogCaptureFixture) -> AsyncIterator[list[httpx.Asy
     card = ParseDict(agent_card() | {"capabilities": {"streaming": True}}, pb.AgentCard())
     handler = DefaultRequestHandler(NoAgent(), InMemoryTaskStore(), card)
     agent = Starlette(routes=create_jsonrpc_routes(handler, PATH))
-    front = Front(FakeTasks(), FakeAgent(), FrontSettings(public_url="http://x"), CountingObserver())
+    front = Front(FakeTasks(), FakeAgent(app=agent), FrontSettings(public_url="http://x"), CountingObserver())
     clients = [
         httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://x") for app in (agent, front)
     ]

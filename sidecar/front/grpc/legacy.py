@@ -64,7 +64,7 @@ class LegacyService(Service):
         public: Any = jsontext.parse(self._desk.text)
         can: Any = public.get("capabilities") or {}
         if not (public.get("supportsAuthenticatedExtendedCard") or can.get("extendedAgentCard")):
-            return self._desk.text
+            return await self._plain_card(scope)
         if "JSONRPC" in self._desk.legacy:
             return await self._extended(scope, "agent/getAuthenticatedExtendedCard", params, V03)
         return await self._extended(scope, "GetExtendedAgentCard", params, V10)

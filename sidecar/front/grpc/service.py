@@ -226,6 +226,11 @@ class Service:
             return translated
         return await self._extended(scope, "GetExtendedAgentCard", params, V10)
 
+    async def _plain_card(self, scope: Scope) -> bytes:
+        """The card itself, if the agent shows it to this caller."""
+        headers = [(name.encode(), value.encode()) for name, value in end_to_end(scope).items()]
+        return await self._desk.admitted({**scope, "headers": headers}, _nothing)
+
     async def _extended(self, scope: Scope, method: str, params: Json, version: str) -> bytes:
         """The agent decides who may see it; it is asked over JSON-RPC, as whoever called."""
         places = self._desk.places
@@ -240,13 +245,14 @@ class Service:
         headers += [(VERSION, version.encode()), (b"content-type", b"application/json")]
         headers.append((b"content-length", b"%d" % len(body)))
         asked = {**scope, "path": path, "raw_path": path.encode(), "headers": headers}
-        status, value, _ = await self._desk.extended(asked, _nothing, body)
+        answer, value = await self._desk.extended(asked, _nothing, body)
         if isinstance(value, dict) and isinstance(value.get("result"), dict):
-            return self._desk.rewritten(value["result"])
+            return self._desk.rewritten(value["result"], scope)
         error = value.get("error") if isinstance(value, dict) else None
         if not isinstance(error, dict) or type(error.get("code")) is not int:
-            raise unusable(status)
-        raise RpcError(error["code"], str(error.get("message", "")), error.get("data"))
+            raise unusable(answer.status)
+        told = RpcError(error["code"], str(error.get("message", "")), error.get("data"))
+        raise told.with_response(answer if answer.status >= 400 else None)
 
 
 def _told(asked: Operations, sent: Sent, context: ServicerContext) -> None:

@@ -244,13 +244,10 @@ def test_ways_round_the_sidecar_are_known(root: str) -> None:
 
 def test_where_a_card_is_looked_for() -> None:
     """Case 97."""
-    assert card_paths(("/v3/serve/x",)) == {
-        "/.well-known/agent-card.json",
-        "/v3/.well-known/agent-card.json",
-        "/v3/serve/.well-known/agent-card.json",
-        "/v3/serve/x/.well-known/agent-card.json",
-    }
-    assert card_paths(("",)) == card_paths(()) == {"/.well-known/agent-card.json"}
+    names = {"/.well-known/agent-card.json", "/.well-known/agent.json"}
+    prefixes = ("", "/v3", "/v3/serve", "/v3/serve/x")
+    assert card_paths(("/v3/serve/x",)) == {prefix + name for prefix in prefixes for name in names}
+    assert card_paths(("",)) == card_paths(()) == names
 
 
 @pytest.mark.parametrize(

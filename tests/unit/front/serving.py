@@ -52,6 +52,7 @@ class FakeAgent:
     card: Json | None = field(default_factory=agent_card)
     answer: tuple[int, bytes] = (200, b'{"passed":true}')
     seen: list[tuple[str, str, bytes]] = field(default_factory=list)
+    app: Any = None  # an ASGI application that answers what passes through
 
     source = CardSource()
 
@@ -62,6 +63,9 @@ class FakeAgent:
         raise AssertionError("it understands its clients")
 
     async def forward(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if self.app is not None:
+            await self.app(dict(scope), receive, send)
+            return
         body = await read_body(scope, receive, 1 << 20)
         self.seen.append((scope["method"], scope["path"], bytes(body)))
         await respond(send, *self.answer)

@@ -51,7 +51,7 @@ class Page:
 
     async def answered(self, origin: str, *own: tuple[bytes, bytes]) -> list[Any]:
         """The headers of an answer that has some of its own."""
-        send = await self.origins.telling(asking(origin), self.hear)
+        send = await self.origins.telling(asking(origin), self.hear, "/a2a")
         await send({"type": "http.response.start", "status": 200, "headers": [*own]})
         return list(self.heard[-1]["headers"])
 
@@ -61,11 +61,11 @@ def page() -> Page:
     return Page()
 
 
-async def test_the_agent_is_asked_for_its_card_once_in_a_while(page: Page) -> None:
+async def test_the_agent_is_asked_at_the_same_path_once_in_a_while(page: Page) -> None:
     for _ in range(3):
         assert await page.answered("https://page") == [ALLOWED, (b"vary", b"Origin")]
     (asked,) = page.agent.asked
-    assert (asked["method"], asked["path"], asked["query_string"]) == ("GET", "/.well-known/agent-card.json", b"")
+    assert (asked["method"], asked["path"], asked["query_string"]) == ("OPTIONS", "/a2a", b"x")
     page.now_s = KEPT_S
     await page.answered("https://page")
     assert len(page.agent.asked) == 2
