@@ -77,7 +77,7 @@ def end_to_end(scope: Scope) -> dict[str, str]:
         if key in _NOT_END_TO_END or key in dropped:
             continue
         name, text = key.decode("latin-1"), _text(value)
-        found[name] = f"{found[name]}, {text}" if name in found else text
+        found[name] = f"{found[name]}{';' if name == 'cookie' else ','} {text}" if name in found else text
     return found
 
 

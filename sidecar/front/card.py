@@ -183,7 +183,9 @@ class CardDesk:
         at_own_path = places is not None and scope["path"] in places.card
         query = scope["query_string"].decode("latin-1")
         if places is not None and any(readdresser.is_own(url) and places.serves(url) for url in urls):
-            tenants = {each.tenant for each in interfaces(card)} <= {each.tenant for each in interfaces(self._card)}
+            tenants = {each.tenant for each in interfaces(card)} <= {
+                each.tenant for each in interfaces(self._card)
+            }
             ours = tenants and not self._agent.source.names_another(query)
         else:  # a card without a usable address of its own
             ours = at_own_path and not query and card.get("name") == self._card.get("name")

@@ -125,8 +125,10 @@ class Places:
     def disguised(self, scope: Scope) -> bool:
         """Whether a request that is no operation is one when its path is read as some servers read it."""
         raw = (scope.get("raw_path") or b"").decode("latin-1")
-        method = scope["method"]
-        return any(each is None or each in self.card or self.means(method, each) for each in readings(scope["path"], raw))
+        method, cards = scope["method"], () if scope["path"] in self.card else self.card
+        return any(
+            each is None or each in cards or self.means(method, each) for each in readings(scope["path"], raw)
+        )
 
     def at_agent(self, scope: Scope) -> Scope:
         """A request as the agent knows it: a prefix that is ours alone is taken away."""

@@ -47,7 +47,9 @@ async def both(caplog: pytest.LogCaptureFixture) -> AsyncIterator[list[httpx.Asy
             *create_rest_routes(handler, path_prefix=REST, enable_v0_3_compat=True),
         ]
     )
-    front = Front(FakeTasks(), FakeAgent(card_of_both(), app=agent), FrontSettings(public_url="http://x"), CountingObserver())
+    front = Front(
+        FakeTasks(), FakeAgent(card_of_both(), app=agent), FrontSettings(public_url="http://x"), CountingObserver()
+    )
     clients = [
         httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://x") for app in (agent, front)
     ]

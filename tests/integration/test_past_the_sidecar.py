@@ -85,7 +85,9 @@ async def test_every_card_and_redirect_leads_to_the_sidecar(stage: Stage) -> Non
 
         ours = [f"/a2a/one{CARD}", f"{CARD}?x=1", "/v1/card", "/agent/authenticatedExtendedCard", "/about"]
         theirs = [f"/a2a/two{CARD}", f"/a2a/two{OLD_CARD}/", f"{CARD}?assistant_id=two", "/a2a/two/v1/card"]
-        server.routes = {f"GET {path}": reply(one if path in ours else two, ETag='"old"') for path in ours + theirs}
+        server.routes = {
+            f"GET {path}": reply(one if path in ours else two, ETag='"old"') for path in ours + theirs
+        }
         server.routes |= {
             "GET /zipped": chunked,
             "GET /agents": reply({"agents": [one, two]}),
@@ -176,7 +178,9 @@ async def test_the_card_keeps_the_loopback_name_unless_a_public_url_is_given(sta
         port = free_port()
         given = stage.sidecar(agent.url, port=port, public_url=f"http://127.0.0.1:{port}")
         *places, _ = await ready(stage, stage.sidecar(agent.url), stage.gateway(), given)
-        for at, name, path in product(places, ["localhost", "[::1]", "127.0.0.1", "other.example"], [CARD, "/v1/card"]):
+        for at, name, path in product(
+            places, ["localhost", "[::1]", "127.0.0.1", "other.example"], [CARD, "/v1/card"]
+        ):
             called = at.url.replace("127.0.0.1", name)
             got = await stage.web.get(at.url + path, headers={"Host": called.removeprefix("http://")})
             assert got.json()["iconUrl"] == f"{at.url if name == 'other.example' else called}/icon.png"
@@ -229,7 +233,10 @@ async def test_an_extended_card_keeps_the_agents_status_and_headers(stage: Stage
             result = {"jsonrpc": "2.0", "id": 1, "result": server.card("one")}
             server.routes["POST /a2a/one"] = reply(result, Cache_Control="private")
             got = await stage.web.post(f"{at.url}/a2a/one", json=asked, headers=V1)
-            assert (got.json()["result"]["iconUrl"], got.headers["cache-control"]) == (f"{at.url}/icon.png", "private")
+            assert (got.json()["result"]["iconUrl"], got.headers["cache-control"]) == (
+                f"{at.url}/icon.png",
+                "private",
+            )
             for code in (429, 503):
                 server.routes["POST /a2a/one"] = failing(code, Retry_After="9")
                 got = await stage.web.post(f"{at.url}/a2a/one", json=asked, headers=V1)

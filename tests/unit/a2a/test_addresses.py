@@ -49,7 +49,12 @@ def test_a_neighbours_card_loses_its_signatures_and_its_grpc_address():
     readdresser = Readdresser("http://side", ["http://agent"])
     rest = {"url": "http://agent/two", "transport": "HTTP+JSON"}
     grpc = {"url": "agent:50051", "transport": "GRPC"}
-    card = {"url": grpc["url"], "preferredTransport": "GRPC", "additionalInterfaces": [grpc, rest], "signatures": [1]}
+    card = {
+        "url": grpc["url"],
+        "preferredTransport": "GRPC",
+        "additionalInterfaces": [grpc, rest],
+        "signatures": [1],
+    }
     assert readdresser.neighbour(card) == {
         "url": "http://side/two",
         "preferredTransport": "HTTP+JSON",
