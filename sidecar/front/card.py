@@ -21,6 +21,7 @@ from bridge.a2a import addresses
 from bridge.a2a import card as rules
 from bridge.a2a.faults import REFUSALS, http_failure_object, refusal_object
 from bridge.a2a.interfaces import interfaces
+from bridge.a2a.labels import normalise
 from bridge.a2a.source import digest, digested
 from bridge.errors import MalformedJson
 from sidecar.errors import AgentError, AgentTimeout, RpcError
@@ -236,6 +237,7 @@ class CardDesk:
 
     def rewritten(self, card: Json, scope: Scope) -> bytes:
         """A card of this agent, such as the extended one, as the client of a request gets it."""
+        card = normalise(card, self._public_url) if interfaces(card) else card
         return jsontext.write(self._for_client(card, scope, self._agent_url))
 
     def _for_client(self, card: Json, scope: Scope, agent_url: str) -> Json:

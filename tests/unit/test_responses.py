@@ -17,7 +17,9 @@ def waits(text):
 def test_retry_after_is_seconds_or_a_date_and_is_bounded():
     assert [waits(each) for each in ("30", "0.5", "", "soon", "-1", "nan")] == [30, 0.5, 0, 0, 0, 0]
     assert waits("9" * 400) == RETRY_AFTER_MAX_S
-    assert waits(format_datetime(datetime.now(UTC) + timedelta(seconds=40), usegmt=True)) == pytest.approx(40, abs=10)
+    assert waits(format_datetime(datetime.now(UTC) + timedelta(seconds=40), usegmt=True)) == pytest.approx(
+        40, abs=10
+    )
     assert waits("Thu, 01 Jan 1970 00:00:00 GMT") == 0
 
 
