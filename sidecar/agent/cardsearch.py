@@ -29,7 +29,7 @@ from sidecar.agent.card import without_queries
 from sidecar.agent.headers import printable
 from sidecar.agent.redirects import HOPS_MAX, REDIRECTS, is_below
 from sidecar.agent.wire import AgentWire
-from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
+from sidecar.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
 from sidecar.ports import EndKind
 from sidecar.records import Json
 
@@ -59,10 +59,6 @@ class _Miss:
     status: int
     problem: str
     busy: bool = False
-
-
-class CardBusy(AgentError):
-    """The agent is there, and asks that its card be fetched later."""
 
 
 class CardSearch:
@@ -106,7 +102,7 @@ class CardSearch:
             AgentTimeout: no connection in time.
             AgentUnavailable: the connection was refused or broke.
             AgentRefuses: the card needs credentials that the sidecar does not have.
-            CardBusy: the agent limits the rate of requests.
+            AgentBusy: the agent limits the rate of requests.
             AgentError: no path has a card.
         """
         last = self.last
@@ -116,7 +112,7 @@ class CardSearch:
                 self.last = again
                 return again
             if again.busy:
-                raise CardBusy(again.problem)
+                raise AgentBusy(again.problem)
         self.last = await self._search()
         return self.last
 

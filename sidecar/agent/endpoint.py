@@ -155,17 +155,22 @@ class Endpoint:
             self._speaks, self.proven = (_way(view),), True
             self._use(view)
 
-    async def offer(self, binding: str, version: str, headers: Mapping[str, str]) -> None:
-        """Add a binding and version to the card if the agent answers in it without declaring it."""
-        if self.view.interface.binding == GRPC:
+    async def offer(self, binding: str, headers: Mapping[str, str]) -> None:
+        """Add to the card every version of a binding that the agent answers in without declaring it.
+
+        With "" for the binding, only make sure that the interface in use is right.
+        """
+        if self.view.interface.binding == GRPC or (self.proven and not binding):
             return
-        for view in (await self.examine(headers, keep=True)).working:
-            if _way(view) == (binding, version):
-                self._discovered.setdefault(view.interface, False)
-                if self._speaks and (binding, version) not in self._speaks:
-                    self._speaks += ((binding, version),)
+        working = (await self.examine(headers, keep=True)).working
+        listed = {(each.binding, each.version) for each in interfaces(self.card)}
+        for view in working:
+            if view.interface.binding == binding and _way(view) not in listed:
+                listed.add(_way(view))
+                self._discovered[view.interface] = False
+                if self._speaks and _way(view) not in self._speaks:
+                    self._speaks += (_way(view),)
                 self._publish()
-                return
 
     @property
     def _fixed(self) -> bool:

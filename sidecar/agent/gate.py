@@ -33,6 +33,10 @@ class Reached(Protocol):
         """Ask for the extended card."""
         ...
 
+    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
+        """Probe for versions of a binding that the card does not offer."""
+        ...
+
     async def raw(
         self,
         method: str,
@@ -76,6 +80,10 @@ class AgentGate:
         """Whether the agent understands this binding in version 1.0, by a probe or else by its card."""
         offered = self.source.speaks or [(each.binding, each.version) for each in interfaces(self.card or {})]
         return (binding, V10) in offered
+
+    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
+        """See ``AgentSide``."""
+        await self._link.verify(binding, headers)
 
     async def extended(self, headers: Mapping[str, str], tenant: str) -> Json | None:
         """The extended card, asked for by the interface that the link uses."""

@@ -12,9 +12,11 @@ import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 
+from bridge.a2a.labels import offering
 from sidecar.agent.card import Address
 from sidecar.agent.passthrough import Passed, forward, unavailable
 from sidecar.agent.run import EndedRun
+from sidecar.agent.survey import undeclared
 from sidecar.agent.wire import AgentSettings, AgentWire, gauges
 from sidecar.errors import AgentUnavailable, StoreError
 from sidecar.ports import AgentRun, EndKind, Gauge, Probe, RunEnd
@@ -160,10 +162,18 @@ class GroupLink:
         """Pass a request that is not A2A to a sidecar of the group that has an agent."""
         if not self._url:
             return unavailable(self.reason)
-        wire = self._wires.get(self._url)
-        if wire is None:
-            wire = self._wires[self._url] = AgentWire(Address.parse(self._url), self._settings)
-        return await forward(wire, method, path, headers, body)
+        return await forward(self._wire(), method, path, headers, body)
+
+    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
+        """Probe a sidecar of the group, which then probes its agent; its corrected card arrives only later."""
+        if self._url and self.card is not None and binding:
+            for interface in await undeclared(self._wire(), self.card, binding, headers):
+                self.card = offering(self.card, interface, preferred=False)
+
+    def _wire(self) -> AgentWire:
+        if self._url not in self._wires:
+            self._wires[self._url] = AgentWire(Address.parse(self._url), self._settings)
+        return self._wires[self._url]
 
     def gauges(self) -> list[Gauge]:
         """See ``wire.gauges``: towards sidecars that have an agent."""

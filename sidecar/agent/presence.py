@@ -14,11 +14,11 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from sidecar.agent.card import CardView, UnusableCard, without_queries
-from sidecar.agent.cardsearch import CardBusy, CardSearch, FoundCard
+from sidecar.agent.cardsearch import CardSearch, FoundCard
 from sidecar.agent.endpoint import Endpoint
 from sidecar.agent.fallback import is_unrecognised
 from sidecar.agent.wire import AgentWire
-from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
+from sidecar.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
@@ -114,7 +114,7 @@ class AgentPresence:
                 if self._unreached and not await self._reached(chosen.view):
                     url = without_queries(self._wire.settings.endpoint or chosen.view.interface.url)
                     raise AgentUnavailable(f"its card can be read, and {url} takes no connection")
-            except CardBusy as fault:
+            except AgentBusy as fault:
                 if not self.ready:
                     self._lose(str(fault), type(fault).__name__)
             except TimeoutError:
@@ -132,10 +132,10 @@ class AgentPresence:
                 self._gain(chosen)
             return self.ready
 
-    async def verify(self, binding: str, version: str, headers: Mapping[str, str]) -> None:
-        """A client uses a binding and version that the card does not offer: add them if the agent answers so."""
+    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
+        """Probe for versions of a binding that the card does not offer; see ``AgentSide``."""
         if self.chosen is not None and self.ready:
-            await self.chosen.offer(binding, version, headers)
+            await self.chosen.offer(binding, headers)
 
     def own_headers(self) -> dict[str, str]:
         """The headers of a probe that no client has caused."""

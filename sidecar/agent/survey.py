@@ -13,8 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from bridge.a2a.labels import JSONRPC
-from sidecar.agent.card import CardView
+from bridge.a2a.interfaces import Interface, interfaces
+from bridge.a2a.labels import GRPC, JSONRPC
+from sidecar.agent.card import ASKED, CardView, UnusableCard, read_card
 from sidecar.agent.overhttp import HttpBinding
 from sidecar.agent.redirects import Shift
 from sidecar.agent.wire import AgentWire
@@ -83,6 +84,19 @@ async def survey(
         if results[-1].best.grade is not Grade.NO:
             return results[-1]
     return results[0]
+
+
+async def undeclared(wire: AgentWire, card: Json, binding: str, headers: Mapping[str, str]) -> list[Interface]:
+    """The versions of a binding that a card does not offer, and that answer at the address which it does."""
+    try:
+        view = read_card(card)
+    except UnusableCard:
+        return []
+    listed = {(each.binding, each.version) for each in interfaces(card)}
+    missing = [way for way in ASKED if way[0] == binding and way not in listed and view.interface.binding != GRPC]
+    views = (replace(view, interface=view.interface._replace(binding=way[0], version=way[1])) for way in missing)
+    findings = await asyncio.gather(*(probe(wire, each, headers) for each in views))
+    return [each.view.interface for each in findings if each.grade >= Grade.LIKELY]
 
 
 def shifts_for(path: str, base: str, prefix: str, public_prefix: str) -> list[Shift]:

@@ -31,6 +31,15 @@ class AgentSide(Protocol):
         """Whether a request of A2A 1.0 over this binding is understood where it is passed on as it came."""
         ...
 
+    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
+        """Probe the agent, and add to ``card`` the versions of a binding that it has but does not declare.
+
+        Args:
+            binding: that a client uses; "" to add nothing, and only correct a card whose own labels are wrong.
+            headers: of the client's call, for the probes.
+        """
+        ...
+
     async def forward(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass a request through to the agent, untouched, and its answer back, whether its client waits or not.
 

@@ -94,6 +94,9 @@ class Front:
             await problem(send, 400, "Bad request target", "a request names a path")
             return
         query, method = scope["query_string"], scope["method"]
+        if method == "POST" and (binding := places.undeclared(path)):
+            await self._desk.verify(binding, scope)
+            places = self._desk.places or places
         if query and path not in places.card and places.names_another(path, query.decode("latin-1")):
             await self._passage.forward(places, scope, receive, send, call=places.means(method, path))
         elif places.means(method, path):

@@ -126,6 +126,20 @@ class CardDesk:
         """Bindings by which A2A 0.3 is served."""
         return places.legacy if (places := self.places) else frozenset()
 
+    @property
+    def legacy_declared(self) -> bool:
+        """Whether JSON-RPC 0.3 is served because the card says so or the agent has nothing newer.
+
+        Otherwise it is served only if a probe found that an agent of 1.0 also takes the method names of 0.3.
+        """
+        if "JSONRPC" not in self.legacy:
+            return False
+        return "url" in (self._agent.card or {}) or not self._agent.speaks("JSONRPC")
+
+    async def verify(self, binding: str, scope: Scope) -> None:
+        """Find out whether the agent takes a request that its card does not offer; see ``AgentSide.verify``."""
+        await self._agent.verify(binding, headers_for_agent(scope))
+
     def tenant(self, binding: str, path: str = "") -> str:
         """Of requests that name none, by where they come in."""
         return places.tenant(binding, path) if (places := self.places) else ""

@@ -40,7 +40,9 @@ class Fasta2aRpc:
         A request about a task counts as in the dialect if the task is journalled, because the agent itself does
         not know the sidecar's task ids.
         """
-        if "JSONRPC" in self._desk.legacy or type(request.params) is not dict:
+        if self._desk.legacy_declared or type(request.params) is not dict:
+            return False
+        if "JSONRPC" in self._desk.legacy and not is_marked(request):
             return False
         about_a_task = request.method in fasta2a.ABOUT_A_TASK
         if not about_a_task and not fasta2a.is_send(request.method, request.params):
@@ -62,6 +64,13 @@ class Fasta2aRpc:
         except Exception as error:  # noqa: BLE001 - a client is always answered
             await self._answers.refuse(error, wording, send)
         return True
+
+
+def is_marked(request: jsonrpc.Request) -> bool:
+    """Whether a request has a trait of fasta2a's client: a message without ``kind``, or a null request id."""
+    if request.method in fasta2a.ABOUT_A_TASK:
+        return request.id == jsonrpc.NO_ID
+    return type(request.params) is dict and fasta2a.is_send(request.method, request.params)
 
 
 async def _in_dialect(value: bytes) -> bytes:

@@ -112,6 +112,20 @@ class Places:
             or self.legacy_rest.find(method, path)
         )
 
+    def undeclared(self, path: str) -> str:
+        """The binding that a POST to this path uses if the card does not offer it at that address, else ""."""
+        if path in self.rpc:
+            return ""
+        place = path.rstrip("/")
+        if any(base + each == place for each in self.rest_paths for base in self._bases):
+            return "JSONRPC"
+        root, _, verb = path.rpartition("/message:")
+        if verb not in ("send", "stream") or self.legacy_rest.find("POST", path):
+            return ""
+        if root.endswith(legacy.PREFIX) and self.base_of(path) == root.removesuffix(legacy.PREFIX):
+            return "HTTP+JSON"
+        return "HTTP+JSON" if root in self.rpc and not self.rest.find("POST", path) else ""
+
     def knows(self, path: str) -> bool:
         """Whether a path is one of A2A's."""
         return bool(

@@ -20,7 +20,7 @@ from sidecar.front.asgi import JSON, BodyTooLarge, ClientGone, Receive, Scope, S
 from sidecar.front.calls import call_of, caller_of, check_version
 from sidecar.front.card import CardDesk
 from sidecar.front.errors import too_large, unusable
-from sidecar.front.fasta2a import Fasta2aRpc
+from sidecar.front.fasta2a import Fasta2aRpc, is_marked
 from sidecar.front.relayed import encoded
 from sidecar.front.settings import FrontSettings
 from sidecar.ports import Observer
@@ -69,6 +69,8 @@ class JsonRpc:
                 return bytes(body)
             await respond(send, 200, jsonrpc.failure(wrong.id, wrong.fault))
             return None
+        if request.method in METHODS and "JSONRPC" not in self._desk.legacy:
+            await self._desk.verify("" if is_marked(request) else "JSONRPC", scope)
         if request.method in METHODS and await self._fasta2a.answered(request, len(body), scope, receive, send):
             return None
         name = METHODS.get(request.method, "") if "JSONRPC" in self._desk.legacy else ""

@@ -81,7 +81,8 @@ def test_entry_kinds_are_what_exports_in_the_world_contain() -> None:
 
 def test_option_names_are_what_files_in_the_world_contain() -> None:
     assert [row.name for row in OPTIONS] == [
-        "agent.url", "agent.progress_limit_s", "agent.event_bytes_max", "agent.connect_timeout_s",
+        "agent.url", "agent.endpoint", "agent.binding", "agent.protocol_version",
+        "agent.progress_limit_s", "agent.event_bytes_max", "agent.connect_timeout_s",
         "agent.probe_timeout_s", "agent.hang_limit_s", "agent.absent_timeout_s", "agent.poll_interval_ms",
         "agent.keep_credentials", "agent.authorization_file",
         "host", "port", "public_url", "gateway", "name", "group", "mode", "store.url", "store.on_failure",

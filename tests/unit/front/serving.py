@@ -56,6 +56,9 @@ class FakeAgent:
 
     source = CardSource()
 
+    async def verify(self, binding, headers):
+        """Its card is right."""
+
     def speaks(self, binding: str) -> bool:
         return binding != "GRPC"
 
