@@ -35,14 +35,21 @@ class Deployment:
     async def add_standby(self):
         self.standby, _, _ = await self._agent_with_sidecar("standby")
 
+    async def add_sidecar(self, agent_url):
+        """Start a sidecar with this ``--agent``, and return its address."""
+        sidecar = self.stage.sidecar(agent_url)
+        sidecar.rpc_path = self.framework.base_path or "/"
+        await self.stage.ready(sidecar)
+        return sidecar.url
+
     def close(self):
         for process in self._started:
             process.kill()
             sys.stderr.write(f"== {process.name}\n{process.output[-3000:]}\n")  # shown if the test fails
 
-    async def converse(self, url, mode, text, **fields):
-        """Send a message as a plain client of the framework's A2A version; see ``wire.converse``."""
-        return await wire.converse(url, self.framework.version, mode, text, **fields)
+    async def converse(self, url, mode, text, version=None, **fields):
+        """Send a message as a plain client, by default of the card's A2A version; see ``wire.converse``."""
+        return await wire.converse(url, version or self.framework.version, mode, text, **fields)
 
     async def ask(self, client, url, text):
         """Send a message with one of ``CLIENTS``. Returns the text that its user ends with."""
@@ -87,7 +94,4 @@ class Deployment:
             return (await self.stage.web.get(url + CARD_PATH)).status_code == 200
 
         await wait_for(serves, TIMEOUT_S, f"{self.framework.name} serves its card")
-        sidecar = self.stage.sidecar(url)
-        sidecar.rpc_path = path or "/"
-        await self.stage.ready(sidecar)
-        return agent, url, sidecar.url + path
+        return agent, url, await self.add_sidecar(url) + path

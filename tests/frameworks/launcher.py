@@ -11,6 +11,7 @@ import importlib
 import json
 import os
 import runpy
+import signal
 import sys
 from pathlib import Path
 
@@ -22,13 +23,17 @@ def serve():
     for module in sys.argv[1:]:
         importlib.import_module(module)
     gc.freeze()
+    children = []
     while line := sys.stdin.readline():
         # Children are not reaped, so their ids are not reused while a test may still signal them.
         if not (pid := os.fork()):
             replies.close()
             return json.loads(line)
+        children.append(pid)
         replies.write(f"{pid}\n")
         replies.flush()
+    for pid in children:  # left over only if the tests were killed
+        os.kill(pid, signal.SIGKILL)
     return None
 
 

@@ -1,8 +1,9 @@
 """The frameworks' own A2A clients get through the sidecar, also when the agent is killed."""
 
-from tests.frameworks.catalog import frameworks, frameworks_and_clients
+from sidecar.testing.processes import CARD_PATH
+from tests.frameworks.catalog import ASSISTANT_ID, frameworks, frameworks_and_clients
 from tests.frameworks.fake_model import CALL_AT_70_PERCENT, REPORT, TOOLS
-from tests.frameworks.wire import normal, tags
+from tests.frameworks.wire import answer, normal, tags
 
 
 def by_name(url):
@@ -17,21 +18,33 @@ async def test_a_client_ends_with_the_same_answer_even_after_a_kill(deployment, 
 
     for url in (deployment.proxied, by_name(deployment.proxied)):
         deployment.model.reset()
-        answer = await deployment.ask(client, url, REPORT)
-        assert normal(answer) == expected
-        assert deployment.model.calls[-1].text in answer
+        text = await deployment.ask(client, url, REPORT)
+        assert normal(text) == expected
+        assert deployment.model.calls[-1].text in text
         assert len(deployment.model.calls) == len(TOOLS)
     assert len(await deployment.stage.task_ids()) == 2, "the client was led past the sidecar"
 
-    answer = await deployment.kill_during(CALL_AT_70_PERCENT, deployment.ask(client, deployment.proxied, REPORT))
-    assert normal(answer) == expected
+    text = await deployment.kill_during(CALL_AT_70_PERCENT, deployment.ask(client, deployment.proxied, REPORT))
+    assert normal(text) == expected
     rerun = deployment.calls_of(deployment.standby)
-    assert rerun[-1].text in answer
-    assert tags(answer) <= {call.tag for call in rerun}
+    assert rerun[-1].text in text
+    assert tags(text) <= {call.tag for call in rerun}
 
 
 @frameworks("pydantic_ai", "langgraph_server")
 async def test_the_sdk_client_reads_agents_that_are_too_loose_for_it_directly(deployment):
     """fasta2a's timestamps have no zone, and LangGraph's server does not wrap its 1.0 events."""
-    answer = await deployment.kill_during(CALL_AT_70_PERCENT, deployment.ask("sdk", deployment.proxied, REPORT))
-    assert answer == deployment.calls_of(deployment.standby)[-1].text
+    text = await deployment.kill_during(CALL_AT_70_PERCENT, deployment.ask("sdk", deployment.proxied, REPORT))
+    assert text == deployment.calls_of(deployment.standby)[-1].text
+
+
+@frameworks("langgraph_server")
+async def test_an_assistant_is_found_by_the_query_of_its_card(deployment):
+    card = f"{CARD_PATH}?assistant_id={ASSISTANT_ID}"
+    sidecar = await deployment.add_sidecar(deployment.direct.removesuffix(deployment.framework.base_path) + card)
+    (interface,) = (await deployment.stage.web.get(sidecar + card)).json()["supportedInterfaces"]
+    assert interface["url"].startswith(sidecar)
+
+    turn = await deployment.converse(interface["url"], "send", REPORT)
+    assert answer(turn.result) == deployment.model.calls[-1].text
+    assert await deployment.stage.task_ids() == [turn.result["id"]]

@@ -14,12 +14,12 @@ def content(task):
     )
 
 
-async def both_ways(deployment, mode):
+async def both_ways(deployment, mode, version=None):
     """The same request directly and through the sidecar. Each must cost one run."""
     turns = []
     for url in (deployment.direct, deployment.proxied):
         deployment.model.reset()
-        turns.append(turn := await deployment.converse(url, mode, REPORT))
+        turns.append(turn := await deployment.converse(url, mode, REPORT, version))
         assert state(turn.result) == "completed", turn.result["status"]
         assert deployment.model.calls[-1].text in answer(turn.result)
         assert (len(deployment.model.calls), len(deployment.model.invoices)) == (len(TOOLS), 1)
@@ -43,4 +43,10 @@ async def test_a_stream_carries_the_same_events(deployment):
 @frameworks()
 async def test_the_task_read_after_a_stream_is_the_same(deployment):
     direct, proxied = await both_ways(deployment, "stream")
+    assert content(proxied.stored) == content(direct.stored)
+
+
+@frameworks("adk", "langgraph_server")
+async def test_a_0_3_client_reaches_an_endpoint_that_speaks_0_3_though_its_card_says_1_0(deployment):
+    direct, proxied = await both_ways(deployment, "stream", "0.3")
     assert content(proxied.stored) == content(direct.stored)
