@@ -89,14 +89,14 @@ def _changed(old: Json, new: Json) -> Json:
 
 
 def _merged_history(shown: Sequence[Json], stored: Sequence[Json]) -> list[int | Json]:
-    """Returns the history in the form of a patch; empty if the stored one has no new message.
+    """Returns the history in the form of a patch; empty if the stored one has nothing new.
 
     A stored history that has all of the client's messages is the whole story, and replaces the shown one. Another
     may cover only the last turn, so its new messages are inserted.
     """
     matched = _match(shown, stored)
     found = {each for each in matched if isinstance(each, int)}
-    if all(isinstance(each, int) for each in matched):
+    if all(isinstance(each, int) for each in matched) and not _is_digest(shown, stored):
         return []
     if all(at in found for at, each in enumerate(shown) if each.get("role") != "ROLE_AGENT"):
         return matched
@@ -110,6 +110,15 @@ def _merged_history(shown: Sequence[Json], stored: Sequence[Json]) -> list[int |
             merged += [*range(position, each), *waiting, each]
             waiting, position = [], each + 1
     return [*merged, *range(position, len(shown)), *waiting]
+
+
+def _is_digest(shown: Sequence[Json], stored: Sequence[Json]) -> bool:
+    """Whether the agent stores fewer messages than it streams, under other ids.
+
+    LangGraph's server streams its text so far after each token, and stores each finished text once.
+    """
+    ids = {each.get("messageId") for each in stored if each.get("role") == "ROLE_AGENT"}
+    return bool(ids) and len(stored) < len(shown) and ids.isdisjoint(each.get("messageId") for each in shown)
 
 
 def _match(shown: Sequence[Json], stored: Sequence[Json]) -> list[int | Json]:

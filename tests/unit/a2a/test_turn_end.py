@@ -157,6 +157,8 @@ ONE, TWO = said("one", "ROLE_USER"), said("two", "ROLE_USER")
     [
         ([ONE, said("a")], [ONE], "one a"),
         ([ONE, said("a")], [ONE, said("a", id_="again")], "one a"),
+        ([ONE, said("a"), said("ab")], [ONE, said("ab", id_="whole")], "one ab"),
+        ([ONE, said("a"), said("b")], [ONE, said("b")], "one a b"),
         ([ONE, said("token")], [ONE, said("whole")], "one whole"),
         ([ONE, said("a"), TWO], [said("x"), TWO, said("a"), said("b")], "one a x two b"),
     ],
