@@ -14,6 +14,11 @@ def content(task):
     )
 
 
+def whole(turn):
+    """The agent's stored task with its result, which LangGraph's server leaves out of GetTask."""
+    return content(turn.stored | {"artifacts": turn.result["artifacts"]})
+
+
 async def both_ways(deployment, mode, version=None):
     """The same request directly and through the sidecar. Each must cost one run."""
     turns = []
@@ -29,7 +34,7 @@ async def both_ways(deployment, mode, version=None):
 @frameworks()
 async def test_a_blocking_call_returns_the_same_task(deployment):
     direct, proxied = await both_ways(deployment, "send")
-    assert content(proxied.result) == content(direct.result)
+    assert content(proxied.result) == whole(direct)
 
 
 @frameworks()
@@ -43,10 +48,10 @@ async def test_a_stream_carries_the_same_events(deployment):
 @frameworks()
 async def test_the_task_read_after_a_stream_is_the_same(deployment):
     direct, proxied = await both_ways(deployment, "stream")
-    assert content(proxied.stored) == content(direct.stored)
+    assert content(proxied.stored) == whole(direct)
 
 
 @frameworks("adk", "langgraph_server")
 async def test_a_0_3_client_reaches_an_endpoint_that_speaks_0_3_though_its_card_says_1_0(deployment):
     direct, proxied = await both_ways(deployment, "stream", "0.3")
-    assert content(proxied.stored) == content(direct.stored)
+    assert content(proxied.stored) == whole(direct)

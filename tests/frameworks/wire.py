@@ -24,7 +24,8 @@ KINDS = {
     "artifact-update": "artifactUpdate",
 }
 IDS = {"messageId", "artifactId", "taskId", "contextId", "timestamp"}
-RANDOM_ID = re.compile(r"call_[0-9a-f]{24}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+FORMALITIES = {"kind", "final"}
+RANDOM_ID = re.compile(r"call_[0-9a-f]{24}|(:?[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})+")
 
 
 @dataclass
@@ -117,5 +118,5 @@ def normal(value):
     if isinstance(value, list | tuple):
         return [normal(item) for item in value]
     if isinstance(value, dict):
-        return {key: normal(item) for key, item in value.items() if item and key != "kind" and key not in IDS}
+        return {key: normal(item) for key, item in value.items() if item and key not in IDS | FORMALITIES}
     return value
