@@ -151,7 +151,8 @@ class _Doctor:
         for query in (self._address.query, urlsplit(self._config.agent.endpoint).query):
             pairs = [*parse_qsl(query), *(pair.partition("=")[::2] for pair in query.split("&"))]
             self._report.secrets += [f"{name}={value}" for name, value in pairs if value]
-            self._report.secrets += [v for _, v in pairs if len(v) >= _SECRET_LEAST and v not in paths]
+            values = (value or name for name, value in pairs)
+            self._report.secrets += [each for each in values if len(each) >= _SECRET_LEAST and each not in paths]
 
     def _no_card(self) -> None:
         fault = self._link.fault

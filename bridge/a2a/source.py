@@ -29,7 +29,7 @@ class CardSource:
         path: at which the agent serves it, without the query.
         private: the agent shows it only to authenticated callers.
         cache_control: the agent's ``Cache-Control`` header, "" for none.
-        query: the parameters that select the card, as (name, digest of the value). A value may be a key.
+        query: the parameters that select the card, as digests of name and value. Either may be a key.
         speaks: the (binding, version) pairs that the endpoint answered a probe in; empty before any probe.
     """
 
@@ -51,8 +51,8 @@ def digest(text: str) -> str:
 
 
 def digested(query: str) -> tuple[tuple[str, str], ...]:
-    """The parameters of a query, with each value replaced by its digest."""
-    return tuple((name, digest(value)) for name, value in parse_qsl(query, keep_blank_values=True))
+    """The parameters of a query, with each name and value replaced by its digest."""
+    return tuple((digest(name), digest(value)) for name, value in parse_qsl(query, keep_blank_values=True))
 
 
 def attach(card: Json, source: CardSource) -> Json:

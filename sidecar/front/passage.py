@@ -7,6 +7,7 @@ to what may be an A2A call is marked ``DHP-Unjournalled``. Everything else strea
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import zlib
 from collections.abc import Collection
@@ -168,7 +169,8 @@ class _Exchange:
         is_json = media == b"application/json" or media.endswith(b"+json")
         length = _value(headers, b"content-length")
         small = not length.isdigit() or int(length) <= CARD_BYTES_MAX
-        if not (message["status"] == 200 and small and (is_json or (self._for_card and b"stream" not in media))):
+        may_be_card = is_json or (self._for_card and media != b"text/event-stream")
+        if not (message["status"] == 200 and small and may_be_card):
             await self._release(more=True)
 
     async def _body(self, message: Message) -> None:
@@ -203,8 +205,8 @@ class _Exchange:
         if text is None or not (self._for_card or addresses.may_hold_card(text)):
             return False
         try:
-            value = jsontext.parse(text)
-        except MalformedJson:
+            value = jsontext.parse(text.decode(json.detect_encoding(text)))  # it may have a byte order mark
+        except (MalformedJson, UnicodeDecodeError):
             return False
         convert = partial(self._desk.passed, self._scope, self._origin)
         served = convert(value) if self._for_card and isinstance(value, dict) else value

@@ -3,6 +3,7 @@
 The odd cards are model-written, in shapes that cards in public repositories have.
 """
 
+import asyncio
 import gzip
 import json
 from contextlib import asynccontextmanager
@@ -253,6 +254,22 @@ async def test_an_agent_without_get_task_is_tried_with_the_message_itself(card):
         agent.seen.clear()
         await works(link, agent)
         assert len(agent.seen) == 1
+
+
+async def test_a_restarted_sidecar_finds_its_run_at_a_mislabelled_agent():
+    async with LabelledAgent(new_card()) as agent:
+        async with linked(agent.url) as link:
+            (event,) = await drain(await link.start(PARAMS, {}))
+        async with linked(agent.url) as link:
+            assert await link.get(event["task"]["id"]) == event["task"]
+
+
+async def test_messages_that_meet_a_wrong_label_together_each_run_once():
+    async with LabelledAgent(new_card(), at="/") as agent, linked(agent.url) as link:
+        assert await link.refresh()
+        runs = [await link.start(PARAMS, {}) for _ in range(10)]
+        assert all(await asyncio.gather(*map(drain, runs)))
+        assert len(agent.runs) == 10
 
 
 async def test_probes_use_the_caller_s_credentials():

@@ -1,5 +1,7 @@
 """Clients of real sidecars and gateways get journalled tasks from agents whose cards are odd or wrong."""
 
+import json
+
 import pytest
 
 from tests.integration.labelled_agent import (
@@ -90,7 +92,7 @@ async def test_a_private_card_is_shown_only_to_callers_that_the_agent_shows_it_t
 
     def guarded(request):
         known = request.headers.get("Authorization") in ("Bearer sidecar", "Bearer client")
-        return (page(body=old_card()) if known else page(401))(request)
+        return (page(body=json.dumps(old_card()).encode("utf-8-sig")) if known else page(401))(request)
 
     async with LabelledAgent(pages={OLD: guarded}) as agent:
         both = stage.sidecar(agent.url, agent__authorization_file=file), stage.gateway()

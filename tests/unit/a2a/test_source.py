@@ -8,7 +8,7 @@ CARD = {"name": "helper", "url": "http://h/a2a/one"}
 
 
 def test_a_source_survives_json_and_is_removed_from_the_card():
-    source = CardSource("/a/card.json", True, "private", digested("key=s3cret"), (("JSONRPC", "0.3"),))
+    source = CardSource("/a/card.json", True, "private", digested("key=s3cret&s3cret"), (("JSONRPC", "0.3"),))
     text = json.dumps(attach(CARD, source))
     assert "s3cret" not in text
     assert split(json.loads(text)) == (CARD, source)
