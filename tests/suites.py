@@ -34,18 +34,18 @@ class Suite(NamedTuple):
     """One run of pytest.
 
     Attributes:
-        name: also its directory below ``tests``, unless it has ``files``.
+        name: also its directory below ``tests``, unless it has ``tests``.
         budget_s: the seconds it should take on two idle cores.
         options: for pytest.
         quick: whether ``make test`` runs it.
-        files: test files that it takes out of other suites' directories.
+        tests: node ids of the tests that it takes out of other suites' directories.
     """
 
     name: str
     budget_s: int
     options: tuple[str, ...] = ()
     quick: bool = False
-    files: tuple[str, ...] = ()
+    tests: tuple[str, ...] = ()
 
 
 # For tests that mostly wait for processes.
@@ -56,12 +56,17 @@ PER_CORE = ("-n", "2", "--dist", "worksteal")
 BY_FILE = ("-n", "2", "--dist", "loadfile")
 
 COVERAGE = ("--cov=bridge", "--cov-branch", "--cov-fail-under=100", "--cov-report=term:skip-covered")
-KILLS = ("tests/integration/test_takeover.py", "tests/integration/test_takeover_of_sidecars.py")
+KILLS = (
+    "tests/integration/test_takeover.py::test_cases_6_42_81_a_standby_finishes_everything_that_a_killed_agent_began",
+    "tests/integration/test_takeover.py::test_no_step_that_a_checkpoint_covers_is_done_again",
+    "tests/integration/test_takeover_of_sidecars.py::test_cases_4_10_42_sidecar_and_agent_are_killed_together",
+    "tests/integration/test_takeover_of_sidecars.py::test_everything_is_killed_at_once_and_started_again",
+)
 
 SUITES = (
     Suite("unit", 150, (*BY_FILE, *COVERAGE), quick=True),
     Suite("contract", 150, PARALLEL, quick=True),
-    Suite("kills", 40, PARALLEL, quick=True, files=KILLS),
+    Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
     Suite("architecture", 40),
     Suite("simulation", 60, BY_FILE),
     Suite("model", 90, PER_CORE),  # skipped where spin or a C compiler is missing
@@ -102,11 +107,11 @@ def select(arguments: list[str]) -> list[Suite]:
 
 def targets(suite: Suite) -> list[str]:
     """The arguments that make pytest collect this suite's tests and no other's."""
-    if suite.files:
-        return list(suite.files)
+    if suite.tests:
+        return list(suite.tests)
     directory = f"tests/{suite.name}"
-    taken = [file for other in SUITES for file in other.files if file.startswith(f"{directory}/")]
-    return [directory, *(f"--ignore={file}" for file in taken)]
+    taken = [test for other in SUITES for test in other.tests if test.startswith(f"{directory}/")]
+    return [directory, *(f"--deselect={test}" for test in taken)]
 
 
 def main(arguments: list[str]) -> int:
@@ -185,7 +190,7 @@ def run(suite: Suite) -> Result:
 
 
 def _cpu_s() -> float:
-    """CPU time of the child processes that have ended: unlike elapsed time, it says the same on a busy machine."""
+    """CPU time of the child processes that have ended: other load changes it less than elapsed time."""
     times = os.times()
     return times.children_user + times.children_system
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -54,18 +55,12 @@ def test_the_headline_names_failures_first_and_does_not_count_a_skip_as_ok():
     assert headline(results) == "failed: hosts; skipped: container; ok: unit"
 
 
-def files_run_by(*make_targets):
-    """The test files that these targets of the Makefile give to pytest, repeats included."""
+def suites_run_by(*make_targets):
+    """The suites that these targets of the Makefile run, repeats included."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "ARGS"))}
     commands = subprocess.check_output(["make", "-n", *make_targets], cwd=ROOT, env=environment, text=True)
-    files = []
-    for line in commands.splitlines():
-        _, runner, arguments = line.partition("tests/suites.py")
-        for suite in select(arguments.split()) if runner else ():
-            ignored = {ROOT / each.removeprefix("--ignore=") for each in targets(suite) if each.startswith("--")}
-            for path in (ROOT / each for each in targets(suite) if not each.startswith("--")):
-                files += {path} if path.is_file() else set(path.rglob("test_*.py")) - ignored
-    return sorted(files)
+    calls = (line.partition("tests/suites.py") for line in commands.splitlines())
+    return [suite for _, runner, arguments in calls if runner for suite in select(arguments.split())]
 
 
 def run_ci(tmp_path, failing=""):
@@ -82,19 +77,34 @@ def run_ci(tmp_path, failing=""):
     return done, (tmp_path / "made").read_text().splitlines()
 
 
-def test_ci_runs_lint_then_make_test_and_every_test_file_exactly_once(tmp_path):
+def test_ci_runs_lint_then_make_test_and_every_suite_once(tmp_path):
     done, made = run_ci(tmp_path)
     assert (done.returncode, made[:2]) == (0, ["lint", "test"])
-    assert files_run_by(*made) == sorted((ROOT / "tests").rglob("test_*.py"))
+    assert suites_run_by(*made) == list(SUITES)
 
 
 @pytest.mark.parametrize("target", ["test-all", "check"])
-def test_a_full_run_has_every_test_file_exactly_once(target):
-    assert files_run_by(target) == sorted((ROOT / "tests").rglob("test_*.py"))
+def test_a_full_run_has_every_suite_once(target):
+    assert suites_run_by(target) == list(SUITES)
 
 
-def test_no_suite_filters_its_tests():
-    assert not [each for suite in SUITES for each in suite.options if each.startswith(("-k", "-m", "--deselect"))]
+def test_every_test_belongs_to_exactly_one_suite():
+    """Applies pytest's rules for paths, node ids and --deselect to the test functions in the sources."""
+    everything = [
+        f"{path.relative_to(ROOT)}::{name}"
+        for path in (ROOT / "tests").rglob("test_*.py")
+        for name in re.findall(r"^(?:async def|def|class) ([Tt]est\w+)", path.read_text("utf-8"), re.MULTILINE)
+    ]
+    found = []
+    for suite in SUITES:
+        assert not [each for each in suite.options if each.startswith(("-k", "-m", "--deselect", "--ignore"))]
+        given = targets(suite)
+        deselected = tuple(each.removeprefix("--deselect=") for each in given if each.startswith("--"))
+        for target in (each for each in given if not each.startswith("--")):
+            named = [test for test in everything if test == target or test.startswith(f"{target}/")]
+            assert named, f"{target} has no tests"
+            found += [test for test in named if not test.startswith(deselected)]
+    assert sorted(found) == sorted(everything)
 
 
 @pytest.mark.parametrize(("failing", "steps"), [("lint", 1), ("test", 3), ("test-rest", 3)])
