@@ -54,6 +54,8 @@ PARALLEL = ("-n", "3", "--dist", "worksteal")
 PER_CORE = ("-n", "2", "--dist", "worksteal")
 # The same, where the tests of a file share state.
 BY_FILE = ("-n", "2", "--dist", "loadfile")
+# The same, where tests marked with one xdist_group share a costly process.
+BY_GROUP = ("-n", "2", "--dist", "loadgroup")
 
 COVERAGE = ("--cov=bridge", "--cov-branch", "--cov-fail-under=100", "--cov-report=term:skip-covered")
 KILLS = (
@@ -77,7 +79,7 @@ SUITES = (
     Suite("tour", 120, PARALLEL),  # the demo and the benchmarks
     Suite("chaos", 200, PER_CORE),
     Suite("alone", 40),  # measures latencies, so nothing runs beside it
-    Suite("frameworks", 600, PER_CORE),  # includes building their environments
+    Suite("frameworks", 360, BY_GROUP),  # includes building their environments
     Suite("container", 480),  # includes building the images; skipped where no engine runs
 )
 
