@@ -176,6 +176,7 @@ class RunEnd:
         error: the JSON-RPC error object of an ``RPC_FAILURE``.
         challenge: which credentials are wanted (``WWW-Authenticate``), where the agent refuses its caller.
         response: the HTTP failure as the client should see it.
+        over_rest: ``error`` was read from the body of an HTTP+JSON failure.
         empty: the agent accepted a streaming request, and its answer carried no event.
     """
 
@@ -185,6 +186,7 @@ class RunEnd:
     error: Json | None = None
     challenge: str = ""
     response: AgentResponse | None = None
+    over_rest: bool = False
     empty: bool = False
 
     @property

@@ -283,7 +283,7 @@ async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunE
     if status in range(300, 600) and status != 304:  # the others have no body, or claim a success without a result
         # An A2A error is written anew, with the client's request id and in its version. Others pass unchanged.
         over_rpc = found is not None and "jsonrpc" in value
-        over_rest = found is not None and found.error != value.get("error") and status in _REST_STATUSES
+        over_rest = found is not None and found.over_rest and status in _REST_STATUSES
         wrapped = status in _WRAPPED and value is None
         verbatim = whole and not (over_rpc or over_rest or wrapped)
         headers = response_headers(response.raw_headers, str(response.url.origin()), with_body=verbatim)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, NamedTuple, Protocol, TypeVar
 from urllib.parse import quote
 
@@ -174,7 +175,7 @@ class HttpJson:
     def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
         """A ``google.rpc.Status``."""
         error = error_of_body(value)
-        return refused(error) if error is not None else None
+        return replace(refused(error), over_rest=True) if error is not None else None
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
         """StreamResponse objects, and a Status where the stream failed."""

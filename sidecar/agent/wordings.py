@@ -8,6 +8,7 @@ The file must not know connections. It prevents that an agent which speaks nothi
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from bridge.a2a import legacy as names
@@ -81,7 +82,7 @@ class LegacyHttpJson(HttpJson):
     def refusal(self, status: int, value: Any) -> RunEnd | None:
         """A text and a status, or a Status as in 1.0."""
         error = names.error_of_answer(status, value)
-        return refused(error) if error is not None else None
+        return replace(refused(error), over_rest=True) if error is not None else None
 
     def _error_in(self, value: Json) -> Json | None:
         if isinstance(value.get("message"), str) and "status" not in value:

@@ -76,7 +76,7 @@ class TaskResponses:
 
     def _received(self, jar: CookieJar, position: int | None, response: AgentResponse, to_message: bool) -> None:
         handoff = self._journal.handoff
-        if response.status != 200 or handoff.terminal is not None or handoff.state is State.ORPHANED:
+        if response.status >= 300 or handoff.terminal is not None or handoff.state is State.ORPHANED:
             return
         body: Json = {}
         if to_message and jar.cookies:

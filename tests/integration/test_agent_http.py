@@ -114,6 +114,19 @@ async def test_a_json_rpc_error_keeps_its_status_and_gets_the_clients_id(stage: 
                 assert got.json() == {"jsonrpc": "2.0", "id": "mine", "error": error}
 
 
+async def test_a_status_that_only_encodes_an_error_in_http_json_is_not_given_to_json_rpc_clients(
+    stage: Stage,
+) -> None:
+    body = json.dumps({"error": {"code": 400, "status": "INVALID_ARGUMENT", "message": "no"}}).encode()
+    offered = [INTERFACES[1], INTERFACES[2]]  # JSON-RPC of 0.3, and HTTP+JSON of 1.0, by which the agent is asked
+    async with RawAgent(failing(400, body, "application/json"), supportedInterfaces=offered) as agent:
+        at = stage.sidecar(agent.url)
+        await stage.ready()
+        rest, rpc = [await send(stage, at, way, message("go")) for way in ("/message:send", "message/send")]
+    assert (rest.status_code, rest.json()["error"]["status"]) == (400, "INVALID_ARGUMENT")
+    assert (rpc.status_code, rpc.json()["error"]["code"]) == (200, -32602)
+
+
 async def test_a_grpc_client_gets_the_matching_status_and_the_headers(stage: Stage) -> None:
     interfaces = [*INTERFACES, {"url": "agent.invalid:1", "protocolBinding": "GRPC", "protocolVersion": "1.0"}]
     play, port = Play(), free_port()
