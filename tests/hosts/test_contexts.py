@@ -64,7 +64,7 @@ async def test_a_conversation_stays_with_its_agent_and_moves_when_its_host_dies(
 
         async def talk(doors: Sequence[SidecarProcess], context: str = "") -> tuple[str, list[int]]:
             """The context, and how many messages each agent got of one to each door."""
-            before = [len(each.requests) for each in agents]
+            before = [len(each.messages) for each in agents]
             nonlocal newest
             for door in doors:
                 if context:  # a host hears a moment later of what was said at another one (decision 0029)
@@ -72,7 +72,7 @@ async def test_a_conversation_stays_with_its_agent_and_moves_when_its_host_dies(
                 said = message("hi", contextId=context) if context else message("hi")
                 answer = (await stage.rpc(door, "SendMessage", said))["task"]
                 context, newest = answer["contextId"], answer["id"]
-            return context, [len(each.requests) - had for each, had in zip(agents, before, strict=True)]
+            return context, [len(each.messages) - had for each, had in zip(agents, before, strict=True)]
 
         context, heard = await talk([gateway, *hosts, gateway, *hosts])
         assert sorted(heard) == [0, 0, 8]

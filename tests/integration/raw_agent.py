@@ -143,6 +143,11 @@ class RawAgent:
             **self._more,
         }
 
+    @property
+    def messages(self) -> list[Exchange]:
+        """The requests that carried a message."""
+        return [each for each in self.requests if b'"messageId"' in each.body]
+
     async def __aenter__(self) -> Self:
         self._server = await asyncio.start_server(self._connected, "127.0.0.1", self._port, limit=2**24)
         self.url = f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"

@@ -94,6 +94,16 @@ class Play:
         self.params: list[Json] = []
         self.following = self.most_following = 0
 
+    @property
+    def commands(self) -> list[str]:
+        """The methods without GetTask, which follows the end of every turn."""
+        return [method for method in self.asked if method != "GetTask"]
+
+    @property
+    def sent(self) -> list[Json]:
+        """The parameters of the requests that carried a message."""
+        return [each for each in self.params if "message" in each]
+
     async def __call__(self, exchange: Exchange) -> None:
         method = exchange.rpc["method"]
         self.asked.append(method)

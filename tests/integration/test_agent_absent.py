@@ -59,7 +59,7 @@ async def test_an_agent_that_was_never_there(stage: Stage) -> None:
         done = (await stage.web.post(f"{sidecar.url}/rpc", json=body, headers=V1)).json()
         assert done["id"] == "x"
         assert done["result"]["task"]["status"]["state"] == COMPLETED
-        assert [each.rpc["method"] for each in agent.requests] == ["SendStreamingMessage"]
+        assert [each.rpc["method"] for each in agent.messages] == ["SendStreamingMessage"]
     await stage.verify()
 
 
@@ -101,7 +101,7 @@ async def test_what_is_known_is_served_without_an_agent_and_new_messages_are_ref
         for params in asked:
             task = (await stage.rpc(sidecar, "SendMessage", params))["task"]
             assert task["status"]["state"] == COMPLETED
-        assert len(agent.requests) == 2  # none of the refused ones ever ran
+        assert len(agent.messages) == 2  # none of the refused ones ever ran
     await stage.verify()
 
 
@@ -121,7 +121,7 @@ async def test_a_message_waits_for_an_agent_that_is_being_restarted(stage: Stage
         await seen.ended()
         assert seen.completed
         assert (await blocked)["task"]["status"]["state"] == COMPLETED
-        assert len(agent.requests) == 2
+        assert len(agent.messages) == 2
     await stage.verify()
 
 
@@ -163,7 +163,7 @@ async def test_a_run_that_never_reached_its_agent_is_none(stage: Stage) -> None:
     async with RawAgent(good, port=port) as agent:
         await seen.ended()
         assert seen.completed
-        assert len(agent.requests) == 1
+        assert len(agent.messages) == 1
     assert await stage.metric(b, "dead_letters") == 0
     await stage.verify()
 
@@ -222,7 +222,7 @@ async def test_a_message_that_was_given_up_begins_when_it_is_sent_again(stage: S
         await stage.ready()
         done = (await stage.rpc(sidecar, "SendMessage", asked))["task"]
         assert done["status"]["state"] == COMPLETED
-        assert len(agent.requests) == 1
+        assert len(agent.messages) == 1
     await stage.verify()
 
 

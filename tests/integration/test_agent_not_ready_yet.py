@@ -66,7 +66,7 @@ async def test_a_first_run_that_leads_to_nothing_is_told_at_a_gateway_as_beside_
             beside = await stage.rpc(sidecar, "SendMessage", message("hello"))
             assert beside["error"]["code"] == -32006
             assert await stage.rpc(gateway, "SendMessage", message("hello")) == beside
-            assert len(agent.requests) == 2
+            assert len(agent.messages) == 2
             gateway.kill()
             sidecar.kill()
     await stage.verify()

@@ -82,7 +82,7 @@ async def test_case_1_a_client_that_goes_just_before_the_end(stage: Stage) -> No
         for _ in range(8):
             await asyncio.gather(*(leave_early() for _ in range(25)))
         await wait_for(lambda: all_completed(stage, sidecar, 200))
-        assert play.asked == ["SendStreamingMessage"] * 200
+        assert play.commands == ["SendStreamingMessage"] * 200
     await stage.verify()
 
 
@@ -100,7 +100,7 @@ async def test_case_68_leaving_is_not_canceling(stage: Stage, method: str) -> No
         (task_id,) = await stage.task_ids()
         done = await stage.task(sidecar, task_id)
         assert len(done["artifacts"][0]["parts"]) == 20
-        assert play.asked == ["SendStreamingMessage"]
+        assert play.commands == ["SendStreamingMessage"]
     await stage.verify()
 
 
@@ -133,7 +133,7 @@ async def test_case_69_a_proxy_that_cuts_idle_connections_takes_one_subscriber(s
         await direct.ended()
         assert direct.completed
         assert direct.text == "late"
-        assert play.asked == ["SendStreamingMessage"]
+        assert play.commands == ["SendStreamingMessage"]
     await stage.verify()
 
 

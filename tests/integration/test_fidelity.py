@@ -5,7 +5,18 @@ from __future__ import annotations
 import asyncio
 import json
 
-from tests.integration.corpus import UNUSABLE, VALUES, differing, full, places, said, same, shown, without_ids
+from tests.integration.corpus import (
+    LONE_SURROGATE,
+    UNUSABLE,
+    VALUES,
+    differing,
+    full,
+    places,
+    said,
+    same,
+    shown,
+    without_ids,
+)
 from tests.integration.raw_agent import Exchange, RawAgent
 from tests.integration.scripted import COMPLETED, INPUT_REQUIRED, WORKING, Play, chunk, status, stream, task
 from tests.integration.stage import V1, Recording, Stage, message, wait_for
@@ -28,8 +39,8 @@ async def test_case_103_client_to_agent(stage: Stage) -> None:
         second = stage.stream(sidecar, "SendStreamingMessage", full("second", taskId=first["id"]))
         await second.ended()
         assert second.state == COMPLETED
-        assert len(play.params) == 2
-        for sent in play.params:
+        assert len(play.sent) == 2
+        for sent in play.sent:
             assert same(sent["futureZero"], 0)
             for place, value in places(sent).items():
                 assert same(value, VALUES), f"{place}: {differing(value)}"
@@ -127,10 +138,13 @@ async def test_case_103_the_stock_client_reads_lines_that_are_none(stage: Stage)
     await stage.verify()
 
 
-async def test_case_103_what_is_no_json_value_is_refused_with_a_reason_on_both_sides(stage: Stage) -> None:
+async def test_case_103_what_is_no_json_value_is_refused_from_clients_and_repaired_or_refused_from_agents(
+    stage: Stage,
+) -> None:
     async def bad_answer(exchange: Exchange) -> None:
         value = UNUSABLE[int(exchange.rpc["params"]["message"]["parts"][0]["text"])]
-        event = json.dumps({"jsonrpc": "2.0", "id": exchange.rpc["id"], "result": task(WORKING, metadata="@")})
+        result = task(COMPLETED, metadata={"value": "@"})
+        event = json.dumps({"jsonrpc": "2.0", "id": exchange.rpc["id"], "result": result})
         await exchange.head()
         await exchange.chunk(f"data: {event.replace(chr(34) + '@' + chr(34), value)}\n\n".encode())
         await exchange.end()
@@ -154,10 +168,22 @@ async def test_case_103_what_is_no_json_value_is_refused_with_a_reason_on_both_s
                 assert "JSON" in answer.json()["error"]["message"]
         assert play.asked == []
         assert await stage.task_ids() == []
+        repaired = {
+            "NaN": None,
+            "Infinity": None,
+            "-Infinity": None,
+            '{"\\udc00": 1}': {"\ufffd": 1},
+            '"\0"': "\0",
+        }
         for number, value in enumerate(UNUSABLE):
-            refused = await stage.rpc(sidecar, "SendMessage", message(str(number)))
-            assert refused["error"]["code"] == -32006, value
-            assert "JSON" in refused["error"]["message"]
+            answered = await stage.rpc(sidecar, "SendMessage", message(str(number)))
+            if value == LONE_SURROGATE:
+                assert "\ufffd" in answered["task"]["metadata"]["value"]
+            elif value in repaired:
+                assert answered["task"]["metadata"] == {"value": repaired[value]}
+            else:
+                assert answered["error"]["code"] == -32006, value
+                assert "JSON" in answered["error"]["message"]
         play.parts["SendStreamingMessage"] = stream(task(WORKING), status(COMPLETED))
         done = (await stage.rpc(sidecar, "SendMessage", message("x")))["task"]
         assert done["status"]["state"] == COMPLETED

@@ -155,7 +155,7 @@ async def ids_stay(stage: Stage, agent: RawAgent, at: Sequence[SidecarProcess]) 
     assert final["id"] == turns[0].task_id
     assert final["status"]["state"] == "TASK_STATE_COMPLETED"
     # Towards the agent it is the other way round: it is asked about the task that it knows.
-    sent = [each.rpc["params"]["message"] for each in agent.requests]
+    sent = [each.rpc["params"]["message"] for each in agent.messages]
     assert [each.get("taskId") for each in sent] == [None, "agent-task-1", "agent-task-2"]
     assert [each.get("referenceTaskIds") for each in sent] == [None, ["agent-task-1"], ["agent-task-2"]]
 

@@ -94,7 +94,7 @@ async def test_a_message_that_the_agent_refuses_is_refused_and_not_run_again(sta
         told = stage.stream(gateway, "SendStreamingMessage", message("hello"))
         await told.answered()
         assert told.rpc_error == refused, told
-        assert len(agent.requests) == 2 * (lost + 1)
+        assert len(agent.messages) == 2 * (lost + 1)
         assert (await stage.rpc(gateway, "ListTasks", {}))["tasks"] == []
     for task_id in await stage.task_ids():
         assert (await stage.kinds(task_id)).count("bound") == lost + 1

@@ -62,7 +62,7 @@ async def test_cases_16_70_74_silence_is_neither_death_nor_a_reason_to_hang_up(s
             assert kinds.count("claimed") == 1
             assert "orphaned" not in kinds
         assert await stage.metric(standby, "takeovers") == 0
-        assert play.asked == ["SendStreamingMessage"] * 4
+        assert play.commands == ["SendStreamingMessage"] * 4
     await stage.verify()
 
 
@@ -227,7 +227,7 @@ async def test_case_106_many_streams_on_one_file_never_hear_of_its_locks(stage: 
             assert each.completed
             assert each.text == "".join(f"{number} " for number in range(20))
             assert len(each.ids) == len(set(each.ids))
-        assert play.asked == ["SendStreamingMessage"] * 60
+        assert play.commands == ["SendStreamingMessage"] * 60
         for sidecar in sidecars:
             assert not [line for line in sidecar.lines() if "locked" in line]
             assert await stage.metric(sidecar, "store_outages") == 0

@@ -72,7 +72,7 @@ async def test_case_104_history_length_on_send_get_and_list(stage: Stage) -> Non
             assert seen.said[-5:] == SAID
         refused = message("go") | {"configuration": {"historyLength": -1}}
         assert (await stage.rpc(sidecar, "SendMessage", refused))["error"]["code"] == -32602
-        assert play.asked == ["SendStreamingMessage"] * 8  # the refused one did not reach the agent
+        assert play.commands == ["SendStreamingMessage"] * 8  # the refused one did not reach the agent
         await check_history_length(stage, sidecar, sent["id"], whole)
     await stage.verify()
 
@@ -87,7 +87,7 @@ async def test_case_104_history_has_nothing_twice_after_a_takeover(stage: Stage)
             await wait_for(lambda: seen.said == SAID[:3])
         await seen.ended()  # the agent has gone
         assert seen.said == SAID
-        assert second.asked == ["SendStreamingMessage"]
+        assert second.commands == ["SendStreamingMessage"]
         for sidecar in (a, b):
             await check_history_length(stage, sidecar, seen.task_id, ["go", *SAID])
     await stage.verify()

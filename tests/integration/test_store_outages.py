@@ -177,7 +177,7 @@ async def test_an_outage_longer_than_a_lease_moves_no_run(stage: Stage, disk: Di
         assert seen.text == agent_side.text("streamed")
         assert seen.replaced == 0
         assert {entry.fence.n for entry in await stage.journal(seen.task_id)} == {1}
-        assert agent_side.play.asked == ["SendStreamingMessage"]
+        assert agent_side.play.commands == ["SendStreamingMessage"]
     await stage.verify()
 
 

@@ -42,7 +42,7 @@ async def test_the_same_ids_in_two_tenants_are_two_tasks(stage: Stage) -> None:
         answered = await ask(stage, b, "JSONRPC", "SendMessage", "y", message("go", taskId=begun["y"]["id"]))
         assert answered["task"]["artifacts"][0]["parts"] == [{"text": "done"}]
         assert (await ask(stage, b, "JSONRPC", "GetTask", "x", {"id": begun["x"]["id"]})) == begun["x"]
-        assert [params["tenant"] for params in play.params] == ["x", "y", "y"]
+        assert [params["tenant"] for params in play.sent] == ["x", "y", "y"]
         in_context = await ask(stage, b, "JSONRPC", "ListTasks", "x", {"contextId": "one"})
         assert [each["id"] for each in in_context["tasks"]] == [begun["x"]["id"]]
     await stage.verify()
