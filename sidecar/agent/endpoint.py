@@ -134,14 +134,25 @@ class Endpoint:
                 self._use(self.view if keep and self.view in result.working else result.best.view)
             return result
 
-    async def alternatives(self, rejected: CardView, headers: Mapping[str, str]) -> list[CardView]:
-        """Other interfaces for a request that this one rejected as unknown; none if the interface is right."""
-        unexamined = rejected == self.view and not self._survey_is_fresh()
-        if unexamined and (await probe(self._wire, rejected, headers)).grade is Grade.YES:
-            self.proven = True
-            return []
-        result = await self.examine(headers)
-        if not result.conclusive:
+    async def alternatives(
+        self, rejected: CardView, headers: Mapping[str, str], *, by_code: bool
+    ) -> list[CardView]:
+        """Other interfaces for a request that this one rejected as unknown; none if the interface is right.
+
+        Args:
+            rejected: the interface.
+            headers: of the request.
+            by_code: the rejection was a JSON-RPC error such as -32601. A bare HTTP status may be the agent's
+                verdict on the message, and counts only if the interface does not answer a probe either.
+        """
+        right = Grade.YES if by_code else Grade.UNKNOWN
+        if rejected == self.view and not self._survey_is_fresh():
+            grade = (await probe(self._wire, rejected, headers)).grade
+            if grade >= right:
+                self.proven = self.proven or grade >= Grade.LIKELY
+                return []
+        result = await self.examine(headers, keep=not by_code)
+        if not result.conclusive or any(each.view == rejected and each.grade >= right for each in result.findings):
             return []
         if result.best.grade > Grade.JSON_RPC or self.proven:
             return [self.view] if self.view != rejected else []

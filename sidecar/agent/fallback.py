@@ -82,9 +82,10 @@ class FallbackBinding:
 
     async def alternatives(self, operation: str, end: RunEnd | None, headers: Mapping[str, str]) -> list[CardView]:
         """The interfaces to try after the first one ended like this."""
-        if operation in _TELLING and is_unrecognised(end, self.view.interface.binding):
-            return await self.endpoint.alternatives(self.view, headers)
-        return []
+        if end is None or operation not in _TELLING or not is_unrecognised(end, self.view.interface.binding):
+            return []
+        by_code = (end.error or {}).get("code") in _UNKNOWN_CODES
+        return await self.endpoint.alternatives(self.view, headers, by_code=by_code)
 
     async def binding_of(self, view: CardView) -> Binding:
         """The binding of an alternative."""

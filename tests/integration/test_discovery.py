@@ -288,6 +288,23 @@ async def test_a_message_that_may_have_run_is_not_sent_again(answer):
         assert [each.target for each in agent.seen if each.method == "POST"] == ["/a2a"]
 
 
+@pytest.mark.parametrize("get_task", [True, False])
+@pytest.mark.parametrize("status", [400, 404, 422])
+async def test_an_agent_s_own_refusal_of_a_message_is_not_taken_for_a_wrong_label(status, get_task):
+    def refuses_messages(request):
+        return page(status, {"detail": "no"})(request) if request.content_length > 140 else None
+
+    params = {"message": {**PARAMS["message"], "parts": [{"text": "x" * 140}]}}
+    async with (
+        LabelledAgent(new_card(), [RPC_1, RPC_03], pages={"/a2a": refuses_messages}, get_task=get_task) as agent,
+        linked(agent.url) as link,
+    ):
+        run = await link.start(params, {})
+        await drain(run)
+        assert run.end.status == status
+        assert [int(each.headers["Content-Length"]) > 140 for each in agent.seen[1:]] == [True, False]
+
+
 async def test_a_card_that_changes_at_each_read_does_not_undo_what_was_learned():
     def changing(request):
         return page(body=new_card(served=len(agent.seen)))(request)
