@@ -16,7 +16,7 @@ from sidecar.agent.binding import Binding, Noticed
 from sidecar.agent.card import CardView
 from sidecar.agent.endpoint import Endpoint
 from sidecar.agent.overhttp import HttpBinding
-from sidecar.agent.survey import INVALID_REQUEST, METHOD_NOT_FOUND, TASK_NOT_FOUND, VERSION_NOT_SUPPORTED
+from sidecar.agent.survey import INVALID_REQUEST, METHOD_NOT_FOUND, TASK_NOT_FOUND, VERSION_NOT_SUPPORTED, code_of
 from sidecar.agent.wire import AgentWire
 from sidecar.agent.wordings import wording_of
 from sidecar.ports import AgentRun, EndKind, RunEnd
@@ -32,12 +32,12 @@ def is_unrecognised(end: RunEnd | None, binding: str = JSONRPC) -> bool:
     """Whether a request was rejected before any work, in a way that a wrong binding, version or path causes."""
     if end is None or end.kind not in (EndKind.RPC_FAILURE, EndKind.HTTP_FAILURE):
         return False
-    code = (end.error or {}).get("code")
+    code = code_of(end)
     if code in _UNKNOWN_CODES:
         return True
     if code == TASK_NOT_FOUND and binding != JSONRPC:  # over HTTP+JSON, any 404 is read as this
         return "task" not in end.detail.lower()
-    return end.status in _UNKNOWN_STATUSES and not (isinstance(code, int) and code < 0)
+    return end.status in _UNKNOWN_STATUSES and code is None
 
 
 class FallbackBinding:
@@ -84,7 +84,7 @@ class FallbackBinding:
         """The interfaces to try after the first one ended like this."""
         if end is None or operation not in _TELLING or not is_unrecognised(end, self.view.interface.binding):
             return []
-        by_code = (end.error or {}).get("code") in _UNKNOWN_CODES
+        by_code = code_of(end) in _UNKNOWN_CODES
         return await self.endpoint.alternatives(self.view, headers, by_code=by_code)
 
     async def binding_of(self, view: CardView) -> Binding:

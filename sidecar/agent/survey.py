@@ -24,8 +24,9 @@ from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
 TASK_NOT_FOUND, VERSION_NOT_SUPPORTED = -32001, -32009
-INVALID_REQUEST, METHOD_NOT_FOUND = -32600, -32601
+INVALID_REQUEST, METHOD_NOT_FOUND, _INTERNAL = -32600, -32601, -32603
 _SAYS_NO_SUCH_TASK = re.compile(r"task.{0,80}(not.?found|not exist|unknown)|(no such|unknown) task", re.IGNORECASE)
+_SAYS_NO_SUCH_METHOD = re.compile(r"(-?\d+: )?((unknown|unsupported) method|method not found)", re.IGNORECASE)
 _SHIFTS_MAX = 6
 
 
@@ -146,9 +147,20 @@ def grade_of(binding: str, task: str, answer: Json | RunEnd) -> Grade:
     no_such_task = _SAYS_NO_SUCH_TASK.search(answer.detail.replace(f"/tasks/{task}", ""))
     if binding != JSONRPC:
         return Grade.YES if no_such_task else Grade.NO
-    code = (answer.error or {}).get("code")
-    if not isinstance(code, int) or code >= 0 or code == VERSION_NOT_SUPPORTED:
-        return Grade.NO  # a positive code is an HTTP status in some other error format
+    code = code_of(answer)
+    if code is None or code == VERSION_NOT_SUPPORTED:
+        return Grade.NO
     if code in (METHOD_NOT_FOUND, INVALID_REQUEST):
         return Grade.JSON_RPC
     return Grade.YES if code == TASK_NOT_FOUND or no_such_task else Grade.LIKELY
+
+
+def code_of(end: RunEnd) -> int | None:
+    """The JSON-RPC error code that a failure amounts to; None for a web server's error, also one in JSON."""
+    code = (end.error or {}).get("code")
+    if end.error and _SAYS_NO_SUCH_METHOD.match(end.detail):  # some agents have one code for all errors
+        return METHOD_NOT_FOUND
+    # Any body with an "error" member is read as an internal error, and a positive code is an HTTP status.
+    if not isinstance(code, int) or code >= 0 or (code == _INTERNAL and 400 <= end.status < 500):
+        return None
+    return code

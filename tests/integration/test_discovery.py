@@ -355,6 +355,29 @@ async def test_the_agent_need_not_know_its_public_prefix(public_url, path, speak
         assert passed.status == 204
 
 
+@pytest.mark.parametrize(
+    "missing",
+    [
+        page(404, {"error": "Not Found", "status": 404}),
+        page(404, {"error": {"code": 404, "message": "Not Found"}}),
+        page(405, {"detail": "Method Not Allowed"}),
+    ],
+)
+async def test_a_web_server_s_error_in_json_is_not_taken_for_an_endpoint(missing):
+    card = old_card("http://balancer/helper/")
+    async with LabelledAgent(card, at="/", pages={"*": missing}) as agent, linked(agent.url) as link:
+        await works(link, agent)
+
+
+@pytest.mark.parametrize("error", ["Unknown method", {"code": -32000, "message": "Method not found: X"}])
+async def test_method_not_found_is_recognised_by_its_text(error):
+    def only_legacy(request):
+        return page(body={"error": error})(request) if request.headers["A2A-Version"] == "1.0" else None
+
+    async with LabelledAgent(new_card(), pages={"/a2a": only_legacy}) as agent, linked(agent.url) as link:
+        await works(link, agent)
+
+
 async def test_an_agent_that_serves_its_public_prefix_is_called_there():
     async with (
         LabelledAgent(old_card("http://balancer/helper/"), at="/helper/") as agent,
