@@ -1,4 +1,4 @@
-"""How large a single answer or streamed event of an agent may be.
+"""How large a single answer or streamed event of an agent may be, and what queues and timeouts allow for it.
 
 A whole Task holds the task's output and repeats the client's messages, so its bound follows from the limits on
 those two. Every other event is also bounded by ``agent.event_bytes_max``.
@@ -13,6 +13,12 @@ from typing import Final
 
 ANSWER_BYTES_CEILING: Final = 512 << 20
 """No option raises a bound above this: an answer may become one journal entry, and SQLite stores at most 1 GB."""
+
+SLOWEST_BYTES_PER_S: Final = 4 << 20
+"""Timeouts for storing or replicating journal entries grow with their size at this rate."""
+
+QUEUE_CHARGE_MAX: Final = 8 << 20
+"""One entry counts for at most this much in a bounded queue, so it cannot shut out renewals and other tasks."""
 
 _HEAD_BYTES: Final = 64 << 10
 # Members that only a Task has, in any version and binding. Quotes inside JSON strings are escaped: no match.

@@ -54,7 +54,7 @@ class HttpBinding:
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> StreamRun:
         """See ``Binding``."""
         opening = self._send(operation, params, headers)
-        return StreamRun(opening, self._wording, self._wire.settings.sizes.least, noticed)
+        return StreamRun(opening, self._wording, self._wire.settings.sizes, noticed)
 
     async def reached(self) -> bool:
         """See ``Binding``: the card has come by the same way."""

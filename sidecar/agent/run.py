@@ -22,6 +22,7 @@ from sidecar.agent.wire import encoding_problem, failure_of
 from sidecar.agent.wording import Wording, understood
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
+from sidecar.sizes import SizeLimits
 
 T = TypeVar("T")
 
@@ -136,7 +137,7 @@ class StreamRun(Run):
     Args:
         opening: sends the request and returns the answer's header.
         wording: of its answers.
-        event_bytes_max: limit of one event.
+        sizes: limits of one event.
         noticed: told how it ended.
     """
 
@@ -144,12 +145,12 @@ class StreamRun(Run):
         self,
         opening: Coroutine[Any, Any, aiohttp.ClientResponse],
         wording: Wording,
-        event_bytes_max: int,
+        sizes: SizeLimits,
         noticed: Noticed,
     ) -> None:
         super().__init__(opening, noticed)
         self._wording = wording
-        self._limit = event_bytes_max
+        self._sizes = sizes
         self._first_frame = ""
 
     async def _receive(self) -> AsyncGenerator[list[Json]]:
@@ -187,7 +188,7 @@ class StreamRun(Run):
 
     async def _stream(self, content: aiohttp.StreamReader) -> AsyncGenerator[list[Json]]:
         # The first bytes decide how the body is framed: agents get the content type wrong in both directions.
-        parser = BodyParser(self._limit)
+        parser = BodyParser(self._sizes)
         while True:
             broken: RunEnd | None = None
             try:
@@ -209,8 +210,8 @@ class StreamRun(Run):
             if refusal is not None:
                 self._ended = refusal
                 return
-            if parser.too_large:
-                self._ended = RunEnd(EndKind.TOO_LARGE, f"an event above {self._limit} bytes")
+            if excess := parser.excess:
+                self._ended = RunEnd(EndKind.TOO_LARGE, excess)
                 return
             if broken is not None or not chunk:
                 self._ended = broken or RunEnd(EndKind.CLEAN)

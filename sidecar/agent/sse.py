@@ -11,6 +11,10 @@ the process dies (64). Every byte is looked at once; what is kept is at most one
 
 from __future__ import annotations
 
+from itertools import chain
+
+from sidecar.sizes import SizeLimits
+
 _BOM = b"\xef\xbb\xbf"
 _CR = 13
 _LF = 10
@@ -21,16 +25,22 @@ class SseParser:
 
     Args:
         event_bytes_max: limit of one event's lines. Above it ``too_large`` is set and the stream cannot go on.
+        task_bytes_max: the limit instead, if the event is a whole Task; by default the same.
 
     Attributes:
         too_large: the limit was passed; events before that were still returned.
+        excess: describes the limit that was passed.
     """
 
-    __slots__ = ("_data", "_data_bytes", "_fresh", "_limit", "_pending", "_pending_bytes", "_skip_lf", "too_large")
+    __slots__ = (
+        "_data", "_data_bytes", "_fresh", "_limit", "_pending", "_pending_bytes", "_sizes", "_skip_lf", "excess",
+        "too_large",
+    )  # fmt: skip
 
-    def __init__(self, event_bytes_max: int) -> None:
-        self.too_large = False
-        self._limit = event_bytes_max
+    def __init__(self, event_bytes_max: int, task_bytes_max: int = 0) -> None:
+        self.too_large, self.excess = False, ""
+        self._sizes = SizeLimits(event_bytes_max, task_bytes_max or event_bytes_max)
+        self._limit = self._sizes.least
         self._pending: list[bytes] = []  # pieces of a line without its end
         self._pending_bytes = 0
         self._data: list[bytes] = []  # data lines of the event that is being read
@@ -83,13 +93,18 @@ class SseParser:
             self._pending.append(piece)
             self._pending_bytes += len(piece)
             if self._pending_bytes + self._data_bytes > self._limit:
-                self._overflow()
+                self._overflows()
 
-    def _overflow(self) -> None:
-        self.too_large = True
+    def _overflows(self) -> bool:
+        """Whether the event that is being read has passed its own limit; if so it is dropped."""
+        excess = self._sizes.excess(self._pending_bytes + self._data_bytes, chain(self._data, self._pending))
+        if not excess:
+            return False
+        self.too_large, self.excess = True, excess
         self._pending.clear()
         self._data.clear()
         self._pending_bytes = self._data_bytes = 0
+        return True
 
     def _lines(self, block: bytes) -> list[bytes]:
         """Whole lines: collect data fields, close an event at each blank line, ignore everything else."""
@@ -99,8 +114,7 @@ class SseParser:
             if line.startswith(b"data:"):
                 data.append(line[6:] if line[5:6] == b" " else line[5:])
                 self._data_bytes += len(line)
-                if self._data_bytes > self._limit:
-                    self._overflow()
+                if self._data_bytes > self._limit and self._overflows():
                     break
             elif not line:
                 if data:
@@ -119,23 +133,23 @@ class BodyParser:
     """Splits the answer to a streaming request into frames: server-sent events, lines of JSON, or one document.
 
     Args:
-        event_bytes_max: limit of one frame.
+        sizes: limits of one frame.
 
     Attributes:
         is_sse: the body begins as an event stream does; None until enough of it has arrived.
     """
 
-    def __init__(self, event_bytes_max: int) -> None:
+    def __init__(self, sizes: SizeLimits) -> None:
         self.is_sse: bool | None = None
-        self._limit = event_bytes_max
-        self._sse = SseParser(event_bytes_max)
+        self._sizes = sizes
+        self._sse = SseParser(sizes.event, sizes.task)
         self._buffer = bytearray()
         self._is_lines: bool | None = None
 
     @property
-    def too_large(self) -> bool:
-        """Whether a frame has passed the limit."""
-        return self._sse.too_large or len(self._buffer) > self._limit
+    def excess(self) -> str:
+        """Describes the limit that a frame has passed; "" if none has."""
+        return self._sse.excess if self.is_sse else self._sizes.excess(len(self._buffer), (self._buffer,))
 
     def feed(self, chunk: bytes) -> list[bytes]:
         """Takes the next bytes and returns the frames that they complete."""

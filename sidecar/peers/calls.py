@@ -17,10 +17,11 @@ from typing import Any, TypeVar
 from sidecar.errors import PeerUnavailable
 from sidecar.peers import frames
 from sidecar.peers.channel import Channel
-from sidecar.peers.frames import MESSAGE_BYTES_MAX, PIECES_AHEAD, Answer, Failed, Message, Pushed
+from sidecar.peers.frames import MESSAGE_BYTES_MAX, PART_BYTES, PIECES_AHEAD, Answer, Failed, Message, Pushed
 from sidecar.peers.kinds import Kind
 from sidecar.peers.packing import Malformed
 from sidecar.peers.sealing import Rejected, Rejection
+from sidecar.sizes import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -30,9 +31,6 @@ UNANSWERED_MAX = 16384
 UNANSWERED_BYTES_MAX = 48 << 20
 """And one more ask, however long: it would never find nothing else unanswered. Half of what the other side takes,
 so that its *busy* is the exception."""
-
-SLOWEST_BYTES_PER_S = 4 << 20
-"""A timeout is extended by the time that a peer this slow needs to store the ask, or to send large answers."""
 
 BULKY_GROWTH_MAX, BULKY_GROWTH_S = 8, 30.0
 """A peer reads a large entry whole before it sends the first byte. So each timeout of an ask whose answer may
@@ -81,9 +79,15 @@ class Calls:
         self._bytes = 0
         self._last_id = 0
         self._part_bytes = 0
+        self._storing_until = 0.0
         self._grown = 1, 0.0
         self._looking: asyncio.TimerHandle | None = None
         self._over = ""
+
+    @property
+    def part_bytes(self) -> int:
+        """See ``Channel.part_bytes``."""
+        return self._channel.part_bytes
 
     def ask(self, kind: Kind[A, B], asked: A, timeout_s: float = TIMEOUT_S) -> asyncio.Future[B]:
         """Ask; queued before this returns. The future fails with ``PeerUnavailable``, never otherwise."""
@@ -101,11 +105,10 @@ class Calls:
         self._last_id += 1
         if kind.bulky:
             timeout_s *= self._growth()
-        timeout_s += (size if kind.urgent else self._bytes + size) / SLOWEST_BYTES_PER_S
-        pending = _Pending(kind, self._loop.create_future(), size, timeout_s)
+        pending = _Pending(kind, self._loop.create_future(), min(size, QUEUE_CHARGE_MAX), timeout_s)
         self._pending[self._last_id] = pending
-        self._bytes += size
-        self._channel.send(data, urgent=kind.urgent, sent=lambda: self._sent(pending))
+        self._bytes += pending.size
+        self._channel.send(data, urgent=kind.urgent, sent=lambda: self._sent(pending, size))
         if self._looking is None:
             self._part_bytes = self._channel.part_bytes
             self._looking = self._loop.call_later(LOOK_S, self._look)
@@ -174,8 +177,13 @@ class Calls:
         factor, until = self._grown
         return factor if self._loop.time() < until else 1
 
-    def _sent(self, pending: _Pending) -> None:
-        pending.due = self._loop.time() + pending.timeout_s
+    def _sent(self, pending: _Pending, size: int) -> None:
+        start = self._loop.time()
+        if size > PART_BYTES:
+            start = self._storing_until = max(start, self._storing_until) + size / SLOWEST_BYTES_PER_S
+        elif not pending.kind.urgent:  # the peer stores these in order, behind any large one
+            start = max(start, self._storing_until)
+        pending.due = start + pending.timeout_s
 
     def _answered(self, message: Answer | Failed) -> None:
         pending = self._pending.pop(message.id)

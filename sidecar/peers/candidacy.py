@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 ADOPTED_S = 10.0
 """How long whoever claimed may take to fold what it adopted."""
 
+READING_S = 120.0
+"""How long one entry of unknown size may take to arrive. A voter that sends nothing fails the read much sooner."""
+
 SLOW_S = 4.0
 """How long voters that are connected may take to answer: a busy host is no dead one."""
 
@@ -79,8 +82,10 @@ async def met_first(circle: Circle, task: str, fence: Fence, sets: Sequence[Vote
 def patience_s(hand: Hand, circle: Circle) -> float:
     """How long a candidate that comes no further goes on."""
     if hand.proposer.stage is Stage.ADOPTED:
-        return ADOPTED_S
+        return ADOPTED_S + hand.transfer_s
     there = has_majority(hand.proposer.sets, [*circle.reached()])
+    if there and hand.proposer.stage is Stage.READING:
+        return READING_S
     return max(circle.candidacy_s, SLOW_S) if there else circle.candidacy_s
 
 

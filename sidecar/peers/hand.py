@@ -38,6 +38,7 @@ from sidecar.peers.sending import Sending, own_last
 from sidecar.peers.standing import Standing
 from sidecar.peers.waits import Answer, Waits
 from sidecar.records import KeyRow, TaskView
+from sidecar.sizes import SLOWEST_BYTES_PER_S
 
 log = logging.getLogger(__name__)
 
@@ -119,6 +120,11 @@ class Hand:
     def readable(self) -> int:
         """Up to where its own sidecar may read: as adopted, and once it owns what is committed."""
         return self.committed if self.owner else self._adopted_to
+
+    @property
+    def transfer_s(self) -> float:
+        """How long a slow voter may need for the bytes that are not committed yet."""
+        return sum(len(entry.body or b"") for entry in self.log[self.committed :]) / SLOWEST_BYTES_PER_S
 
     def fresh(self) -> bool:
         """Whether effects may begin and reads are fresh."""
@@ -270,7 +276,8 @@ class Hand:
             else:
                 self.give_up(PeerUnavailable(f"task {self.task}: no majority of its voters answers", "ask again"))
             return
-        if now - self._moved_at > self._circle.answer_s:
+        late_s = now - self._moved_at - self._circle.answer_s
+        if late_s > 0 and late_s > self.transfer_s:
             unknown = PeerUnavailable(f"task {self.task}: no majority of its voters has taken an append yet")
             self._waits.expire(now - self._circle.answer_s, unknown)
         self._sending.again(everybody=stage in _CANDIDATE)

@@ -98,6 +98,11 @@ class Line:
         return self._calls is not None
 
     @property
+    def part_bytes(self) -> int:
+        """How much of large messages this connection has received; it grows while one arrives."""
+        return self._calls.part_bytes if self._calls is not None else 0
+
+    @property
     def voter(self) -> str:
         """The voter that is asked: as set, or whichever is there."""
         return self._voter or (self.peer.identity.voter if self.peer is not None else "")

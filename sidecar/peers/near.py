@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TypeVar
 
 from bridge.voterset import Voters
@@ -87,8 +87,7 @@ class Near:
                 if link is not None:
                     tried.add(link)
                     asked[asyncio.ensure_future(ask(link))] = link
-                done, _ = await asyncio.wait(asked, timeout=SLOW_S, return_when=asyncio.FIRST_COMPLETED)
-                for answer in done:
+                for answer in await _answers(asked):
                     link = asked.pop(answer)
                     try:
                         found = answer.result()
@@ -106,3 +105,12 @@ class Near:
 
     def _place(self, link: PeerLink) -> float:
         return self._order.setdefault(link, random.random())  # noqa: S311 - spreads, hides nothing
+
+
+async def _answers(asked: Mapping[asyncio.Future[T], PeerLink]) -> set[asyncio.Future[T]]:
+    """Wait for an answer, or until another voter should be asked: not while a large answer keeps arriving."""
+    while True:
+        before = [link.part_bytes for link in asked.values()]
+        done, _ = await asyncio.wait(asked, timeout=SLOW_S, return_when=asyncio.FIRST_COMPLETED)
+        if done or before == [link.part_bytes for link in asked.values()]:
+            return done

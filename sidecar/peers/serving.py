@@ -28,6 +28,7 @@ from sidecar.peers.kinds import Kind
 from sidecar.peers.packing import Malformed
 from sidecar.peers.sealing import Rejected, Rejection
 from sidecar.ports import Observer
+from sidecar.sizes import QUEUE_CHARGE_MAX
 
 log = logging.getLogger(__name__)
 
@@ -146,7 +147,7 @@ class Serving:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _admitted(self, ask: Ask, kind: Kind[Any, Any]) -> Any:
-        size = memoryview(ask.body).nbytes
+        size = min(memoryview(ask.body).nbytes, QUEUE_CHARGE_MAX)
         crowded = len(self._sizes) >= UNANSWERED_MAX or len(self._tasks) >= TASKS_MAX
         if crowded or self._bytes >= UNANSWERED_BYTES_MAX:
             self._observer.count("peers.busy")

@@ -42,6 +42,7 @@ class _Tail:
         self.wanted = asyncio.Event()
         self.at: PeerLink | None = None
         self.behind_at = -1
+        self.stalls = 0
         self.pump: asyncio.Task[None] | None = None
         self.ends: asyncio.TimerHandle | None = None
         self._entries: deque[Entry] = deque()
@@ -138,7 +139,9 @@ class VoterTails:
             if tail.at in (None, link) or not tail.waiting:
                 continue
             # Once may be a matter of milliseconds; if it is the same a second later, what is asked hears nothing.
-            if tail.behind_at == tail.head and tail.pump is not None and tail.at is not None:
+            tail.stalls = tail.stalls + 1 if tail.behind_at == tail.head else 0
+            # A large entry takes long to arrive, so each further change of voter waits twice as long.
+            if tail.stalls.bit_count() == 1 and tail.pump is not None and tail.at is not None:
                 log.warning(
                     "%s does not tell what %s has of task %s, which is followed there from now on",
                     tail.at.name, link.name, tail.task, extra={"task": tail.task, "fence": 0},

@@ -18,7 +18,7 @@ from bridge.a2a.faults import ERRORS
 from bridge.a2a.overlap import Overlap
 from bridge.a2a.stored import take_status_message
 from bridge.a2a.turn_end import INTERIM, TurnEnd
-from sidecar.errors import AgentError, AgentLacksOperation, AgentRefuses, AgentUnavailable
+from sidecar.errors import AgentError, AgentLacksOperation, AgentRefuses, AgentTooLarge, AgentUnavailable
 from sidecar.failpoints import reach
 from sidecar.ports import AgentRun, EndKind, Probe, RunEnd
 from sidecar.records import Json
@@ -146,16 +146,20 @@ class Pursuit:
         end = await self._follow(await self.agent.start(message, request, begun=self.relay.run.shown.begun))
         if self._settled():
             return await self._after_settling()
+        if end.kind is EndKind.TOO_LARGE and (self.relay.heard or self.relay.run.shown.begun):
+            self._too_large(end.detail)
+            return None
         if self.relay.heard == 0:
             return await self._nothing_heard(request, end, due)
         self._broken = 0
-        if end.kind is EndKind.TOO_LARGE:
-            self._asides.start(self.tell_to_stop())
-            self.relay.say(FAILED, f"The agent sent an event above the limit: {end.detail}")
-            return None
         if not self.relay.ids.agent_task or not self.relay.run.shown.begun:
             return await self._unnamed_run_ended(end)
         return await self._reattach(end=end)
+
+    def _too_large(self, excess: str) -> None:
+        """Fail the task: asking again, or running it again, would meet the same limit."""
+        self._asides.start(self.tell_to_stop())
+        self.relay.say(FAILED, f"The agent's output is above the limit: {excess}")
 
     async def _unnamed_run_ended(self, end: RunEnd) -> Request | None:
         """The stream ended before the task did, and it named no task that the agent could be asked about."""
@@ -236,6 +240,9 @@ class Pursuit:
         if is_ending and not stopping and not relay.over:
             try:
                 stored = await stored_task(self.agent, relay.ids.agent_task, last, has_result=turn.has_result)
+            except AgentTooLarge as error:
+                self._too_large(error.message)
+                return
             except AgentError as error:
                 if self._endings.result_unread(relay, error, may_rerun=bool(self._requests.again(self._journal))):
                     self._interrupt = lambda: self._endings.orphan("agent_gone")
@@ -318,8 +325,8 @@ class Pursuit:
             moved = self.relay.moved
             try:
                 task = await self.agent.get(agent_task)
-            except (AgentUnavailable, AgentRefuses) as error:
-                self._endings.not_answered(self.relay, error)
+            except (AgentUnavailable, AgentRefuses, AgentTooLarge) as error:
+                self._not_readable(error)
                 return None
             except AgentLacksOperation:
                 return await self._run_is_gone(end, keeps_tasks=False)
@@ -351,6 +358,12 @@ class Pursuit:
         self.relay.snapshot(task)
         if self.relay.moved > moved:
             self.progress_at = self._node.clock.monotonic()
+
+    def _not_readable(self, error: AgentError) -> None:
+        if isinstance(error, AgentTooLarge):
+            self._too_large(error.message)
+        else:
+            self._endings.not_answered(self.relay, error)
 
     def _forward_unheard(self, task: Json, due: Mapping[int, Json]) -> bool:
         unheard = self._later.unheard(task, due)

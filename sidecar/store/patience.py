@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from sidecar.errors import StoreUnavailable
+from sidecar.sizes import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
 
 STUCK_S = 2.5
 """Longer than the longest wait that ends by itself: a turn (0.4 s) and SQLite's busy handler (2 s)."""
@@ -41,10 +42,15 @@ class Patience:
         self._waiting: deque[asyncio.Future[Any]] = deque()
         self._moved_at = self._due_at = 0.0
         self._looking = False
+        self._extra_s = 0.0
+        self._last_large: asyncio.Future[Any] | None = None
 
-    def wait_for(self, future: asyncio.Future[Any]) -> None:
-        """An operation was given to the thread, behind the others."""
+    def wait_for(self, future: asyncio.Future[Any], size: int = 0) -> None:
+        """An operation of so many bytes was given to the thread, behind the others."""
         self._waiting.append(future)
+        if size > QUEUE_CHARGE_MAX:
+            self._extra_s += size / SLOWEST_BYTES_PER_S
+            self._last_large = future
         if not self._looking:
             self._moved_at = self._loop.time()
             self._look_later()
@@ -54,7 +60,8 @@ class Patience:
         if count:
             self.stuck, self._moved_at = False, self._loop.time()
         for _ in range(count):
-            self._waiting.popleft()
+            if self._waiting.popleft() is self._last_large:
+                self._extra_s, self._last_large = 0.0, None
 
     def refusal(self) -> StoreUnavailable:
         """What is told to those who wait and to those who come."""
@@ -73,7 +80,7 @@ class Patience:
         now = self._loop.time()
         if now - self._due_at > LOOK_S:
             self._moved_at = now  # this process did not run itself: answers may be on their way to this loop
-        if now - self._moved_at > STUCK_S:
+        if now - self._moved_at > STUCK_S + self._extra_s:
             self.stuck = True
             for future in self._waiting:
                 if not future.done():

@@ -21,6 +21,7 @@ from queue import SimpleQueue
 from typing import Any, Protocol
 
 from sidecar.errors import StoreCorrupt, StoreUnavailable
+from sidecar.sizes import QUEUE_CHARGE_MAX
 from sidecar.store.changes import Changes
 from sidecar.store.gather import Gathering
 from sidecar.store.patience import Patience
@@ -99,8 +100,8 @@ class Writer:
         if refusal is not None:
             operation.future.set_exception(refusal)
             return
-        self._queued_bytes += operation.size
-        self._patience.wait_for(operation.future)
+        self._queued_bytes += min(operation.size, QUEUE_CHARGE_MAX)
+        self._patience.wait_for(operation.future, operation.size)
         self._gathering.add(operation, may_wait=may_wait)
 
     def look(self) -> None:
@@ -179,7 +180,7 @@ class Writer:
         self._committed(changes)
         self._patience.came_back(len(batch))
         for operation, (answer, error) in zip(batch, outcomes, strict=True):
-            self._queued_bytes -= operation.size
+            self._queued_bytes -= min(operation.size, QUEUE_CHARGE_MAX)
             future = operation.future
             if future.done():
                 continue

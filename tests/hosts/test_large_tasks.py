@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from bridge.a2a.refold import refold
 from bridge.journal import Draft, Kind, chain, genesis
 from bridge.quorum import Appended
@@ -9,9 +11,13 @@ from sidecar.records import Caller, Riders
 from sidecar.runtime.views import row_of
 from tests.chaos.written import CONTEXT, Journal
 from tests.hosts.peer_side import FENCE, TASK, append, entries, link, port
-from tests.hosts.peers import cluster, verify
-from tests.integration.scripted import COMPLETED, FAILED
+from tests.hosts.peers import LEASE, cluster, verify
+from tests.hosts.test_join import joined_gateway
+from tests.integration.large_agent import MIB, LargeAgent, large_message
+from tests.integration.raw_agent import RawAgent
+from tests.integration.scripted import COMPLETED, FAILED, WORKING
 from tests.integration.stage import Stage, message, wait_for
+from tests.integration.test_size_limits import FILE, started, task_when
 
 
 async def test_what_is_said_of_a_task_of_any_size_reaches_its_voters() -> None:
@@ -43,3 +49,21 @@ async def test_nothing_of_a_tail_overtakes_a_large_entry() -> None:
     async with port() as end, link(end.url) as to:
         end.handler.journal = chain(genesis(TASK), FENCE, 1, drafts)
         assert [each.seq async for piece in to.tail(TASK, 0) for each in piece] == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("streaming", [True, False])
+async def test_a_large_request_with_a_large_result_outlives_its_host(stage: Stage, streaming: bool) -> None:
+    options = {"agent__event_bytes_max": "16MiB", **LEASE}
+    script = LargeAgent()
+    async with RawAgent(script, streaming=streaming) as one, RawAgent(script, streaming=streaming) as two:
+        first, second, _ = hosts = cluster(stage, [one.url, two.url, None], **options)
+        gate = joined_gateway(stage, hosts, **options)
+        gate.rpc_path = first.rpc_path
+        await stage.ready()
+        task = await started(stage, first, large_message(FILE, chunks=17, hold=True))
+        await task_when(stage, gate, task, WORKING, 17 * MIB)
+        first.kill()
+        script.go.set()
+        await task_when(stage, second, task, COMPLETED, 17 * MIB)
+        await task_when(stage, gate, task, COMPLETED, 17 * MIB)
+    await verify(stage, hosts[1:])

@@ -114,3 +114,27 @@ async def abort(run: AgentRun, phase: int) -> None:
         batches: AsyncIterator[list[Json]] = run.batches()
         assert await anext(batches) == [WORKING]
         await (run.close() if phase == 3 else batches.aclose())  # type: ignore[attr-defined]
+
+
+async def test_the_call_timeout_moves_while_a_large_task_arrives() -> None:
+    async def script(exchange: Exchange) -> None:
+        body = exchange.frame({"id": "t1", "status": {}, "metadata": {"text": "x" * (4 << 20)}})
+        await exchange.head(200, "application/json")
+        for at in range(0, len(body), 1 << 20):
+            await exchange.chunk(body[at : at + (1 << 20)])
+            await asyncio.sleep(0.4)
+        await exchange.end()
+
+    async with Linked(script, AgentSettings(call_timeout_s=1)) as (link, _):
+        assert (await link.get("t1"))["id"] == "t1"
+
+
+async def test_a_task_that_is_slow_to_serialise_gets_longer_after_a_timeout() -> None:
+    async def script(exchange: Exchange) -> None:
+        await asyncio.sleep(1.2)
+        await exchange.answer(exchange.frame({"id": "t1", "status": {}}))
+
+    async with Linked(script, AgentSettings(call_timeout_s=1)) as (link, _):
+        with pytest.raises(AgentTimeout):
+            await link.get("t1")
+        assert (await link.get("t1"))["id"] == "t1"

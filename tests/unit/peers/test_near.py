@@ -33,3 +33,18 @@ async def test_a_slow_voter_is_heard_where_no_other_answers() -> None:
         return "it"
 
     assert await asyncio.wait_for(others.near.ask("it", ask, TASK), 4) == "it"
+
+
+async def test_no_other_voter_is_asked_while_a_large_answer_arrives() -> None:
+    others, _ = host()
+    asked = []
+
+    async def ask(peer: Any) -> str:
+        asked.append(peer)
+        for _ in range(20):
+            peer.part_bytes += 1
+            await asyncio.sleep(0.05)
+        return "it"
+
+    assert await others.near.ask("it", ask, TASK) == "it"
+    assert len(asked) == 1

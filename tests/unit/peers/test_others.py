@@ -26,6 +26,7 @@ class Voter:
 
     itself = False
     peer = None
+    part_bytes = 0
 
     def __init__(self, voter: str) -> None:
         self.voter, self.url, self.connected = voter, voter, True
