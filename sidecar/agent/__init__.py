@@ -8,7 +8,10 @@
     wire       connections and bounded answers
     headers    which headers travel
     answers    what answers and faults mean
-    card       which URL of the card we speak to
+    card       the configured address, and which interface of the card is called
+    cardsearch  finding and fetching the card
+    endpoint, survey, fallback  the binding, version and path that really answer
+    redirects  the agent's other addresses
     passthrough  everything that is not A2A
 
 Decision 0003 tells why it stands on aiohttp.

@@ -4,6 +4,7 @@ import asyncio
 import subprocess
 import sys
 
+import grpc
 import pytest
 
 from sidecar import cli
@@ -22,6 +23,7 @@ from tests.integration.labelled_agent import (
 )
 from tests.integration.raw_agent import RawAgent
 from tests.integration.stage import Stage
+from tests.integration.test_agent_grpc import serving
 
 
 @pytest.fixture
@@ -48,6 +50,20 @@ async def test_an_sdk_agent_is_described_in_a_few_lines(stage: Stage):
     labels = ["agent", "card", "endpoint", "versions", "streaming", "authentication", "journal", "a kill costs"]
     assert [each[:15].strip() for each in done.stdout.splitlines()] == [*labels, "message", "result"]
     assert "completed" in line(done.stdout, "message")
+
+
+async def test_an_agent_can_be_called_by_grpc_at_a_given_port(doctor):
+    async def get_task(request, context):
+        await context.abort(grpc.StatusCode.NOT_FOUND, "Task not found")
+
+    port = free_port()
+    options = ("--agent-binding", "GRPC", "--agent-endpoint", f"http://127.0.0.1:{port}")
+    async with LabelledAgent(new_card()) as agent:
+        code, text = await doctor(agent.url, *options)
+        assert (code, "gRPC server" in line(text, "fix")) == (1, True)
+        async with serving(port, GetTask=get_task):
+            code, text = await doctor(agent.url, *options)
+        assert (code, f"GRPC 1.0 at 127.0.0.1:{port}: answers" in line(text, "endpoint")) == (0, True)
 
 
 async def test_no_message_is_sent_unless_asked_for(doctor):
