@@ -27,6 +27,7 @@ import uvloop
 ID = re.compile(rb'"id"\s*:\s*("[^"]*"|\d+)')
 METHOD = re.compile(rb'"method"\s*:\s*"(\w+)"')
 STEPS = re.compile(rb'"text"\s*:\s*"steps=(\d+)')
+STREAMED = re.compile(rb'"id"\s*:\s*"([0-9a-f-]{36}-steps-(\d+))"')
 LENGTH = re.compile(rb"content-length:\s*(\d+)", re.IGNORECASE)
 AT_ONCE = 8
 CONTEXT = "c7b29265-4077-41bb-b3a6-2b5ef0a29cfe"
@@ -75,6 +76,13 @@ REPLY = orjson.dumps(
         }
     }
 )
+
+
+def stored_task(task: bytes, steps: int) -> bytes:
+    """The Task that a stream of so many chunks leaves behind. Its id holds the number, so nothing is stored."""
+    head = b'{"id":"%b","contextId":"%b","status":{"state":"TASK_STATE_COMPLETED"}' % (task, CONTEXT.encode())
+    parts = b",".join([b'{"text":"%b"}' % (b"x" * 64)] * steps)
+    return b'%b,"artifacts":[{"artifactId":"r","name":"r","parts":[%b]}]}' % (head, parts)
 
 
 def answer(body: bytes) -> bytes:
@@ -139,6 +147,8 @@ class Canned(asyncio.Protocol):
             self._streaming = asyncio.ensure_future(self._stream(before, body))
         elif method[1] == b"SendMessage":
             self._transport.write(answer(before + REPLY + b"}"))
+        elif streamed := STREAMED.search(body):
+            self._transport.write(answer(before + stored_task(streamed[1], int(streamed[2])) + b"}"))
         else:
             self._transport.write(answer(before + FINISHED + b"}"))
 
@@ -148,7 +158,8 @@ class Canned(asyncio.Protocol):
             return b"%x\r\n%b\r\n" % (len(data), data)
 
         write = self._transport.write
-        task, steps = str(uuid.uuid4()), STEPS.search(body)
+        steps = STEPS.search(body)
+        task = f"{uuid.uuid4()}-steps-{int(steps[1])}" if steps else str(uuid.uuid4())
         write(STREAM_HEAD)
         if steps is None and b'"ask"' not in body and b'"hold"' not in body:
             write(frame(REPLY) + b"0\r\n\r\n")

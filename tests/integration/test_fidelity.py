@@ -138,7 +138,7 @@ async def test_case_103_the_stock_client_reads_lines_that_are_none(stage: Stage)
     await stage.verify()
 
 
-async def test_case_103_what_is_no_json_value_is_refused_from_clients_and_repaired_or_refused_from_agents(
+async def test_case_103_what_is_no_json_value_is_refused_or_repaired(
     stage: Stage,
 ) -> None:
     async def bad_answer(exchange: Exchange) -> None:
