@@ -144,3 +144,34 @@ def _match(shown: Sequence[Json], stored: Sequence[Json]) -> list[int | Json]:
 def _key(parts: Sequence[Json]) -> bytes:
     """Returns a value that is equal for equal content, however its text is cut into parts."""
     return canonical([list(run) for run in Content(parts).runs()])
+
+
+class ReadPolicy:
+    """Decides whether to read the agent's stored Task at the end of a turn.
+
+    The extra call costs about a third of a short task. It is skipped only under load, for a turn whose stream
+    carried a result, at an agent whose stored Task has never added anything in many reads. One read that adds
+    something turns skipping off for good.
+    """
+
+    READS_TO_TRUST = 100
+    READS_PER_SECOND = 10
+
+    def __init__(self) -> None:
+        self._reads = 0
+        self._adds = False
+        self._second, self._reads_this_second = 0, 0
+
+    def should_read(self, now_s: float, *, has_result: bool) -> bool:
+        """Returns whether to read the Task of a turn that ends now."""
+        if not has_result or self._adds or self._reads < self.READS_TO_TRUST:
+            return True
+        if int(now_s) != self._second:
+            self._second, self._reads_this_second = int(now_s), 0
+        self._reads_this_second += 1
+        return self._reads_this_second <= self.READS_PER_SECOND
+
+    def note(self, *, added: bool) -> None:
+        """Records whether a read added anything to what the stream had carried."""
+        self._reads += 1
+        self._adds = self._adds or added

@@ -10,7 +10,7 @@ from bridge.a2a.reconcile import Run
 from bridge.a2a.refold import advance
 from bridge.a2a.resume import unary_message
 from bridge.a2a.shown import Shown
-from bridge.a2a.stored import patch_for, take_status_message, unstreamed
+from bridge.a2a.stored import ReadPolicy, patch_for, take_status_message, unstreamed
 from bridge.a2a.turn_end import INTERIM, TurnEnd
 from bridge.journal import Kind
 from bridge.jsontext import parse
@@ -188,3 +188,15 @@ def test_a_unary_call_gets_a_configuration_only_from_its_client():
     assert unary_message(params, params) == params
     given = {**params, "configuration": {"returnImmediately": True, "historyLength": 1}}
     assert unary_message(params, given) == {**params, "configuration": {"returnImmediately": True}}
+
+
+def test_reads_are_skipped_only_under_load_at_an_agent_that_streams_everything():
+    policy = ReadPolicy()
+    for _ in range(policy.READS_TO_TRUST):
+        assert policy.should_read(0, has_result=True)
+        policy.note(added=False)
+    for second in (1, 2):
+        assert sum(policy.should_read(second, has_result=True) for _ in range(50)) == policy.READS_PER_SECOND
+    assert policy.should_read(2, has_result=False)
+    policy.note(added=True)
+    assert all(policy.should_read(2, has_result=True) for _ in range(50))
