@@ -46,13 +46,14 @@ class TurnEnd:
         agent_task: the agent's id of the task if the stream must be about it; "" if its first event decides.
 
     Attributes:
+        has_task: as given, or the stream has begun a task.
         has_result: the stream has carried an artifact, a Message, or an ending with a message.
         looks_complete: its last event was a whole artifact, a Message, or a status marked ``final``.
         dropped: the number of statuses that followed the ending and carried nothing new.
     """
 
     def __init__(self, *, has_task: bool, public_task: str = "", agent_task: str = "") -> None:
-        self._has_task, self._public_task, self._agent_task = has_task, public_task, agent_task
+        self.has_task, self._public_task, self._agent_task = has_task, public_task, agent_task
         self._held: Json | None = None
         self.has_result = self.looks_complete = False
         self.dropped = 0
@@ -71,8 +72,8 @@ class TurnEnd:
     def wait_s(self) -> float | None:
         """How long to wait for the next event before calling ``release``; None for no limit."""
         if self._held is None:
-            return MESSAGE_SILENCE_S if self.has_result and not self._has_task else None
-        if not self._has_task or state_of(self._held) == INPUT_REQUIRED:
+            return MESSAGE_SILENCE_S if self.has_result and not self.has_task else None
+        if not self.has_task or state_of(self._held) == INPUT_REQUIRED:
             return BRIEF_WAIT_S
         return WAIT_S if self.has_result else NO_RESULT_WAIT_S
 
@@ -105,7 +106,7 @@ class TurnEnd:
         return named not in ("", self._agent_task, self._public_task)
 
     def _note_artifact(self, update: Json) -> None:
-        self._has_task = self.has_result = True
+        self.has_task = self.has_result = True
         self.looks_complete = bool(update.get("lastChunk", not update.get("append")))
 
     def _take(self, event: Json, ready: list[Json]) -> None:
@@ -115,7 +116,7 @@ class TurnEnd:
         elif "message" in event:
             self.has_result = self.looks_complete = True
         else:
-            self._has_task = True
+            self.has_task = True
             self.looks_complete = bool(body.pop(FINAL, False))
             answers = state in ENDS_STREAM and "message" in body["status"]
             self.has_result = self.has_result or answers or bool(body.get("artifacts"))

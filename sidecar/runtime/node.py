@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from bridge.a2a.stored import ReadPolicy
 from bridge.envelope import beginning_known
 from bridge.handoff import Handoff
 from sidecar.config import Config
@@ -42,6 +43,7 @@ class Node:
         kick: set to have the supervisor look at once.
         bindings: what agents call tasks.
         sessions: those of the store as the last sweep has found them: good enough for a preference.
+        task_reads: decides whether the agent's stored Task is read at the end of a turn.
     """
 
     config: Config
@@ -60,6 +62,7 @@ class Node:
     kick: asyncio.Event = field(default_factory=asyncio.Event)
     bindings: Bindings = field(default_factory=Bindings)
     sessions: Sequence[SessionRow] = ()
+    task_reads: ReadPolicy = field(default_factory=ReadPolicy)
 
     @property
     def endpoint(self) -> str:

@@ -209,13 +209,15 @@ class Pursuit:
             while not reader.done:
                 batch, moved = await reader.read(), relay.moved
                 taken = batch if batch is None or overlap is None else batch[: overlap.safe(batch)]
-                if taken and (ready := turn.feed(taken)):
-                    await self._later.begun(ready)
-                    relay.take(ready)
-                if relay.elsewhere or len(taken or ()) < len(batch or ()):
+                ready = turn.feed(taken or ())
+                if len(taken or ()) < len(batch or ()):
                     await reader.close()
-                if (batch is None or reader.done) and (last := turn.release(closed=reader.closed)) is not None:
-                    await self._end_turn(last, turn)
+                elif turn.holds:
+                    await reader.look_ahead()
+                last = turn.release(closed=reader.closed) if batch is None or reader.done else None
+                await self._take(ready, last, turn)
+                if relay.elsewhere:
+                    await reader.close()
                 # A run that is followed again repeats its Task: only what is new in it is progress.
                 if overlap is None or relay.moved > moved:
                     self.progress_at = self._node.clock.monotonic()
@@ -230,29 +232,41 @@ class Pursuit:
         end = agent_run.end or RunEnd(EndKind.CLOSED)
         return RunEnd(EndKind.CLEAN) if reader.closed and end.kind is EndKind.CLOSED else end
 
-    async def _end_turn(self, last: Json, turn: TurnEnd) -> None:
-        """Journals the event that was held back, together with what only the agent's stored Task has."""
-        relay, stored = self.relay, None
-        if turn.dropped:
+    async def _take(self, events: list[Json], last: Json | None, turn: TurnEnd) -> None:
+        """Journals events, and after them the one that was held back, if it has been released."""
+        if last is not None and turn.dropped:
             self._node.observer.count("events_after_terminal", turn.dropped)
-        is_ending = not last.get(INTERIM) and ("message" not in last or relay.run.shown.begun)
-        stopping = self._journal.handoff.cancel_pending or self._journal.lost.is_set() or relay.elsewhere
-        if is_ending and not stopping and not relay.over:
-            try:
-                stored = await stored_task(self.agent, relay.ids.agent_task, last, has_result=turn.has_result)
-            except AgentTooLarge as error:
-                self._too_large(error.message)
+        reads = last is not None and self._should_read_task(last, turn)
+        batch = events if last is None or reads else [*events, last]
+        if batch:
+            await self._later.begun(batch)
+            self.relay.take(batch)
+        if reads and last is not None and not self.relay.elsewhere:
+            await self._take_with_stored_task(last, turn)
+
+    def _should_read_task(self, last: Json, turn: TurnEnd) -> bool:
+        if last.get(INTERIM) or not turn.has_task or self._journal.handoff.cancel_pending:
+            return False
+        if self.relay.over or self._journal.lost.is_set():
+            return False
+        return self._node.task_reads.should_read(self._node.clock.monotonic(), has_result=turn.has_result)
+
+    async def _take_with_stored_task(self, last: Json, turn: TurnEnd) -> None:
+        """Journals the event that ends the turn, together with what only the agent's stored Task has."""
+        relay, stored = self.relay, None
+        try:
+            stored = await stored_task(self.agent, relay.ids.agent_task, last, has_result=turn.has_result)
+        except AgentError as error:
+            if self._endings.result_unread(relay, error, may_rerun=bool(self._requests.again(self._journal))):
+                self._interrupt = lambda: self._endings.orphan("agent_gone")
                 return
-            except AgentError as error:
-                if self._endings.result_unread(relay, error, may_rerun=bool(self._requests.again(self._journal))):
-                    self._interrupt = lambda: self._endings.orphan("agent_gone")
-                    return
         if stored is not None and not relay.ids.may_name(stored):
             stored = None
         if stored is not None:
             take_status_message(last, stored, has_result=turn.has_result)
         await self._later.begun([last])
         relay.take([last], stored)
+        self._node.task_reads.note(added=relay.stored_added)
 
     def _settled(self) -> bool:
         """Nothing has to be found out about how the request ended."""

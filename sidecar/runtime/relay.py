@@ -62,6 +62,7 @@ class Relay:
         next: the run has ended, and this answer to a later message has not: the task goes on there.
         elsewhere: the agent has taken the first message for one to this other task.
         moved: how many entries this run has led to: progress.
+        stored_added: the agent's stored Task has held something that its stream lacked.
     """
 
     def __init__(
@@ -77,6 +78,7 @@ class Relay:
         self._context: Mapping[str, str] = {}
         self.elsewhere = ""
         self.moved = self.heard = 0
+        self.stored_added = False
         self._known: tuple[str, str] = ("", "")
         self._opening = False
         self._unnamed = UnnamedArtifacts(run.shown.own.values())
@@ -235,6 +237,7 @@ class Relay:
         if ended is not None:
             return ended
         missed = [] if stored is None else self.run.stored_artifacts(self._to_public({**stored, "contextId": ""}))
+        self.stored_added = self.stored_added or bool(missed)
         return [*missed, *self.run.receive(self._ended_first(event), marks)]
 
     def _to_public(self, task: Json) -> Json:
@@ -308,6 +311,7 @@ class Relay:
         for at in reversed(range(len(outcomes))):
             if isinstance(last := outcomes[at], Show | Finish):
                 if patch := patch_for(self.viewer.fold.task(), stored):
+                    self.stored_added = True
                     self.viewer.fold.patch(patch)
                     outcomes[at] = replace(last, stored=patch)
                 return

@@ -63,6 +63,13 @@ class TurnReader:
         self.done = batch is None
         return batch
 
+    async def look_ahead(self) -> None:
+        """Sets ``done`` if the end of the stream has already arrived: one append then holds the whole turn."""
+        if not self.done:
+            self._pending = self._pending or asyncio.ensure_future(anext(self._batches, None))
+            await asyncio.sleep(0)
+            self.done = self._pending.done() and self._pending.result() is None
+
     async def rest(self) -> AsyncIterator[list[Json]]:
         """Yields the batches that have not been read."""
         if self._pending is not None and (batch := await self._pending) is not None:
