@@ -63,7 +63,9 @@ def stable(value: Any) -> Any:
         return [stable(each) for each in value]
     if isinstance(value, dict):
         return {
-            key: stable(each) for key, each in value.items() if key not in VOLATILE and each not in ({}, "", [])
+            key: stable(each)
+            for key, each in value.items()
+            if key not in VOLATILE and each not in ({}, "", [], False)
         }
     return value
 
@@ -96,8 +98,6 @@ async def test_case_100_a_run_looks_the_same_by_every_way(offer: str, streaming:
     expected = await told(WAYS[0], streaming=streaming)
     assert expected[1:4:2] == [EndKind.CLEAN, EndKind.RPC_FAILURE]
     assert expected[4:] == [-32001, [None, None, None]]
-    if streaming and offer == "HTTP+JSON 0.3":
-        expected[3:5] = [EndKind.BROKEN, None]  # its servers cut a stream off where they have to refuse
     assert await told(offer, streaming=streaming) == expected
 
 
