@@ -131,8 +131,11 @@ class JsonRpc:
 
     def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
         """Some servers give their errors a status other than 200."""
-        found = result_of(value)
-        return found if isinstance(found, RunEnd) and found.kind is EndKind.RPC_FAILURE else None
+        if not isinstance(value, dict):
+            return None
+        # Without the envelope it may be a proxy's or a framework's own error, which keeps its own code.
+        error = error_in(value) if "jsonrpc" in value else value.get("error")
+        return refused(error) if isinstance(error, dict) else None
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
         """Result members, each a StreamResponse."""
