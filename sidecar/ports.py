@@ -228,6 +228,7 @@ class AgentLink(Protocol):
         card: the last agent card that was read.
         ready: the card could be read when last tried.
         reason: why not, for people.
+        refused_at: when its address last refused a connection, in milliseconds since 1970 UTC; 0 if never.
         durable: the agent declares the durability extension.
     """
 
@@ -240,6 +241,7 @@ class AgentLink(Protocol):
     card: Json | None
     ready: bool
     reason: str
+    refused_at: int
 
     async def start(self, params: Json, headers: Mapping[str, str], unary: Json | None = None) -> AgentRun:
         """Send a message. ``unary`` holds the parameters of the client's own call, if that was not a stream."""

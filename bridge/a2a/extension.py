@@ -18,7 +18,7 @@ Agent to sidecar, on a status or artifact event, in the metadata of the event, o
 
 Sidecar to agent, on the message that starts, continues or resumes a run: ``/run`` (see ``run_metadata``). Sidecar
 to clients that activated the extension: ``/status`` (see ``holder``). Sidecar to all clients: ``/withdrawn``
-and ``/order`` (see ``listing``).
+and ``/order`` (see ``listing``), ``/forgotten`` and ``/asked-again`` (see ``notices``).
 """
 
 from __future__ import annotations
@@ -40,6 +40,8 @@ RUN = URI + "/run"
 STATUS = URI + "/status"
 WITHDRAWN = URI + "/withdrawn"
 ORDER = URI + "/order"
+FORGOTTEN = URI + "/forgotten"
+ASKED_AGAIN = URI + "/asked-again"
 
 PHASES = ("intended", "done", "unknown")
 SPENT = ("usd", "tokens", "steps")

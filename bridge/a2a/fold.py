@@ -67,6 +67,11 @@ class TaskFold:
         """The current TaskStatus. Not to be changed."""
         return self._status
 
+    @property
+    def metadata(self) -> Json:
+        """The task's metadata. Not to be changed."""
+        return self._metadata or {}
+
     def artifact(self, artifact_id: str) -> Json | None:
         """The artifact of that id as it stands. Not to be changed, and later appends show in it."""
         return self._by_id.get(artifact_id)

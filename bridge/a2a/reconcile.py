@@ -71,6 +71,11 @@ class Run:
         """The run has still to ask what was answered before: what its client says now has to wait for that."""
         return self._told.recalls
 
+    @property
+    def unused_answers(self) -> int:
+        """How many answers to earlier runs this run has not been given."""
+        return self._told.unused_answers
+
     def owes(self, task: Json) -> Json | None:
         """The recorded answer that the running agent was not given, as its Task shows: it asks on.
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from bridge.a2a.extension import FORGOTTEN
 from bridge.a2a.fold import TaskFold
 from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored
@@ -17,7 +18,16 @@ OF_CLIENTS = "a2a."
 """How kinds of work begin that clients send to agents (``envelope``)."""
 
 FOLDED: frozenset[Kind] = frozenset(
-    {Kind.DISPATCHED, Kind.INPUT, Kind.EVENT, Kind.COMPLETED, Kind.FAILED, Kind.CANCELED, Kind.REJECTED}
+    {
+        Kind.DISPATCHED,
+        Kind.INPUT,
+        Kind.BOUND,
+        Kind.EVENT,
+        Kind.COMPLETED,
+        Kind.FAILED,
+        Kind.CANCELED,
+        Kind.REJECTED,
+    }
 )
 
 
@@ -43,6 +53,8 @@ def advance(fold: TaskFold, kind: Kind, body: dict[str, Any]) -> TaskFold:
         return TaskFold(message_of(body))
     if kind is Kind.INPUT:
         fold.add_message(body["message"])
+    elif kind is Kind.BOUND and "forgotten" in body:
+        fold.patch({"metadata": {FORGOTTEN: body["forgotten"]}})
     elif kind in FOLDED and "event" in body:
         fold.apply(body["event"])
         if "stored" in body:

@@ -65,8 +65,13 @@ class Retelling:
     @property
     def recalls(self) -> bool:
         """The run has still to ask what was answered before: a new message would be taken for that answer."""
-        asked = enumerate(self._shown.questions)
-        return not self._fresh and any(number not in self._used and question.answer for number, question in asked)
+        return self.unused_answers > 0
+
+    @property
+    def unused_answers(self) -> int:
+        """How many answers to earlier runs this run has not been given."""
+        asked = () if self._fresh else enumerate(self._shown.questions)
+        return sum(number not in self._used and bool(question.answer) for number, question in asked)
 
     def went_on(self) -> None:
         """The run has shown that it waits no more."""

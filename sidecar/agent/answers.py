@@ -36,6 +36,7 @@ FAULTS = (
     asyncio.IncompleteReadError,
 )
 
+CONNECTION_REFUSED = "connection refused by"
 _NEVER_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
 _KINDS = frozenset(STREAM_KINDS)
 _EXCERPT_BYTES = 200
@@ -64,7 +65,7 @@ def _told(fault: BaseException) -> str:
     if isinstance(fault, aiohttp.ClientConnectorError) and not isinstance(fault, aiohttp.ClientSSLError):
         where = f"{fault.host}:{fault.port}"
         if fault.os_error.errno == errno.ECONNREFUSED:
-            return f"connection refused by {where}"
+            return f"{CONNECTION_REFUSED} {where}"
         return f"no connection to {where}: {fault.os_error.strerror or fault.os_error}"
     text = re.sub(r"(://[^\s?]*)\?\S*", r"\1", str(fault))  # the library quotes URLs, and a query may hold a key
     return f"{type(fault).__name__}: {text}" if text else type(fault).__name__

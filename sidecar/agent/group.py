@@ -56,6 +56,7 @@ class GroupLink:
     endpoint = ""
     durable = False
     ready = False
+    refused_at = 0
 
     def __init__(
         self, look: Callable[[], Awaitable[GroupView]], settings: AgentSettings, on_change: Callable[[], None]

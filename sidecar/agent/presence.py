@@ -10,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+from sidecar.agent.answers import CONNECTION_REFUSED
 from sidecar.agent.card import CardView, UnusableCard, without_queries
 from sidecar.agent.cardsearch import CardSearch, FoundCard
 from sidecar.agent.endpoint import Endpoint
@@ -42,6 +44,7 @@ class AgentPresence:
         card: the last card that was read (see ``Endpoint.card``); it stays when the agent is lost.
         ready: the card could be read when last tried.
         reason: why not, for people; "" when ready.
+        refused_at: when its address last refused a connection, in milliseconds since 1970 UTC; 0 if never.
         fault: the error behind ``reason``, if there was one.
         chosen: how the agent of that card is called; None before any card.
     """
@@ -55,6 +58,7 @@ class AgentPresence:
     ) -> None:
         self.card: Json | None = None
         self.ready = False
+        self.refused_at = 0
         self.reason = "the agent has not answered yet"
         self.fault: Exception | None = None
         self.chosen: Endpoint | None = None
@@ -189,6 +193,8 @@ class AgentPresence:
 
     def _lose(self, reason: str, kind: str = "silent") -> None:
         lost, self.ready, self.reason = self.ready, False, reason
+        if CONNECTION_REFUSED in reason:
+            self.refused_at = time.time_ns() // 1_000_000
         if self.chosen is not None:
             self.chosen.restarted()
         if kind != self._told:  # not at every attempt

@@ -59,6 +59,8 @@ COUNTERS: tuple[Metric, ...] = (
     Metric("orphaned", "handoffs released by their owner, by reason", ("reason",)),
     Metric("takeovers", "handoffs claimed that were then run, by what had shown that they could be", ("reason",)),
     Metric("resumed", "runs begun again, from a checkpoint or from the start", ("cut",)),
+    Metric("conversations_forgotten", "runs at an agent process that had not seen the earlier turns", ("reason",)),
+    Metric("questions_asked_again", "questions of re-runs whose client had answered the earlier run"),
     Metric("reviews", "handoffs that wait for an operator, by reason", ("reason",)),
     Metric("credentials_refused", "tasks that wait because their agent refuses their client's credentials"),
     Metric("dead_letters", "handoffs that failed because their attempts were used up"),

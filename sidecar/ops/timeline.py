@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from bridge.a2a import dialect
+from bridge.a2a.extension import ASKED_AGAIN
 from bridge.a2a.refold import OF_CLIENTS, message_of
 from bridge.errors import BridgeError
 from bridge.handoff import runs_begun
@@ -22,6 +23,7 @@ from bridge.push import PUSHES
 Body = dict[str, Any]
 FOLD_FROM = 4
 _TEXT_MAX = 60
+_WARNING_MAX = 200
 _GREEN, _RED, _YELLOW, _CYAN, _DIM, _BOLD = "32", "31", "33", "36", "2", "1"
 _COLOURS: dict[Kind, str] = {
     Kind.CLAIMED: _CYAN,
@@ -75,7 +77,7 @@ def timeline(entries: Sequence[Entry], *, colour: bool = False, everything: bool
         colour: use the terminal's colours.
         everything: one line for every entry; otherwise four or more outputs in a row share one.
     """
-    runs = _runs(entries)
+    runs, warnings = _runs(entries), _warnings(entries)
     for group in _groups(entries, everything=everything):
         first, last = group[0], group[-1]
         seq = f"{first.seq}" if first is last else f"{first.seq}-{last.seq}"
@@ -88,12 +90,35 @@ def timeline(entries: Sequence[Entry], *, colour: bool = False, everything: bool
         kind = paint(f"{first.kind:<10}", _COLOURS.get(first.kind, ""), on=colour)
         moment = paint(clock(first.at), _DIM, on=colour)
         yield f"{seq:>11}  {moment}  {f'f{first.fence.n}':<4} {kind}  {detail}".rstrip()
+        for text in (warnings[entry.seq] for entry in group if entry.seq in warnings):
+            yield f"{'':32}{paint('warning   ', _YELLOW, on=colour)}  {visible(text, _WARNING_MAX)}"
 
 
 def rows(entries: Sequence[Entry]) -> list[Body]:
     """All entries as objects for ``show --json``."""
     runs = _runs(entries)
-    return [row(entry, runs.get(entry.seq, 0)) for entry in entries]
+    warnings = {seq: {"warning": text} for seq, text in _warnings(entries).items()}
+    return [row(entry, runs.get(entry.seq, 0)) | warnings.get(entry.seq, {}) for entry in entries]
+
+
+def _warnings(entries: Iterable[Entry]) -> dict[int, str]:
+    """The task's notices (``bridge.a2a.notices``) as text, by the position at which each first appears."""
+    found: dict[int, str] = {}
+    seen: list[Body] = []
+    for entry in entries:
+        with suppress(BridgeError, AttributeError, TypeError, KeyError):
+            if entry.kind is Kind.BOUND and entry.body:
+                notice = parse_stored(entry.body)["forgotten"]
+                text = f"conversation forgotten ({notice['reason']}): {notice['message']}"
+            elif entry.kind is Kind.EVENT and entry.body and ASKED_AGAIN.encode() in entry.body:
+                notice = dialect.body_of(parse_stored(entry.body)["event"])["metadata"][ASKED_AGAIN]
+                text = f"question asked again: {notice['message']}"
+            else:
+                continue
+            if notice not in seen:
+                seen.append(notice)
+                found[entry.seq] = text
+    return found
 
 
 def _runs(entries: Iterable[Entry]) -> dict[int, int]:

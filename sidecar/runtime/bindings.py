@@ -27,11 +27,15 @@ class Binding(NamedTuple):
         endpoint: of the agent, "" where no run ever began.
         task: its id there, "" while unknown.
         context: its context there, "" while unknown.
+        at: a time at which that agent had it, in milliseconds since 1970 UTC.
+        forgotten: why that agent had not seen the earlier turns of the context; "" if it had.
     """
 
     endpoint: str = ""
     task: str = ""
     context: str = ""
+    at: int = 0
+    forgotten: str = ""
 
 
 class Bindings:
@@ -40,9 +44,9 @@ class Bindings:
     def __init__(self) -> None:
         self._ended: OrderedDict[str, Binding] = OrderedDict()
 
-    def note(self, handoff: Handoff) -> None:
-        """A task has ended, and that is durable."""
-        self._keep(handoff.task_id, _binding(handoff.bound or {}))
+    def note(self, handoff: Handoff, at: int = 0) -> None:
+        """A task has ended, at this time, and that is durable."""
+        self._keep(handoff.task_id, _binding(handoff.bound or {}, at))
 
     async def of(self, store: Store, task: str, *, ended: bool) -> Binding:
         """The last binding of a task.
@@ -60,9 +64,9 @@ class Bindings:
         found, after = Binding(), 0
         while entries := await store.entries(task, after, READ_ENTRIES, READ_BYTES):
             after = entries[-1].seq
-            bound = (each.body for each in reversed(entries) if each.kind is Kind.BOUND and each.body)
-            if (body := next(bound, None)) is not None:
-                found = _binding(parse_stored(body))
+            bound = ((each.body, each.at) for each in reversed(entries) if each.kind is Kind.BOUND and each.body)
+            if (last := next(bound, None)) is not None:
+                found = _binding(parse_stored(last[0]), last[1])
         if ended:
             self._keep(task, found)
         return found
@@ -88,5 +92,6 @@ async def was_bound(store: Store, task: str, agent_task: str) -> bool:
     return False
 
 
-def _binding(bound: Json) -> Binding:
-    return Binding(bound.get("endpoint", ""), bound.get("task", ""), bound.get("context", ""))
+def _binding(bound: Json, at: int = 0) -> Binding:
+    forgotten = bound.get("forgotten", {}).get("reason", "")
+    return Binding(bound.get("endpoint", ""), bound.get("task", ""), bound.get("context", ""), at, forgotten)

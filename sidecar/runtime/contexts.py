@@ -10,7 +10,7 @@ loses the thread because it calls a conversation, or an earlier task, something 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from typing import NamedTuple
@@ -21,7 +21,7 @@ from bridge.handoff import Handoff
 from bridge.jsontext import write
 from bridge.push import setting
 from sidecar.errors import StoreError
-from sidecar.records import Caller, Json, KeyRow, ListQuery
+from sidecar.records import Caller, Json, KeyRow, ListQuery, TaskView
 from sidecar.runtime.node import Node
 from sidecar.runtime.onbehalf import HEADERS
 
@@ -38,11 +38,13 @@ class Context(NamedTuple):
         name: the agent's own, "" where it has none, or the client's.
         tasks: of the tasks there that have not ended, the agent's id and the public one.
         known: of all tasks there that were looked at, the public id and the agent's.
+        views: the newest tasks of the context, wherever they ran; None if the store did not answer.
     """
 
     name: str = ""
     tasks: Mapping[str, str] = {}
     known: Mapping[str, str] = {}
+    views: Sequence[TaskView] | None = ()
 
 
 async def context_of(node: Node, handoff: Handoff, caller: Caller) -> Context:
@@ -63,9 +65,9 @@ async def context_of(node: Node, handoff: Handoff, caller: Caller) -> Context:
                     name, known[view.task_id] = name or bound.context, bound.task
                     if not ended:
                         tasks[bound.task] = view.task_id
-            return Context(name, tasks, known)
+            return Context(name, tasks, known, views)
     except (StoreError, TimeoutError):
-        return Context()
+        return Context(views=None)
 
 
 async def home_of(node: Node, context: str | None, caller: Caller) -> str:

@@ -264,7 +264,7 @@ class Owner:
         try:
             await self._pursuit.run(request)
             if await self.journal.written() and self.over:
-                self._node.bindings.note(self.journal.handoff)
+                self._node.bindings.note(self.journal.handoff, self._node.clock.wall_ms())
             if self.journal.lost.is_set() and not self.over:
                 await self._stop_superseded_run()
         finally:

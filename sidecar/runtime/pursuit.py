@@ -13,7 +13,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
-from bridge.a2a.dialect import FAILED, INPUT_REQUIRED
+from bridge.a2a.dialect import FAILED, INPUT_REQUIRED, task_id_of
 from bridge.a2a.faults import ERRORS
 from bridge.a2a.overlap import Overlap
 from bridge.a2a.stored import take_status_message
@@ -24,6 +24,7 @@ from sidecar.ports import AgentRun, EndKind, Probe, RunEnd
 from sidecar.records import Json
 from sidecar.runtime.asides import Asides
 from sidecar.runtime.contexts import context_of, hand_on, referred
+from sidecar.runtime.conversation import ConversationCheck
 from sidecar.runtime.endings import Endings, read_out
 from sidecar.runtime.later import LaterMessages
 from sidecar.runtime.node import Node
@@ -77,6 +78,7 @@ class Pursuit:
         self._broken = 0
         self._turn: TurnEnd | None = None
         self._closed_early = False
+        self._conversation: ConversationCheck | None = None
 
     async def run(self, request: Request | None) -> None:
         """Carry out a request and all that follow from it."""
@@ -133,7 +135,7 @@ class Pursuit:
         if not recorded:
             self._journal.write([bound], self._viewer.row)
         if begins:
-            self.relay.opens_in(*await context_of(self._node, self._journal.handoff, self._viewer.caller))
+            await self._open_context(request)
         # The agent hears of nothing that is not durable.
         if not await self._journal.written():
             return None
@@ -160,6 +162,15 @@ class Pursuit:
         """Fail the task: asking again, or running it again, would meet the same limit."""
         self._asides.start(self.tell_to_stop())
         self.relay.say(FAILED, f"The agent's output is above the limit: {excess}")
+
+    async def _open_context(self, request: Request) -> None:
+        """Finds out what the agent knows of the context that the first message names, if it names one."""
+        if not self._journal.handoff.dispatched.get("context"):
+            return
+        context = await context_of(self._node, self._journal.handoff, self._viewer.caller)
+        self.relay.opens_in(context.name, context.tasks, context.known)
+        self._conversation = ConversationCheck(self._node, self.relay, request.headers or self.agent.headers())
+        await self._conversation.before_run(context.views, rerun=request.ask is Ask.RESUME)
 
     async def _unnamed_run_ended(self, end: RunEnd) -> Request | None:
         """The stream ended before the task did, and it named no task that the agent could be asked about."""
@@ -264,6 +275,8 @@ class Pursuit:
             stored = None
         if stored is not None:
             take_status_message(last, stored, has_result=turn.has_result)
+        if self._conversation is not None and not self._journal.handoff.cancel_pending:
+            await self._conversation.before_end(task_id_of(last) or relay.ids.agent_task)
         await self._later.begun([last])
         relay.take([last], stored)
         self._node.task_reads.note(added=relay.stored_added)
@@ -351,7 +364,7 @@ class Pursuit:
                 if task is None or not self.relay.ids.may_name(task):
                     return await self._run_is_gone(end, keeps_tasks=True)
                 end, overlap = None, Overlap(task)
-                self._snapshot(task)
+                await self._snapshot(task)
                 if due is not None and not self._settled():
                     answer = self.relay.run.owes(task)
                     if answer is not None:
@@ -367,7 +380,9 @@ class Pursuit:
                 await asyncio.sleep(pause)
         return await self._after_settling()
 
-    def _snapshot(self, task: Json) -> None:
+    async def _snapshot(self, task: Json) -> None:
+        if self._conversation is not None:
+            await self._conversation.before_end(self.relay.ids.agent_task)
         moved = self.relay.moved
         self.relay.snapshot(task)
         if self.relay.moved > moved:

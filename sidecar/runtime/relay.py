@@ -25,6 +25,7 @@ from bridge.a2a.dialect import (
 )
 from bridge.a2a.ids import IdMap
 from bridge.a2a.lenient import FINAL
+from bridge.a2a.notices import ASKED_AGAIN_TEXT, Notices
 from bridge.a2a.reconcile import Finish, Outcome, Replay, Reply, Run, Show, Suspend, drafts
 from bridge.a2a.shapes import settle_task
 from bridge.a2a.stored import patch_for
@@ -82,6 +83,8 @@ class Relay:
         self._known: tuple[str, str] = ("", "")
         self._opening = False
         self._unnamed = UnnamedArtifacts(run.shown.own.values())
+        self._notices = Notices(viewer.fold.metadata, journal.handoff.bound or {})
+        self._forgotten_unrecorded = False
 
     @property
     def settled(self) -> bool:
@@ -107,12 +110,19 @@ class Relay:
         self.heard = 0
         self._opening = True
         self._known = self.ids.bound()
+        if fresh:
+            self._notices.forgotten = None
         return self._bound(fresh=fresh)
 
     def opens_in(self, name: str, tasks: Mapping[str, str], known: Mapping[str, str]) -> None:
         """The first message may name a context: what is known of it (``contexts.Context``)."""
         self.ids.agent_context, self._context = name, tasks
         self.ids.others.update(known)
+
+    def note_forgotten(self, reason: str) -> None:
+        """The agent has not seen the context's earlier turns. That is reported once it has taken the message."""
+        self._notices.forget(reason, self.journal.handoff.attempts)
+        self._forgotten_unrecorded = True
 
     def take(self, batch: Sequence[Json], stored: Json | None = None) -> None:
         """Journal a batch of StreamResponse objects of the agent.
@@ -283,10 +293,21 @@ class Relay:
     def _bound(self, *, fresh: bool) -> Draft:
         task, context = self._known
         body = {"endpoint": self._endpoint, "task": task, "context": context, "fresh": fresh}
+        if self._notices.forgotten is not None:
+            body["forgotten"] = self._notices.forgotten
         return Draft(Kind.BOUND, write(body))
 
     def _journal(self, binding: list[Draft], outcomes: list[Outcome], stored: Json | None = None) -> None:
         fold = self.viewer.fold
+        if self._forgotten_unrecorded and (binding or outcomes):
+            binding = binding or [self._bound(fresh=False)]
+            self._report_forgotten()
+        if self._notices.note_question(outcomes, self.run, self.journal.handoff.attempts):
+            log.warning(
+                "task %s: question asked again. %s", self.journal.task_id, ASKED_AGAIN_TEXT, extra=self._extra()
+            )
+            self._observer.count("questions_asked_again")
+        self._notices.attach(outcomes)
         for outcome in outcomes:
             if isinstance(outcome, Show):
                 fold.apply(outcome.event)
@@ -305,6 +326,16 @@ class Relay:
         if written:
             # What is shown in the middle of a stream may share a disk write; what somebody waits for may not.
             self._write(written, may_wait=not (self.over or self.suspended or self.replay))
+
+    def _report_forgotten(self) -> None:
+        notice = self._notices.forgotten or {}
+        self._forgotten_unrecorded = False
+        self.viewer.fold.patch({"metadata": {extension.FORGOTTEN: notice}})  # as ``refold`` reads the binding
+        text = (
+            "task %s: conversation forgotten (%s). %s Its answer may be wrong unless agents share their sessions."
+        )
+        log.warning(text, self.journal.task_id, notice["reason"], notice["message"], extra=self._extra())
+        self._observer.count("conversations_forgotten", reason=notice["reason"])
 
     def _patch(self, outcomes: list[Outcome], stored: Json) -> None:
         """Adds what only the agent's Task has to the last event of the turn."""

@@ -22,8 +22,8 @@ from a2a.types import Message, Part, Role, Task, TaskState, TaskStatus
 from starlette.applications import Starlette
 
 from examples import serving
-from tests.integration.stage import RAW_PATH
 
+RAW_PATH = "/rpc"  # where ``Stage`` expects it; importing that module would slow every start
 CHAT = [sys.executable, "-m", "tests.integration.chat_agent", "--port", "{port}"]
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tests.simulation.sidecar import Sidecar
 
 Json = dict[str, Any]
-SHOWN = FOLDED - {Kind.DISPATCHED, Kind.INPUT}
+SHOWN = FOLDED - {Kind.DISPATCHED, Kind.INPUT, Kind.BOUND}
 Told = Callable[[str], None]
 GONE = -1
 

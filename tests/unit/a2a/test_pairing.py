@@ -52,8 +52,8 @@ def killed_after(*events):
 @pytest.mark.parametrize(("old", "new"), IDS)
 def test_a_repeat_under_another_id_continues_the_shown_artifact(old, new):
     story = killed_after(art(old, "one two"))
-    assert story.tell(art(new, "one"), art(new, " two three", append=True), DONE) == [
-        f"{old} +=  three",
+    assert story.tell(art(new, "one"), art(new, " two three", append=True, last=True), DONE) == [
+        f"{old} +=  three .",
         "completed",
     ]
 

@@ -69,8 +69,8 @@ async def test_tasks_that_messages_refer_to() -> None:
 
 async def test_what_is_remembered_is_bounded() -> None:
     shelf, bindings = Shelf(("t", ME, HERE, True)), Bindings()
-    assert await bindings.of(cast("Any", shelf), "t", ended=True) == Binding(HERE, "agent-t", "x")
+    assert await bindings.of(cast("Any", shelf), "t", ended=True) == Binding(HERE, "agent-t", "x", 1)
     for number in range(KEPT):
         bindings.note(Handoff.absent(str(number)))
-    assert await bindings.of(cast("Any", shelf), "t", ended=True) == Binding(HERE, "agent-t", "x")
+    assert await bindings.of(cast("Any", shelf), "t", ended=True) == Binding(HERE, "agent-t", "x", 1)
     assert len(shelf.read) == 4

@@ -1,0 +1,80 @@
+"""Notices in a task's metadata about what an agent has lost: earlier turns, or its client's answers.
+
+Every client gets them, so they ride on events that clients merge into the task's metadata anyway: a Task, a
+status update or a reply. The sidecar adds no event and no text to the agent's answer.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from bridge.a2a.dialect import ENDS_STREAM, INPUT_REQUIRED, kind_of, state_of
+from bridge.a2a.extension import ASKED_AGAIN, FORGOTTEN
+from bridge.a2a.outcomes import Finish, Outcome, Reply, Show
+from bridge.a2a.reconcile import Run
+
+Json = dict[str, Any]
+
+OTHER_AGENT, AGENT_RESTARTED = "other_agent", "agent_restarted"
+FORGOTTEN_TEXT = "This turn ran at an agent process that has not seen all earlier turns of its context."
+ASKED_AGAIN_TEXT = "The task was run again and asks anew, although its client had answered the earlier run."
+
+
+class Notices:
+    """The notices of one task, as its current run adds to them.
+
+    Args:
+        metadata: of the Task so far.
+        bound: body of the journal's last ``bound`` entry.
+
+    Attributes:
+        forgotten: the ``/forgotten`` notice of the current run, if it has one. Its ``bound`` entries carry it.
+    """
+
+    __slots__ = ("_all", "_unsent", "forgotten")
+
+    def __init__(self, metadata: Json, bound: Json) -> None:
+        self._all = {key: metadata[key] for key in (FORGOTTEN, ASKED_AGAIN) if key in metadata}
+        self.forgotten: Json | None = bound.get("forgotten")
+        self._unsent = False
+
+    def forget(self, reason: str, attempt: int) -> None:
+        """Notes that the current run's agent has not seen the earlier turns of its context."""
+        self._all[FORGOTTEN] = self.forgotten = {"reason": reason, "attempt": attempt, "message": FORGOTTEN_TEXT}
+        self._unsent = True
+
+    def note_question(self, outcomes: list[Outcome], run: Run, attempt: int) -> bool:
+        """Notes a question among the outcomes that replaces one which was answered; returns whether there is one.
+
+        A re-run gets the old answer only to an identical question. Each answer that it has not used explains one
+        question in other words; further questions are new ones.
+        """
+        if run.fresh or not any(isinstance(each, Show) and _asks(each.event) for each in outcomes):
+            return False
+        questions = run.shown.questions
+        noted = [int(number) for number in self._all.get(ASKED_AGAIN, {}).get("questions", ())]
+        explained = sum(questions[number - 1].answer is not None for number in noted)
+        past_the_old_ones = len(questions) - 1 > run.shown.asked and len(questions) - 1 not in noted
+        if past_the_old_ones or run.unused_answers <= explained:
+            return False
+        notice = {"questions": [*noted, len(questions)], "attempt": attempt, "message": ASKED_AGAIN_TEXT}
+        self._all[ASKED_AGAIN] = notice
+        return True
+
+    def attach(self, outcomes: list[Outcome]) -> None:
+        """Puts the notices on the first event that can carry them, and on each one that ends a stream."""
+        for at, outcome in enumerate(outcomes if self._all else ()):
+            if not isinstance(outcome, Show | Finish | Reply) or (event := outcome.event) is None:
+                continue
+            kind = kind_of(event) or ""
+            if kind != "artifactUpdate" and (
+                self._unsent or kind != "statusUpdate" or state_of(event) in ENDS_STREAM
+            ):
+                metadata = {**(event[kind].get("metadata") or {}), **self._all}
+                outcomes[at] = replace(outcome, event={**event, kind: {**event[kind], "metadata": metadata}})
+                self._unsent = False
+
+
+def _asks(event: Json) -> bool:
+    return state_of(event) == INPUT_REQUIRED
