@@ -29,6 +29,7 @@
     │   ├── AgentUnavailable   agent_unavailable    it refuses connections
     │   ├── AgentRefuses       agent_refuses        it does not take the credentials
     │   ├── AgentBusy          agent_busy           it asks to be called again later
+    │   ├── AgentTooLarge      agent_too_large      its answer is above the size limits
     │   ├── AgentLacksOperation agent_lacks_operation it does not implement the operation
     │   └── AgentTimeout       agent_timeout        it does not answer
     └── RpcError               (A2A's own codes)    what an A2A client is told
@@ -287,6 +288,8 @@ class AgentBusy(AgentError):
 
 class AgentTooLarge(AgentError):
     """The agent's answer is above the size limits; asking again does not help."""
+
+    code = "agent_too_large"
 
 
 class AgentLacksOperation(AgentError):

@@ -17,7 +17,7 @@ from sidecar.records import Caller, KeyRow, SendCall, TaskView
 from sidecar.runtime.contexts import hand_on
 from sidecar.runtime.hub import Hub
 from sidecar.runtime.tasks import RuntimeTasks
-from sidecar.store import HandoffRow
+from sidecar.store import HandoffRow, Store
 
 ME, FENCE, WORKING = Caller(), Fence(1, "s"), "TASK_STATE_WORKING"
 BEGUN = {"task": {"id": "t", "contextId": "c", "status": {"state": WORKING}}}
@@ -34,6 +34,8 @@ class Elsewhere:
     Args:
         ends_at: the look at the store from which on the task has ended; at the latest when its owner is told.
     """
+
+    once_started = Store.once_started
 
     def __init__(self, ends_at: int) -> None:
         self.owners: dict[str, Any] = {}
