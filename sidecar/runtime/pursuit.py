@@ -247,6 +247,8 @@ class Pursuit:
         """Journals events, and after them the one that was held back, if it has been released."""
         if last is not None and turn.dropped:
             self._node.observer.count("events_after_terminal", turn.dropped)
+        if last is not None and self._conversation is not None and not self._journal.handoff.cancel_pending:
+            await self._conversation.before_end(task_id_of(last) or self.relay.ids.agent_task)
         reads = last is not None and self._should_read_task(last, turn)
         batch = events if last is None or reads else [*events, last]
         if batch:
@@ -275,8 +277,6 @@ class Pursuit:
             stored = None
         if stored is not None:
             take_status_message(last, stored, has_result=turn.has_result)
-        if self._conversation is not None and not self._journal.handoff.cancel_pending:
-            await self._conversation.before_end(task_id_of(last) or relay.ids.agent_task)
         await self._later.begun([last])
         relay.take([last], stored)
         self._node.task_reads.note(added=relay.stored_added)
