@@ -28,6 +28,7 @@ class Launcher:
             "HOME": str(directory),
             "PYTHONPATH": str(AGENTS),
             "HTTPS_PROXY": model.url,
+            "SSL_CERT_DIR": str(directory),  # has none: loading the usual ones slows every new HTTP client down
             "OPENAI_BASE_URL": f"{model.url}/v1",
             "INVOICE_URL": f"{model.url}/invoices",
         }
