@@ -33,6 +33,8 @@ PRELOADED = {
     "adk": (
         *_OPENAI,
         "litellm",
+        "litellm.proxy.openai_files_endpoints.common_utils",
+        "a2a.server.request_handlers",
         "google.adk.a2a.utils.agent_to_a2a",
         "google.adk.agents.remote_a2a_agent",
         "google.adk.models.lite_llm",
