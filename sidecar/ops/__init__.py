@@ -1,1 +1,5 @@
-"""What operators see of a sidecar: logs, metrics, health, and journals as people read them."""
+"""The operator's interface to a sidecar.
+
+It holds logging, metrics and the control port, and the commands that inspect journals or send orders about tasks
+and cluster membership.
+"""

@@ -1,8 +1,4 @@
-"""What ``dhp-sidecar cluster`` may be told: see, add, remove, and force. Its words are in ``manual``.
-
-This file must not carry anything out. The failure it prevents: a command that gives something up, and is given by
-somebody who only wanted to see what it does.
-"""
+"""The argument parsers of ``dhp-sidecar cluster`` show, add, remove and force. Help texts are in ``manual``."""
 
 from __future__ import annotations
 
@@ -16,16 +12,16 @@ from sidecar.ops import manual
 from sidecar.options import Option
 
 Actions = Any
-"""Of argparse, which has no public name for it."""
+"""The result of ``add_subparsers``, for which argparse has no public type."""
 
 
 def add_cluster(commands: Actions, options: Sequence[Option], asking: Mapping[str, str]) -> None:
-    """Add the command.
+    """Adds the ``cluster`` command.
 
     Args:
-        commands: where to.
-        options: of the sidecar.
-        asking: what those that say whom to ask are for, by name.
+        commands: the subparsers to add it to.
+        options: the sidecar's options.
+        asking: help texts, by name, for the options that select the sidecar to contact.
     """
     text = "what a running sidecar knows of its cluster"
     parser = commands.add_parser("cluster", help=text, description=manual.CLUSTER)

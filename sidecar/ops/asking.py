@@ -1,7 +1,6 @@
-"""How a command asks a running sidecar at its control port, gives it an order, and says that it was not followed.
+"""The command line's HTTP client for a running sidecar's control port.
 
-This file must not know what is asked. The failure it prevents: a command that calls an order "not done" where
-nobody knows whether it was.
+It distinguishes an order that was refused from one whose outcome is unknown.
 """
 
 from __future__ import annotations
@@ -24,17 +23,17 @@ from sidecar.ops.timeline import paint, visible
 TIMEOUT_S = 5.0
 CHANGED_WITHIN_S = 60.0
 WHERE = "--host and --control-port say where to ask (the environment and --config count as for run)"
-_EVERYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1", "[::]": "::1"}  # noqa: S104 - where to ask, not where to listen
+_EVERYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1", "[::]": "::1"}  # noqa: S104 - used to connect, not to listen
 _WIDEST, _RED = 2000, "31"
 
 Report = dict[str, Any]
 
 
 def ordered(config: Config, path: str, order: Mapping[str, Any]) -> tuple[int, Report]:
-    """Give an order, in the name of whoever runs this: the status, and what was answered.
+    """Sends an order in the current user's name and returns the HTTP status and the response object.
 
     Raises:
-        ConfigError: no sidecar answers there.
+        ConfigError: no sidecar answers at the control port.
     """
     body = orjson.dumps({**order, "by": whoever()})
     secret = cluster_secret(config).encode()
@@ -44,7 +43,7 @@ def ordered(config: Config, path: str, order: Mapping[str, Any]) -> tuple[int, R
 
 
 def not_done(screen: Screen, status: int, said: Report) -> None:
-    """Say that an order was not followed, or that nobody knows, and what to do."""
+    """Prints that an order was refused or that its outcome is unknown, with the hint if there is one."""
     code, detail = said.get("code", status), visible(str(said.get("detail", "")), _WIDEST)
     word = "UNKNOWN" if said.get("changed", False) is None else "NOT CHANGED"
     screen.line(f"{paint(word, _RED, on=screen.colour)}  {code}: {detail}")
@@ -55,10 +54,10 @@ def not_done(screen: Screen, status: int, said: Report) -> None:
 def asked(
     host: str, port: int, method: str, path: str, body: bytes = b"", headers: Mapping[str, str] | None = None
 ) -> tuple[str, int, Report]:
-    """Where it was asked, the status, and the answer.
+    """Sends a request to a control port and returns the URL, the HTTP status and the response object.
 
     Raises:
-        ConfigError: no sidecar answers there.
+        ConfigError: the control port is disabled, or no sidecar answers there.
     """
     if not port:
         raise ConfigError(
@@ -83,7 +82,7 @@ def asked(
 
 
 def whoever() -> str:
-    """Who gives the order, for people who read of it later."""
+    """Returns the current user and host, which are recorded as the author of an order."""
     try:
         user = getpass.getuser()
     except (OSError, KeyError):  # a container's user may have no name

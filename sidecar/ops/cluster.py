@@ -1,8 +1,7 @@
-"""``dhp-sidecar cluster``: what a running sidecar knows of its cluster, and changes of it, at its control port.
+"""The ``dhp-sidecar cluster`` commands, which show and change a cluster through a sidecar's control port.
 
-One sidecar's view: who the members are and whom it reaches, which sessions live, who owns what. Each host is asked
-for its own view. Only what the sidecar reports is shown; this file must not open a store. The failure it prevents:
-an operator who sees that something is wrong and not at which host.
+A report is one sidecar's view: the members and which of them it reaches, the live sessions and the owners of
+tasks. The commands never open a store.
 """
 
 from __future__ import annotations
@@ -26,10 +25,10 @@ Row = Sequence[str]
 
 
 def fetch(host: str, port: int) -> Report:
-    """What the sidecar with this control port reports.
+    """Returns the cluster report of the sidecar at this control port.
 
     Raises:
-        ConfigError: no sidecar answers there, or one that has no peers.
+        ConfigError: no sidecar answers, or it has no peers.
     """
     where, status, report = asked(host, port, "GET", CLUSTER)
     if "detail" in report:
@@ -40,13 +39,13 @@ def fetch(host: str, port: int) -> Report:
 
 
 def change(screen: Screen, config: Config, action: str, what: str) -> int:
-    """Have the sidecar with this control port change the member list, and print what came of it.
+    """Asks the sidecar to add or remove a member and prints the result.
 
     Returns:
-        ``OK`` if it is changed, else ``WRONG``: it is not, or nobody knows.
+        ``OK`` if the list was changed; ``WRONG`` if it was not or the outcome is unknown.
 
     Raises:
-        ConfigError: no sidecar answers there, or one that has no peers.
+        ConfigError: no sidecar answers, or it has no peers.
     """
     status, said = _ordered(config, action, what)
     if screen.json:
@@ -59,19 +58,19 @@ def change(screen: Screen, config: Config, action: str, what: str) -> int:
 
 
 def force(screen: Screen, config: Config, lost: str, *, sure: bool) -> int:
-    """Have a cluster go on without members that are gone for good, or say what that would give up.
+    """Forces the cluster to continue without permanently lost members, or prints what that would lose.
 
     Args:
-        screen: where to.
-        config: whom to ask.
-        lost: members, with commas between them.
-        sure: do it.
+        screen: the output streams.
+        config: selects the sidecar to contact.
+        lost: the lost members, comma separated.
+        sure: apply the change; otherwise this is a dry run.
 
     Returns:
-        ``OK`` if it is done, else ``WRONG``: it is not, or nobody knows.
+        ``OK`` if the change was applied; ``WRONG`` if it was not or the outcome is unknown.
 
     Raises:
-        ConfigError: no sidecar answers there, or one that has no peers.
+        ConfigError: no sidecar answers, or it has no peers.
     """
     status, said = _ordered(config, "force" if sure else "plan", lost)
     if screen.json:
@@ -99,7 +98,7 @@ def _given_up(said: Report) -> Iterable[str]:
 
 
 def _ordered(config: Config, action: str, what: str) -> tuple[int, Report]:
-    """Give an order for the list as it is seen now: the status, and what was answered."""
+    """Sends an order for the member list's current version and returns the HTTP status and the response."""
     host, port = config.host, config.control_port
     seen = fetch(host, port)
     order = {"action": action, "what": what, "cluster": seen["cluster"], "list": seen["list"]}
@@ -114,15 +113,15 @@ def _done(screen: Screen, said: Report) -> None:
 
 
 def show(screen: Screen, report: Report, *, everything: bool = False) -> int:
-    """Print a report.
+    """Prints a cluster report.
 
     Args:
-        screen: where to.
-        report: as ``fetch`` got it.
-        everything: sessions that have ended or were replaced, too.
+        screen: the output streams.
+        report: the result of ``fetch``.
+        everything: include sessions that have ended or were replaced.
 
     Returns:
-        ``OK`` if all members are reached and the cluster is formed, else ``WRONG``.
+        ``OK`` if the cluster is formed and all members are reachable, else ``WRONG``.
     """
     if screen.json:
         screen.object(report)
@@ -218,7 +217,7 @@ def _owner(each: Report) -> tuple[Row, str]:
 
 
 def _table(screen: Screen, heads: Row, rows: Iterable[tuple[Row, str]]) -> None:
-    """Columns as wide as what stands in them; what sidecars call themselves cannot write to the terminal."""
+    """Prints a table with fitted columns. Cells are escaped, so that names cannot inject terminal codes."""
     lines = [([visible(cell, _WIDEST) for cell in row], colour) for row, colour in rows]
     widths = [max(len(row[at]) for row in [heads, *(row for row, _ in lines)]) for at in range(len(heads))]
     for row, colour in [([*heads], _BOLD), *lines]:

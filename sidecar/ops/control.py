@@ -1,9 +1,7 @@
-"""The control port: is it alive, is it ready, what has it counted, what does it know of its cluster.
+"""The control port: liveness, readiness, metrics, the cluster report and operators' orders.
 
-An ASGI application for operators and orchestrators, on a port of its own so that it is never exposed with the A2A
-port by accident. It is read, but for two pages that take orders (``orders``, ``desk``). This file must not know
-what readiness depends on: it asks ``Health``. The failure it prevents: a supervisor that sends clients to a
-sidecar which cannot serve them, or that cannot say why not.
+This ASGI application has its own port, so that it is never exposed with the A2A port by accident. It is read-only
+except for the two endpoints that accept orders (``orders``, ``desk``).
 """
 
 from __future__ import annotations
@@ -40,33 +38,33 @@ PATHS = ("/healthz", "/readyz", "/metrics", CLUSTER, MEMBERS, TASKS)
 
 
 class Health(Protocol):
-    """What readiness is asked of."""
+    """The source of the ``/readyz`` response."""
 
     def reasons_not_ready(self) -> list[str]:
-        """Sentences that say why no client should be sent here; empty when ready."""
+        """Returns the reasons why clients should not be sent here; empty when the sidecar is ready."""
         ...
 
     def warnings(self) -> list[str]:
-        """Sentences that say what is not as it should be although it serves; mostly empty."""
+        """Returns the problems that do not prevent serving; usually empty."""
         ...
 
 
 class Page(Protocol):
-    """What ``/metrics`` shows."""
+    """The source of the ``/metrics`` response."""
 
     def page(self) -> bytes:
-        """The metrics in Prometheus' text format."""
+        """Returns the metrics in Prometheus' text format."""
         ...
 
 
 def control_app(health: Health, metrics: Page, desk: Desk, cluster: Asked | None = None) -> App:
-    """The ASGI application of the control port.
+    """Returns the ASGI application of the control port.
 
     Args:
-        health: asked at every ``/readyz``; must answer at once.
-        metrics: asked at every ``/metrics``.
-        desk: who carries out what is ordered of tasks.
-        cluster: what is asked at ``/cluster``, and who carries out what is ordered there; None without peers.
+        health: called for every ``/readyz`` request; must not block.
+        metrics: called for every ``/metrics`` request.
+        desk: executes orders about tasks.
+        cluster: serves the cluster report and executes membership orders; None without peers.
     """
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
@@ -88,7 +86,7 @@ def control_app(health: Health, metrics: Page, desk: Desk, cluster: Asked | None
 
 
 def answer(method: str, path: str, health: Health, metrics: Page) -> Answer:
-    """The response to one request; everything but the pages is a problem (RFC 9457)."""
+    """Returns the response to a health or metrics request. Other requests get an RFC 9457 problem."""
     if path not in PATHS:
         return problem(HTTPStatus.NOT_FOUND, f"{path} is not here; the pages are {', '.join(PATHS)}")
     if method not in READING:

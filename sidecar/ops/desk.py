@@ -1,7 +1,6 @@
-"""The page of the control port that takes an operator's word about one task.
+"""The control port's ``/tasks`` endpoint, which accepts an operator's order about one task.
 
-Who may say it is ``orders``' to judge. This file must not know what an order does to a task. The failure it
-prevents: an order that is half understood and carried out all the same.
+``orders.admitted`` authorises the request. A malformed order is rejected as a whole.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ ACTIONS = ("resolve", "retry", "discard", "cancel", "fail", "release", "move", "
 
 
 class Desk(NamedTuple):
-    """Who carries out what is ordered of tasks.
+    """The dependencies of the ``/tasks`` endpoint.
 
     Attributes:
-        carry_out: raises ``OrderRefused``.
-        secret: the cluster's, b"" without one.
+        carry_out: executes an order, or raises ``OrderRefused``.
+        secret: the cluster secret, or b"" if there is none.
     """
 
     carry_out: Callable[[TaskOrder], Awaitable[Mapping[str, Any]]]
@@ -32,7 +31,7 @@ class Desk(NamedTuple):
 
 
 async def ordered(scope: Scope, receive: Receive, desk: Desk) -> Answer:
-    """Carry out an order about a task, if whoever gives it may."""
+    """Authorises, parses and executes an order about a task."""
     body = await admitted(scope, receive, desk.secret)
     if isinstance(body, Answer):
         return body

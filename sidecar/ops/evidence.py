@@ -1,9 +1,7 @@
-"""``dhp-sidecar evidence`` and ``replay``: what happened to one task, for somebody who has to be convinced of it.
+"""The ``dhp-sidecar evidence`` and ``replay`` commands, which give a verifiable record of one task.
 
-Both are made from the journal alone, entry after entry by the rules of ``bridge``, and compared with what the
-store keeps beside it: the same journal gives the same history, receipts and Task, here and anywhere. Nothing runs
-again.
-The failure this prevents: an incident that is argued about with logs.
+Both outputs are derived from the journal alone, by the rules of ``bridge``, and the journal is checked against the
+store's derived rows. The same journal always gives the same history, receipts and Task. Nothing is executed again.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ _TOLD = (Kind.REVIEW, Kind.RESOLVED, Kind.CANCEL)
 
 
 def evidence(shelf: Shelf, screen: Screen, prefix: str) -> int:
-    """One task as one JSON document: who ran it and why, its receipts, its end, and whether its journal holds."""
+    """Prints one task as a JSON document: its owners, receipts, result and the journal's verification."""
     verdict, entries = _checked(shelf, prefix)
     screen.raw.write(write(document(verdict, entries)) + b"\n")
     screen.raw.flush()
@@ -34,7 +32,7 @@ def evidence(shelf: Shelf, screen: Screen, prefix: str) -> int:
 
 
 def replay(shelf: Shelf, screen: Screen, prefix: str) -> int:
-    """Everything that the task's clients were shown, or a worker has recorded, in order, a JSON object a line."""
+    """Prints the events that the task's clients saw, or all of a worker's entries, as JSON Lines."""
     verdict, entries = _checked(shelf, prefix)
     for event in shown(entries):
         screen.raw.write(write(event) + b"\n")
@@ -43,11 +41,11 @@ def replay(shelf: Shelf, screen: Screen, prefix: str) -> int:
 
 
 def document(verdict: Verdict, entries: Sequence[Entry]) -> Json:
-    """What ``evidence`` prints.
+    """Builds the document that ``evidence`` prints.
 
     Args:
-        verdict: of the journal.
-        entries: that journal; those behind the first that does not hold are left out.
+        verdict: the result of verifying the journal.
+        entries: the journal. The first invalid entry and all later ones are ignored.
     """
     sound = entries[: verdict.entries]
     handoff, _ = told(verdict.task, sound)
@@ -71,7 +69,7 @@ def document(verdict: Verdict, entries: Sequence[Entry]) -> Json:
 
 
 def receipts(entries: Sequence[Entry]) -> list[Any]:
-    """What runs and operators have said of effects, as the next run would be handed it."""
+    """Returns the receipts of effects, with operators' resolutions applied, as the next run would get them."""
     found: list[Any] = []
     for entry in entries:
         if entry.kind is Kind.STEP:
@@ -82,7 +80,7 @@ def receipts(entries: Sequence[Entry]) -> list[Any]:
 
 
 def shown(entries: Sequence[Entry]) -> Iterator[Json]:
-    """The events of a journal, each with its position, its fence and its time; of a worker's all that it holds."""
+    """Yields a journal's events with position, fence and time. For a worker's journal, yields every entry."""
     if of_a_worker(entries):
         for entry in entries:
             yield {**_place(entry), "kind": str(entry.kind), "body": _body(entry)}
@@ -91,7 +89,7 @@ def shown(entries: Sequence[Entry]) -> Iterator[Json]:
         if entry.kind is Kind.EVENT or entry.kind in TERMINAL:
             body = _body(entry)
             if body.get("streamed"):
-                continue  # it only closes a series of Messages
+                continue  # this entry only closes a stream of Messages
             said = body.get("event") or ({"error": body.get("error")} if body else {"erased": entry.body is None})
             yield {**_place(entry), **said}
 
@@ -111,7 +109,7 @@ def _checked(shelf: Shelf, prefix: str) -> tuple[Verdict, Sequence[Entry]]:
     verdict = verdict_of(shelf, task)
     try:
         return verdict, shelf.entries(task)
-    except BridgeError:  # the verdict says so
+    except BridgeError:  # the verdict already reports it
         return verdict, ()
 
 

@@ -1,8 +1,6 @@
-"""The reading commands: tasks, show, verify, export. Nothing here writes to a store.
+"""The read-only commands ``tasks``, ``show``, ``verify`` and ``export``.
 
-They work on a ``Shelf`` of journals and write to the streams they are given, so that a test needs neither a
-process nor a terminal. This file must not know SQL. The failure it prevents: an operator who has to open the
-database by hand to learn what happened to one task.
+They read from a ``Shelf`` and write to the given streams, so tests need neither a process nor a terminal.
 """
 
 from __future__ import annotations
@@ -35,58 +33,58 @@ _LISTS = "`dhp-sidecar tasks` lists them"
 
 
 class Shelf(Protocol):
-    """Journals that can be read."""
+    """Read-only access to a set of journals."""
 
     def views(self) -> Iterable[TaskView]:
-        """The rows of all tasks, newest status first."""
+        """Returns the views of all tasks, newest status first."""
         ...
 
     def find(self, prefix: str) -> Sequence[str]:
-        """The ids of all journals that begin so, with or without a row."""
+        """Returns the ids of all journals that start with a prefix, whether or not they have a task view."""
         ...
 
     def view(self, task: str) -> TaskView | None:
-        """The row of one task."""
+        """Returns a task's view, or None."""
         ...
 
     def entries(self, task: str) -> Sequence[Entry]:
-        """The whole journal of one task.
+        """Returns a task's whole journal.
 
         Raises:
-            BrokenChain: a stored row is no entry.
+            BrokenChain: a stored row is not a valid entry.
         """
         ...
 
     def tip(self, task: str) -> Tip | None:
-        """Where the store remembers the journal to end."""
+        """Returns the end of the journal as the store recorded it."""
         ...
 
     def shown_seq(self, task: str) -> int:
-        """The position that the row of one task was made at, 0 where that is not known."""
+        """Returns the journal position of a task's view, or 0 if unknown."""
         ...
 
 
 class NoSuchTask(SidecarError):
-    """No journal, or more than one, begins with what was given."""
+    """A task id prefix matches no journal, or more than one."""
 
     code = "no_such_task"
 
 
 class Unreadable(SidecarError):
-    """The store holds something under this task that is no journal."""
+    """The data stored for a task cannot be read as a journal."""
 
     code = "unreadable_journal"
 
 
 @dataclass(frozen=True, slots=True)
 class Screen:
-    """Where a command writes.
+    """A command's output streams and format.
 
     Attributes:
-        out: for text.
-        raw: for bytes that must stay as they are.
-        colour: the terminal's colours may be used.
-        json: answers are JSON.
+        out: the stream for text.
+        raw: the stream for bytes that must be written unchanged.
+        colour: use terminal colours.
+        json: print JSON instead of text.
     """
 
     out: TextIO
@@ -95,19 +93,19 @@ class Screen:
     json: bool = False
 
     def line(self, text: str = "") -> None:
-        """Write one line of text."""
+        """Writes one line of text."""
         self.out.write(text + "\n")
 
     def object(self, value: object) -> None:
-        """Write one JSON value on a line."""
+        """Writes one JSON value on a line."""
         self.out.write(write(value).decode() + "\n")
 
 
 def resolve(shelf: Shelf, prefix: str) -> str:
-    """The one task id that begins with ``prefix``; a worker's whole handoff id names its task, too.
+    """Returns the one task id that starts with ``prefix``. A worker's full handoff id is accepted too.
 
     Raises:
-        NoSuchTask: none does, or several do.
+        NoSuchTask: the prefix is too short, or matches no task or several.
     """
     found = shelf.find(prefix)
     if not found and prefix.isascii() and prefix.isalnum():
@@ -125,10 +123,10 @@ def resolve(shelf: Shelf, prefix: str) -> str:
 
 
 def tasks(shelf: Shelf, screen: Screen, *, limit: int, state: str = "", idle_before: int | None = None) -> int:
-    """List tasks, newest first; with ``idle_before`` those that have waited for their client since before then.
+    """Lists tasks, newest first. With ``idle_before``, only those waiting for their client since before then.
 
     Raises:
-        ConfigError: ``state`` is none that a handoff or a task can have.
+        ConfigError: ``state`` is neither a handoff state nor a task state.
     """
     handoffs = [str(each) for each in State if each is not State.ABSENT]
     of_tasks = [_short(each) for each in TASK_STATES]
@@ -173,12 +171,12 @@ def tasks(shelf: Shelf, screen: Screen, *, limit: int, state: str = "", idle_bef
 
 
 def _idles(view: TaskView) -> bool:
-    """It waits for its client: to answer, or to authorise what its run needs."""
+    """Returns whether the task waits for its client's input or authorisation."""
     return view.state == State.SUSPENDED or (view.state, view.task_state) == (State.RUNNING, AUTH_REQUIRED)
 
 
 def show(shelf: Shelf, screen: Screen, prefix: str, *, everything: bool = False) -> int:
-    """One journal as a timeline."""
+    """Prints one journal as a timeline."""
     task = resolve(shelf, prefix)
     entries = _read(shelf, task)
     handoff, wrong = told(task, entries)
@@ -215,7 +213,7 @@ def show(shelf: Shelf, screen: Screen, prefix: str, *, everything: bool = False)
 
 
 def export(shelf: Shelf, screen: Screen, prefix: str) -> int:
-    """One journal as JSON Lines: evidence that ``verify --file`` checks anywhere."""
+    """Writes one journal as JSON Lines, which ``verify --file`` can check without the store."""
     task = resolve(shelf, prefix)
     for entry in _read(shelf, task):
         screen.raw.write(to_line(task, entry) + b"\n")
@@ -224,7 +222,7 @@ def export(shelf: Shelf, screen: Screen, prefix: str) -> int:
 
 
 def verify_store(shelf: Shelf, screen: Screen, prefix: str = "") -> int:
-    """Check one journal of a store, or all of them, views included."""
+    """Verifies one journal of a store, or all of them, including their task views."""
     chosen = [resolve(shelf, prefix)] if prefix else shelf.find("")
     if not chosen and not screen.json:
         screen.line("no tasks")
@@ -232,7 +230,7 @@ def verify_store(shelf: Shelf, screen: Screen, prefix: str = "") -> int:
 
 
 def verify_export(screen: Screen, lines: Iterable[bytes]) -> int:
-    """Check every journal of an export file."""
+    """Verifies every journal in an export file."""
     export = read_export(lines)
     wrong = export.wrong or ([] if export.journals else ["the file holds no journal"])
     found = (verify(task, entries) for task, entries in export.journals.items())
@@ -248,8 +246,8 @@ def _read(shelf: Shelf, task: str) -> Sequence[Entry]:
 
 
 def verdict_of(shelf: Shelf, task: str) -> Verdict:
-    """What is found of one journal of a store and of the rows beside it."""
-    # A running task moves on between two reads: row and journal belong together only if the tip stood still.
+    """Verifies one journal of a store against the rows stored with it."""
+    # A running task may advance between reads. The view and the journal match only if the tip did not move.
     entries: Sequence[Entry] = ()
     for _ in range(_MOVED_TRIES):
         tip, view, shown_seq = shelf.tip(task), shelf.view(task), shelf.shown_seq(task)

@@ -1,8 +1,8 @@
-"""Log lines: JSON where a program reads them, coloured text where a person does.
+"""Log formatting: JSON lines for programs, coloured text for terminals.
 
-Lines come from the standard library's loggers; fields come from ``extra=`` and from ``sidecar.about`` (task,
-fence, session). This file must not know what is worth a line. The failures it prevents: a line about a task that
-cannot be found by its id, a credential in a log, and a log line that fails and takes its caller with it.
+Records come from the standard library's loggers. Fields come from ``extra=`` and from ``sidecar.about`` (task,
+fence, session). Anything that looks like a credential is redacted, and a formatting error never reaches the
+caller.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _SECRET_TEXT = (
         r"\1[hidden]",
     ),
 )
-# Most lines hold none of this: one quick look instead of three.
+# Most lines contain no secret, so one cheap search avoids three substitutions.
 _SUSPECT = re.compile(r"bearer|basic|:[^/@\s]*@|key|token|secret|password", re.IGNORECASE)
 _FIRST = ("task", "fence", "session")
 _COLOURS = {"DEBUG": "2", "INFO": "32", "WARNING": "33", "ERROR": "31", "CRITICAL": "1;31"}
@@ -52,16 +52,16 @@ _QUIET = (
 def configure(
     options: LogOptions, stream: TextIO | None = None, *, sidecar: str = "", session: str = ""
 ) -> logging.Handler:
-    """Send every line of the process to one stream in one form; earlier handlers of the root are replaced.
+    """Sends all of the process's logs to one stream in one format, replacing the root logger's handlers.
 
     Args:
-        options: form, least important level, colour.
+        options: the format, minimum level and colour setting.
         stream: standard error by default.
-        sidecar: the sidecar's name, in every line.
-        session: its boot nonce, in every line that does not say another.
+        sidecar: the sidecar's name, added to every JSON line.
+        session: its session id, added to every JSON line that has none.
 
     Returns:
-        The handler, for tests and for a flush at the end.
+        The handler, for tests and for a final flush.
     """
     out = sys.stderr if stream is None else stream
     always = {key: value for key, value in (("session", session), ("sidecar", sidecar)) if value}
@@ -77,8 +77,8 @@ def configure(
     root.setLevel(options.level.upper())
     for each in _QUIET:
         logging.getLogger(each).setLevel(logging.WARNING)
-    os.putenv("GRPC_VERBOSITY", "NONE")  # its C++ side would write lines of another form
-    # Uvicorn's own handlers would write a second form.
+    os.putenv("GRPC_VERBOSITY", "NONE")  # gRPC's C++ core would log in its own format
+    # Uvicorn's handlers would log in their own format.
     for each in ("uvicorn", "uvicorn.error", "uvicorn.access"):
         logging.getLogger(each).handlers.clear()
         logging.getLogger(each).propagate = True
@@ -87,14 +87,14 @@ def configure(
 
 
 class JsonLines(logging.Formatter):
-    """One JSON object a line: at, level, logger, message, the fields, and error where there is one."""
+    """Formats each record as one JSON object: at, level, logger, message, the fields, and any error."""
 
     def __init__(self, always: Mapping[str, Any] | None = None) -> None:
         super().__init__()
         self._always = dict(always or {})
 
     def format(self, record: logging.LogRecord) -> str:
-        """The record as one line of JSON; a field that JSON cannot carry becomes its ``repr``."""
+        """Returns the record as one line of JSON. A value that JSON cannot encode becomes its ``repr``."""
         line: dict[str, Any] = {
             "at": _when(record).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "level": record.levelname.lower(),
@@ -109,14 +109,14 @@ class JsonLines(logging.Formatter):
 
 
 class TextLines(logging.Formatter):
-    """One line for people: time, level, message, then the fields; a traceback below."""
+    """Formats each record as one line of text (time, level, message, fields), followed by any traceback."""
 
     def __init__(self, *, colour: bool) -> None:
         super().__init__()
         self._colour = colour
 
     def format(self, record: logging.LogRecord) -> str:
-        """The record as text."""
+        """Returns the record as text."""
         fields = "  ".join(f"{key}={_short(key, value)}" for key, value in fields_of(record).items())
         level = f"{record.levelname.lower():<7}"
         clock = f"{_when(record).astimezone():%H:%M:%S.%f}"[:-3]
@@ -130,7 +130,7 @@ class TextLines(logging.Formatter):
 
 
 def fields_of(record: logging.LogRecord) -> dict[str, Any]:
-    """The fields of a line: context first, the call's own over it, task, fence and session leading."""
+    """Returns a record's redacted fields, task, fence and session first. ``extra=`` overrides the context."""
     found = dict(subject())
     found.update((key, value) for key, value in vars(record).items() if key not in _STANDARD)
     leading = {key: found.pop(key) for key in _FIRST if key in found}
@@ -138,7 +138,7 @@ def fields_of(record: logging.LogRecord) -> dict[str, Any]:
 
 
 def hide(text: str) -> str:
-    """The text without what looks like a credential."""
+    """Returns the text with anything that looks like a credential redacted."""
     if _SUSPECT.search(text) is None:
         return text
     for pattern, instead in _SECRET_TEXT:
@@ -161,7 +161,7 @@ def _hidden(key: str, value: Any) -> Any:
 def _message(record: logging.LogRecord) -> str:
     try:
         return record.getMessage()
-    except Exception as error:  # noqa: BLE001 - a wrong format string must not stop the work that it tells of
+    except Exception as error:  # noqa: BLE001 - a bad format string must not break the caller
         return f"{record.msg!r} (cannot be formatted: {error})"
 
 
@@ -175,7 +175,7 @@ def _dumped(line: dict[str, Any]) -> bytes:
 
 
 def _escaped(text: str) -> str:
-    # An agent's text may hold control characters: it must not write lines of its own into the log.
+    # Escape control characters, so that an agent's text cannot forge log lines.
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 

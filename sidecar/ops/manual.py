@@ -1,6 +1,6 @@
-"""What ``--help`` says of commands that need more words than a line. Text only: help needs no library.
+"""The long ``--help`` texts of the operator commands.
 
-The failure it prevents: a column of a table that nobody can look up.
+The module holds only text, so that printing help loads no library.
 """
 
 from __future__ import annotations

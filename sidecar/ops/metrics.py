@@ -1,8 +1,8 @@
-"""Metrics: the names that the rest of the sidecar counts and times under, as Prometheus shows them.
+"""The sidecar's metrics and their Prometheus export.
 
-Every name stands in ``METRICS``; the rest of the sidecar knows only the ``Observer`` protocol. Names follow the
-Prometheus conventions (``dhp_sidecar_``, base units, ``_total``). The failure it prevents: a dashboard that shows
-nothing because one call was misspelt: tests build the observer strict, so that an unknown name fails there.
+``COUNTERS`` and ``TIMES`` declare every name; other modules use only the ``Observer`` protocol. Names follow the
+Prometheus conventions (``dhp_sidecar_`` prefix, base units, ``_total``). Tests use strict mode, in which an
+undeclared name raises an error.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ _BUCKETS_S = (
     0.0005, 0.001, 0.0015, 0.002, 0.0025, 0.003, 0.004, 0.005, 0.0075, 0.01, 0.025, 0.05,
     0.06, 0.07, 0.08, 0.09, 0.1, 0.125, 0.15, 0.2, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60,
 )  # fmt: skip
-"""Narrow where commits lie, within a region and between regions: a quantile is only as exact as its bucket."""
+"""The buckets are dense around commit latencies within and between regions, to keep those quantiles accurate."""
 log = logging.getLogger(__name__)
 
 
 class Metric(NamedTuple):
-    """One name.
+    """The declaration of one metric.
 
     Attributes:
-        name: as ``Observer.count`` and ``Observer.observe`` get it; ``front.requests`` is shown as
+        name: the name passed to ``Observer.count`` or ``Observer.observe``. ``front.requests`` is exported as
             ``dhp_sidecar_front_requests_total``.
-        text: what it counts or times.
-        labels: names of its labels; each must have few values (never a task id).
+        text: the help text.
+        labels: the label names. Each label must have few values (never a task id).
     """
 
     name: str
@@ -101,23 +101,23 @@ TIMES: tuple[Metric, ...] = (
 
 
 def shown(name: str) -> str:
-    """A name as Prometheus allows it."""
+    """Returns a name in the form that Prometheus allows."""
     return name.replace(".", "_")
 
 
 class Metrics:
-    """An ``Observer`` that keeps everything in a registry of its own.
+    """An ``Observer`` with its own Prometheus registry.
 
     Args:
         strict: raise on an unknown name or label instead of logging it once.
     """
 
     def __init__(self, *, strict: bool = False) -> None:
-        disable_created_metrics()  # type: ignore[no-untyped-call] # a second sample for each, that nobody reads
+        disable_created_metrics()  # type: ignore[no-untyped-call] # omit the unused _created samples
         self.registry = CollectorRegistry()
         self._strict = strict
         self._told: set[str] = set()
-        self._seen: dict[tuple[object, ...], Counter] = {}  # looking a child up costs more than counting
+        self._seen: dict[tuple[object, ...], Counter] = {}  # a label lookup costs more than the increment
         self._counters = {
             name: Counter(f"{PREFIX}{shown(name)}_total", text, labels, registry=self.registry)
             for name, text, labels in COUNTERS
@@ -132,7 +132,7 @@ class Metrics:
         built.labels(sidecar.__version__).set(1)
 
     def count(self, name: str, value: int = 1, **labels: str) -> None:
-        """Add to a counter."""
+        """Adds to a counter."""
         try:
             key = (name, *labels.items())
             counter = self._seen.get(key)
@@ -144,7 +144,7 @@ class Metrics:
             self._unknown(name, error)
 
     def observe(self, name: str, seconds: float, **labels: str) -> None:
-        """Add a duration to a histogram."""
+        """Adds a duration to a histogram."""
         try:
             histogram = self._times[name]
             (histogram.labels(**labels) if labels else histogram).observe(seconds)
@@ -152,15 +152,15 @@ class Metrics:
             self._unknown(name, error)
 
     def watch(self, name: str, text: str, value: Callable[[], float]) -> None:
-        """Show a gauge that is asked for at every scrape, as ``dhp_sidecar_<name>``."""
+        """Registers the gauge ``dhp_sidecar_<name>``, whose value is computed at every scrape."""
         Gauge(f"{PREFIX}{name}", text, registry=self.registry).set_function(value)
 
     def page(self) -> bytes:
-        """Everything in the text format that ``CONTENT_TYPE`` names."""
+        """Returns all metrics in the text format that ``CONTENT_TYPE`` names."""
         return generate_latest(self.registry)
 
     def value(self, sample: str, **labels: str) -> float:
-        """One sample by its full name, 0 where it was never touched: for tests and the demo."""
+        """Returns one sample by its full name, or 0 if it has none yet. For tests and the demo."""
         return self.registry.get_sample_value(sample, labels) or 0.0
 
     def _unknown(self, name: str, error: Exception) -> None:

@@ -1,11 +1,10 @@
-"""An operator's word that changes something, at the control port; here that about the member list.
+"""Authorisation of operators' orders at the control port, and the endpoint that changes the member list.
 
-Who may say it: somebody on this host (the connection comes from loopback, and no web page sends it), and where the
-cluster has a secret, somebody who knows that. The order names the cluster and the version of the list that it was
-given for, so it is carried out once: sent again, it finds another version. Everything but done is a problem
-(RFC 9457) with a stable ``code``, and with the word whether anything was changed.
+An order must come from loopback and not from a web page. If the cluster has a secret, the order must also carry an
+HMAC made with it. A membership order names the cluster and the version of the member list, so a replayed order is
+refused.
 
-The failure it prevents: a cluster that is changed by whoever can reach a port for health checks.
+Every failure is an RFC 9457 problem with a stable ``code``; its ``changed`` field says whether anything changed.
 """
 
 from __future__ import annotations
@@ -45,12 +44,12 @@ _STATUS = {
 
 
 class Asked(NamedTuple):
-    """What may be asked of a cluster.
+    """The dependencies of the cluster endpoints.
 
     Attributes:
-        report: what is known of it.
-        change: carries out an order; raises ``MembersUnchanged``.
-        secret: the cluster's, b"" without one.
+        report: returns this sidecar's view of the cluster.
+        change: executes an order, or raises ``MembersUnchanged``.
+        secret: the cluster secret, or b"" if there is none.
     """
 
     report: Callable[[], Awaitable[Mapping[str, Any]]]
@@ -67,18 +66,18 @@ class Answer(NamedTuple):
 
 
 def proof(secret: bytes, path: str, body: bytes) -> str:
-    """What shows that whoever gives an order knows the cluster's secret."""
+    """Returns the HMAC that proves that an order's sender knows the cluster secret."""
     return hmac.digest(secret, b"dhp-sidecar POST " + path.encode() + b"\0" + body, sha256).hex()
 
 
 def problem(status: HTTPStatus, detail: str, code: str = "", **fields: Any) -> Answer:
-    """A response that says what is wrong (RFC 9457)."""
+    """Returns an RFC 9457 problem response."""
     body = {"type": "about:blank", "title": status.phrase, "status": status.value, "detail": detail, **fields}
     return Answer(status.value, PROBLEM, orjson.dumps(body | ({"code": code} if code else {})))
 
 
 async def ordered(scope: Scope, receive: Receive, asked: Asked | None) -> Answer:
-    """Carry out an order about the member list, if whoever gives it may."""
+    """Authorises, parses and executes an order about the member list."""
     if asked is None:
         return problem(HTTPStatus.NOT_FOUND, NO_PEERS, "no_peers")
     body = await admitted(scope, receive, asked.secret)
@@ -92,7 +91,7 @@ async def ordered(scope: Scope, receive: Receive, asked: Asked | None) -> Answer
 
 
 async def admitted(scope: Scope, receive: Receive, secret: bytes) -> bytes | Answer:
-    """The body of an order, or why whoever gives it may not."""
+    """Returns the body of an authorised order, or the error response for any other request."""
     path = scope["path"]
     if scope["method"] != "POST":
         return problem(HTTPStatus.METHOD_NOT_ALLOWED, f"{path} takes orders (POST)")
@@ -109,7 +108,7 @@ async def admitted(scope: Scope, receive: Receive, secret: bytes) -> bytes | Ans
 
 
 async def answered(work: Awaitable[Mapping[str, Any]]) -> Answer:
-    """What came of an order: done, refused with nothing changed, or a fault after which nobody knows."""
+    """Awaits an order and returns its response: success, a refusal that changed nothing, or an unknown outcome."""
     try:
         return Answer(200, JSON, orjson.dumps(await work))
     except OrderRefused as why:
@@ -130,7 +129,7 @@ def _stranger(scope: Scope, headers: Mapping[str, str]) -> Answer | None:
 
 
 def _named(headers: Mapping[str, str]) -> str:
-    """The host that a request was sent to, as its sender calls it; "" where that is none."""
+    """Returns the host name in the request's Host header, or "" if it is missing or invalid."""
     try:
         return urlsplit(f"//{headers.get('host', '')}").hostname or ""
     except ValueError:
@@ -150,7 +149,7 @@ async def _body(receive: Receive) -> bytes | None:
 
 
 def said_in(body: bytes) -> dict[str, Any]:
-    """The object that an order is; {}, which is none, where it is something else."""
+    """Parses a request body as a JSON object. Returns {} for anything else."""
     try:
         said = orjson.loads(body)
     except orjson.JSONDecodeError:

@@ -1,11 +1,9 @@
-"""Asks a process's control port how it is, and says it as an exit status: the health check of a container.
+"""A container health check that queries the control port and reports the result as its exit status.
 
-An image has no curl; it has Python. This file must not import anything beyond the standard library: a check that
-runs every few seconds has to cost little. The failure it prevents: a health check that is true because a port is
-open, while the process behind it answers nothing.
+The image has Python but no curl. The check runs every few seconds, so it imports only the standard library.
 
-    python -m sidecar.ops.probe                                     alive: /healthz of the default control port
-    python -m sidecar.ops.probe http://127.0.0.1:8472/readyz        ready, or why not
+    python -m sidecar.ops.probe                                     liveness: /healthz of the default control port
+    python -m sidecar.ops.probe http://127.0.0.1:8472/readyz        readiness, with the reasons if not ready
 """
 
 from __future__ import annotations
@@ -21,11 +19,11 @@ _SHOWN_BYTES = 400
 
 
 def ask(url: str, timeout_s: float = TIMEOUT_S) -> tuple[bool, str]:
-    """Whether a GET is answered with 200, and what the answer says.
+    """Sends a GET and returns whether the status was 200, and a summary of the response or error.
 
     Args:
         url: http only, without credentials or query.
-        timeout_s: for the connection, and for each read.
+        timeout_s: the timeout for connecting and for each read.
     """
     parts = urlsplit(url)
     connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=timeout_s)
@@ -41,7 +39,7 @@ def ask(url: str, timeout_s: float = TIMEOUT_S) -> tuple[bool, str]:
 
 
 def main(argv: Sequence[str]) -> int:
-    """Ask once; 0 if all is well. What was said goes to standard output, where container engines keep it."""
+    """Probes once and returns 0 if healthy. Prints the response to standard output for the container engine."""
     well, said = ask(argv[0] if argv else URL)
     sys.stdout.write(f"{said}\n")
     return 0 if well else 1

@@ -1,8 +1,4 @@
-"""Which reading command does what: from what was typed to a function, and the store opened for it.
-
-This file must not print anything. The failure it prevents: a command that needs the store for a file that stands
-alone.
-"""
+"""Dispatch of the read-only commands. The store is opened only if the command needs it."""
 
 from __future__ import annotations
 
@@ -24,7 +20,7 @@ _ABOUT_ONE = {"export": inspect.export, "evidence": evidence, "replay": replay}
 
 
 def read(screen: Screen, config: Config, given: argparse.Namespace) -> int:
-    """Carry out one of the commands that only read; its exit status."""
+    """Runs a read-only command and returns its exit status."""
     if given.command == "verify" and given.file:
         if given.task:
             raise ConfigError("verify takes a TASK or --file, not both")

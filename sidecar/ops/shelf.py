@@ -1,7 +1,6 @@
-"""A store as a ``Shelf``: its journals, opened for reading only, for commands that are not servers.
+"""A ``Shelf`` backed by a store: blocking wrappers around its asynchronous reads, for the command line.
 
-Blocking calls over the store's asynchronous reads. The failure it prevents: a command that looks at a store
-creating, migrating or locking it.
+The store is opened read-only, so a command never creates, migrates or locks it.
 """
 
 from __future__ import annotations
@@ -24,18 +23,18 @@ _PAGE = 1000
 
 
 class StoreShelf:
-    """Journals of one store.
+    """The journals of one store.
 
     Args:
-        reads: the store's reads.
-        runner: where its coroutines run.
+        reads: the store's readers.
+        runner: runs their coroutines.
     """
 
     def __init__(self, reads: Reads, runner: asyncio.Runner) -> None:
         self._reads, self._runner = reads, runner
 
     def views(self) -> Iterator[TaskView]:
-        """Everybody's: those that no client has seen an event of, or ever will, then listed ones, newest first."""
+        """Yields all callers' task views: first those on no client's list, then the listed ones, newest first."""
         for row in self._runner.run(self._reads.open_handoffs()):
             view = self._runner.run(self._reads.view(row.task))
             if view is not None and not view.listed:
@@ -54,7 +53,7 @@ class StoreShelf:
             query = ListQuery(page_size=100, page_after=after) if after is not None else None
 
     def find(self, prefix: str) -> Sequence[str]:
-        """Ids that begin so, in their order."""
+        """Returns the task ids that start with a prefix, sorted."""
         found: list[str] = []
         if not prefix.isascii() or not prefix.isprintable():
             return found
@@ -68,37 +67,37 @@ class StoreShelf:
             after = page[-1]
 
     def told(self) -> Iterator[str]:
-        """The ids of all tasks that somebody is, or was, told of by push."""
+        """Yields the ids of all tasks that have or had a push notification receiver."""
         after = ""
         while page := self._runner.run(self._reads.task_ids(after, _PAGE, told=True)):
             yield from page
             after = page[-1]
 
     def view(self, task: str) -> TaskView | None:
-        """The row of one task."""
+        """Returns a task's view, or None."""
         return self._runner.run(self._reads.view(task))
 
     def tip(self, task: str) -> Tip | None:
-        """Where the store remembers what is committed of the journal to end."""
+        """Returns the end of the journal's committed part as the store recorded it."""
         row = self._runner.run(self._reads.handoff_row(task))
         if row is None or row.voter.committed >= row.voter.tip.seq:
             return None if row is None else row.voter.tip
         committed = row.voter.committed
         last = self._runner.run(self._reads.entries(task, committed - 1, 1)) if committed else []
-        if row.voter.purged:  # its content was erased before this copy heard that its last entry counts
+        if row.voter.purged:  # erased before this replica learned that its last entry was committed
             last = list(self._runner.run(left(self._reads, task)))[-1:]
         return tip_of(task, last) if last or not committed else Tip(NO_FENCE, committed, "")
 
     def shown_seq(self, task: str) -> int:
-        """The position that the row of one task was made at, 0 where that is not known."""
+        """Returns the journal position of a task's view, or 0 if unknown."""
         row = self._runner.run(self._reads.handoff_row(task))
         return row.shown_seq if row is not None else 0
 
     def entries(self, task: str) -> Sequence[Entry]:
-        """The whole committed journal of one task; of an erased one what is left.
+        """Returns a task's whole committed journal, or the remaining entries if it was erased.
 
         Raises:
-            BrokenChain: a stored row is no entry.
+            BrokenChain: a stored row is not a valid entry.
         """
         entries: list[Entry] = []
         while True:
@@ -114,10 +113,10 @@ class StoreShelf:
 
 @contextmanager
 def open_shelf(path: Path) -> Iterator[StoreShelf]:
-    """A store's journals, for the duration of the block.
+    """Opens a store read-only for the duration of the block.
 
     Raises:
-        StoreError: there is no store, or it cannot be read.
+        StoreError: the store does not exist or cannot be read.
     """
     with asyncio.Runner() as runner:
         reads = open_readonly(path)

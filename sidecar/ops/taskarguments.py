@@ -1,7 +1,4 @@
-"""What the commands about one task may be told: ``review``, ``dlq``, ``cancel``, ``fail``, ``move``, ``erase`` ….
-
-This file must not carry anything out. The failure it prevents: two commands that name the same task in two ways.
-"""
+"""The argument parsers of the task commands: review, dlq, cancel, fail, release, move and erase."""
 
 from __future__ import annotations
 
@@ -21,13 +18,13 @@ COMMANDS = ("review", "dlq", "cancel", "fail", "release", "move", "erase")
 def add_orders(
     commands: Actions, options: Sequence[Option], reading: Sequence[str], asking: Mapping[str, str]
 ) -> None:
-    """Add the commands.
+    """Adds the task commands.
 
     Args:
-        commands: where to.
-        options: of the sidecar.
-        reading: names of those that say which store is read.
-        asking: what those that say whom to ask are for, by name.
+        commands: the subparsers to add them to.
+        options: the sidecar's options.
+        reading: the names of the options that select the store.
+        asking: help texts, by name, for the options that select the sidecar to contact.
     """
     store = [row for row in options if row.name in reading]
     whom = [replace(row, text=asking[row.name]) for row in options if row.name in asking and row not in store]

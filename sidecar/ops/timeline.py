@@ -1,7 +1,6 @@
-"""A journal as a person reads it: one line an entry, newest last, runs of output folded into one line.
+"""Rendering of a journal as a timeline: one line per entry, with consecutive events folded into one line.
 
-Pure text from entries; this file must not know where they come from. What an agent or a client wrote is escaped:
-the failure it prevents is a terminal that a task's text takes over.
+Text from agents and clients is escaped, so that it cannot inject terminal control codes.
 """
 
 from __future__ import annotations
@@ -43,18 +42,18 @@ _COLOURS: dict[Kind, str] = {
 
 
 def paint(text: str, colour: str, *, on: bool) -> str:
-    """The text in a colour of the terminal, or as it is."""
+    """Returns the text in a terminal colour if ``on``, otherwise unchanged."""
     return f"\x1b[{colour}m{text}\x1b[0m" if on and colour else text
 
 
 def visible(text: str, longest: int = _TEXT_MAX) -> str:
-    """One line of printable text, cut where it is long."""
+    """Returns the text with unprintable characters escaped, truncated to ``longest`` characters."""
     clean = "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
     return clean if len(clean) <= longest else clean[: longest - 1] + "…"
 
 
 def clock(at_ms: int) -> str:
-    """A moment in UTC, to the millisecond."""
+    """Formats a timestamp as a UTC time of day, to the millisecond."""
     try:
         return f"{datetime.fromtimestamp(at_ms / 1000, UTC):%H:%M:%S.%f}"[:-3]
     except (ValueError, OverflowError, OSError):
@@ -62,7 +61,7 @@ def clock(at_ms: int) -> str:
 
 
 def day(at_ms: int) -> str:
-    """A moment in UTC, to the second, with its date."""
+    """Formats a timestamp as a UTC date and time, to the second."""
     try:
         return f"{datetime.fromtimestamp(at_ms / 1000, UTC):%Y-%m-%d %H:%M:%SZ}"
     except (ValueError, OverflowError, OSError):
@@ -70,12 +69,12 @@ def day(at_ms: int) -> str:
 
 
 def timeline(entries: Sequence[Entry], *, colour: bool = False, everything: bool = False) -> Iterator[str]:
-    """The lines of a journal.
+    """Yields the timeline of a journal, line by line.
 
     Args:
-        entries: in order.
-        colour: use the terminal's colours.
-        everything: one line for every entry; otherwise four or more outputs in a row share one.
+        entries: the journal, in order.
+        colour: use terminal colours.
+        everything: give every entry a line. Otherwise four or more consecutive events share one.
     """
     runs, warnings = _runs(entries), _warnings(entries)
     for group in _groups(entries, everything=everything):
@@ -95,7 +94,7 @@ def timeline(entries: Sequence[Entry], *, colour: bool = False, everything: bool
 
 
 def rows(entries: Sequence[Entry]) -> list[Body]:
-    """All entries as objects for ``show --json``."""
+    """Returns all entries as objects for ``show --json``."""
     runs = _runs(entries)
     warnings = {seq: {"warning": text} for seq, text in _warnings(entries).items()}
     return [row(entry, runs.get(entry.seq, 0)) | warnings.get(entry.seq, {}) for entry in entries]
@@ -122,7 +121,7 @@ def _warnings(entries: Iterable[Entry]) -> dict[int, str]:
 
 
 def _runs(entries: Iterable[Entry]) -> dict[int, int]:
-    """By position of each ``claimed`` and ``bound``: how many runs the agents had been asked to begin."""
+    """Returns the number of runs requested so far at each ``claimed`` and ``bound`` entry, by position."""
     runs, found = 0, {}
     for entry in entries:
         if entry.kind in (Kind.BOUND, Kind.ORPHANED) and entry.body is not None:
@@ -134,11 +133,11 @@ def _runs(entries: Iterable[Entry]) -> dict[int, int]:
 
 
 def describe(entry: Entry, runs: int = 0) -> str:
-    """What one entry says, in a few words.
+    """Returns a short description of one entry.
 
     Args:
-        entry: of a journal.
-        runs: how many runs the agents had been asked to begin, this entry included; 0 where that is not known.
+        entry: a journal entry.
+        runs: the number of runs requested up to and including this entry; 0 if unknown.
     """
     if entry.body is None:
         return "(its content was dropped)"
@@ -152,7 +151,7 @@ def describe(entry: Entry, runs: int = 0) -> str:
 
 
 def row(entry: Entry, runs: int = 0) -> Body:
-    """One entry as an object for ``show --json``."""
+    """Returns one entry as an object for ``show --json``."""
     return {
         "seq": entry.seq,
         "at": day(entry.at)[:-1].replace(" ", "T") + f".{entry.at % 1000:03d}Z",

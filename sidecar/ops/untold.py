@@ -1,8 +1,7 @@
-"""``dhp-sidecar tasks --untold``: who should have been told of a task's events by push, and was not.
+"""The ``dhp-sidecar tasks --untold`` command, which lists undelivered push notifications.
 
-A receiver that takes nothing holds nobody up, and in the end it is given up; so nothing else would lead an
-operator to it. Of its failures only the last reason is kept, in the task's journal. The failure this prevents:
-ends of tasks that were told to nobody, and that somebody asks for weeks later.
+A failing webhook blocks nothing and is eventually abandoned, so an operator would not otherwise notice it. The
+task's journal keeps only the last failure reason.
 """
 
 from __future__ import annotations
@@ -19,23 +18,23 @@ from sidecar.ops.timeline import paint, visible
 
 
 class Shelf(Protocol):
-    """Journals, and which of them name a receiver."""
+    """Read-only access to the journals of tasks with push notification receivers."""
 
     def told(self) -> Iterable[str]:
-        """The ids of all tasks that somebody is, or was, told of by push."""
+        """Returns the ids of all tasks that have or had a push notification receiver."""
         ...
 
     def entries(self, task: str) -> Sequence[Entry]:
-        """The whole journal of one task.
+        """Returns a task's whole journal.
 
         Raises:
-            BrokenChain: a stored row is no entry.
+            BrokenChain: a stored row is not a valid entry.
         """
         ...
 
 
 def untold(shelf: Shelf, screen: Screen) -> int:
-    """List every receiver that is owed an event, and why it has not got it."""
+    """Lists every receiver that has undelivered events, with the reason."""
     found = 0
     for task in shelf.told():
         try:

@@ -1,9 +1,8 @@
-"""Verify: walk a journal from its first entry, and compare what it says with what is stored beside it.
+"""Verification of a journal and of the rows derived from it.
 
-The chain, every transition, the ids of its envelope, every body and the Task that folds from them are checked by
-the rules of ``bridge``; then the row that reads use and the finished Task are made again and compared. Read-only;
-works on an export alone. The failure it prevents: a view that has drifted from its journal, or a changed byte of
-history, staying unnoticed until someone needs the truth.
+The hash chain, every transition, the envelope's ids, every body and the resulting Task are checked by the rules of
+``bridge``. The task view and the final Task are then rebuilt and compared with the stored ones. Verification is
+read-only and also works on an export, without a store.
 """
 
 from __future__ import annotations
@@ -30,15 +29,15 @@ from sidecar.runtime.views import row_of
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What was found of one journal.
+    """The result of verifying one journal.
 
     Attributes:
         task: the task id.
-        entries: how many entries hold, from the first.
-        state: the handoff's state after them.
-        tip: where they end; its hash is what two copies of a journal are compared by.
-        wrong: what does not hold, in words; empty when everything does.
-        note: what could not be checked, or what no check can find, if anything.
+        entries: the number of valid entries, counted from the first.
+        state: the handoff's state after those entries.
+        tip: the end of those entries. Two copies of a journal are compared by its hash.
+        wrong: descriptions of the problems found; empty if the journal is valid.
+        note: a caveat about anything that could not be checked.
     """
 
     task: str
@@ -49,7 +48,7 @@ class Verdict:
     note: str = ""
 
     def as_json(self) -> dict[str, Any]:
-        """For ``verify --json``."""
+        """Returns the verdict as an object for ``verify --json``."""
         return {
             "task": self.task,
             "ok": not self.wrong,
@@ -64,13 +63,13 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What a store keeps beside a journal.
+    """The data that a store keeps alongside a journal.
 
     Attributes:
-        view: the row that reads use.
-        tip: where the journal ends. Without it nobody would miss entries cut off at the end.
-        shown_seq: position that the row was made at. An only voter writes it with the entries; to one of several
-            it may come later, or never.
+        view: the task view.
+        tip: the recorded end of the journal, which reveals missing trailing entries.
+        shown_seq: the journal position of the task view. A single voter writes the view with the entries; a voter
+            in a cluster may receive it later, or never.
     """
 
     view: TaskView | None
@@ -80,11 +79,11 @@ class Stored:
 
 @dataclass(slots=True)
 class Export:
-    """What the lines of an export hold.
+    """The parsed content of an export file.
 
     Attributes:
-        journals: entries by task id, in the order of the lines.
-        wrong: lines that are no entries.
+        journals: the entries by task id, in file order.
+        wrong: one message for each line that is not a valid entry.
     """
 
     journals: dict[str, list[Entry]] = field(default_factory=dict)
@@ -92,7 +91,7 @@ class Export:
 
 
 def read_export(lines: Iterable[bytes]) -> Export:
-    """The journals in an export file; lines that cannot be read are reported, not skipped."""
+    """Parses an export file. Unreadable lines are reported, not skipped."""
     export = Export()
     for number, line in enumerate(lines, 1):
         if not line.strip():
@@ -107,13 +106,13 @@ def read_export(lines: Iterable[bytes]) -> Export:
 
 
 def verify(task: str, entries: Sequence[Entry], stored: Stored | None = None, *, unreadable: str = "") -> Verdict:
-    """Check one journal.
+    """Verifies one journal.
 
     Args:
-        task: the task id that the journal is kept under.
+        task: the task id that the journal is stored under.
         entries: the whole journal, in order.
-        stored: what is kept beside it; None for an export, which carries nothing else.
-        unreadable: why the entries could not be read, if so.
+        stored: the data stored alongside it; None for an export.
+        unreadable: the error message, if the entries could not be read.
     """
     if not unreadable and erased(entries):
         return _erased(task, entries, stored)
@@ -122,7 +121,7 @@ def verify(task: str, entries: Sequence[Entry], stored: Stored | None = None, *,
 
 
 def told(task: str, entries: Sequence[Entry]) -> tuple[Handoff, str]:
-    """The handoff as far as its journal holds, and what does not; of an erased one what is left of it."""
+    """Folds a journal, erased or not, up to its first invalid entry. Returns the handoff and the error, or ""."""
     handoff = Handoff.absent(task)
     try:
         if erased(entries):
@@ -147,7 +146,7 @@ def _erased(task: str, entries: Sequence[Entry], stored: Stored | None) -> Verdi
 
 
 def _given_up(entries: Sequence[Entry]) -> str:
-    """Behind which entry a chain that holds may lack some that were shown: a majority of its voters was lost."""
+    """Returns a warning if a forced voter change may have lost committed entries, otherwise ""."""
     for entry in entries:
         if entry.kind is Kind.VOTERS and (body := parse_stored(entry.body or b"{}")).get("forced"):
             who = visible(str(body["forced"]))
@@ -168,7 +167,7 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
             return _found(handoff, "the journal is empty")
         if handoff.cut and handoff.step is None:
             return _found(handoff, f"entry {handoff.cut}: the newest checkpoint has no content")
-        if task == MEMBERS:  # a journal of the hosts, and nobody's message
+        if task == MEMBERS:  # the member list's journal has no client message or Task
             return _found(handoff, *(_cut_off(handoff, stored) if stored is not None else ()))
         _check_contents(handoff, entries)
         fold = refold(entries)
@@ -190,7 +189,7 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
 def _check_contents(handoff: Handoff, entries: Sequence[Entry]) -> None:
     verify_envelope(handoff.dispatched)
     if of_a_worker(entries):
-        Work.fold(handoff.task_id, entries)  # what a claim would refuse
+        Work.fold(handoff.task_id, entries)  # raises for a journal that a worker would refuse to claim
 
 
 def _found(handoff: Handoff, *wrong: str) -> Verdict:

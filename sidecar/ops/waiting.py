@@ -1,9 +1,8 @@
-"""``dhp-sidecar review`` and ``dlq``: tasks that wait for a person, and what one may order of any task.
+"""The ``dhp-sidecar review``, ``dlq`` and ``purge`` commands, and the orders about a single task.
 
-Lists are read from the store. Orders are given to a running sidecar, which has the task's owner follow them; those
-about a worker's handoff, which no sidecar has, are carried out at once. This file must not write to a store. The
-failure it prevents: a task that is set aside for somebody who never learns of it, or learns of it and finds
-nothing that could be done.
+Lists are read from the store. An order goes to a running sidecar, which forwards it to the task's owner. No
+sidecar owns a worker's handoff, so orders about those are executed directly by a function that the caller
+supplies.
 """
 
 from __future__ import annotations
@@ -45,13 +44,13 @@ _GREEN, _RED = "32", "31"
 
 
 def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct: Direct) -> int:
-    """One of the commands of ``taskarguments``.
+    """Runs one of the commands defined in ``taskarguments`` and returns its exit status.
 
     Args:
-        screen: where to write.
-        config: which store, and whom to ask.
-        given: what was typed.
-        direct: carries out what is ordered of a worker's handoff, which no sidecar has.
+        screen: the output streams.
+        config: selects the store and the sidecar to contact.
+        given: the parsed command line.
+        direct: executes an order about a worker's handoff.
     """
     action = getattr(given, "action", given.command)
     with open_shelf(config.store_path) as shelf:
@@ -82,16 +81,17 @@ def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct:
 
 
 def purge(screen: Screen, config: Config, days: float, delete: Callable[[int], tuple[int, int]]) -> int:
-    """Have workers' handoffs deleted that ended so long ago.
+    """Deletes the worker handoffs that ended more than ``days`` ago and prints the counts.
 
     Args:
-        screen: where to write.
-        config: which store.
-        days: how long they are kept.
-        delete: those that ended before a moment; how many are gone, and how many dead letters are not.
+        screen: the output streams.
+        config: selects the store.
+        days: the retention period.
+        delete: deletes the handoffs that ended before a time (ms). Returns the number deleted and the number of
+            dead letters kept.
     """
     with open_shelf(config.store_path):
-        pass  # one that is not there is not made
+        pass  # fail if the store does not exist, instead of creating it
     gone, waiting = delete(int((time.time() - days * _DAY_S) * 1000))
     if screen.json:
         screen.object({"purged": gone, "waiting": waiting})
@@ -103,23 +103,23 @@ def purge(screen: Screen, config: Config, days: float, delete: Callable[[int], t
 
 
 def reviews(shelf: Shelf, screen: Screen) -> int:
-    """List the tasks that are in review and what is in question, and workers' open ones that do not verify."""
+    """Lists the tasks in review with their open questions, and open worker handoffs that fail verification."""
     return _list(shelf, screen, {State.REVIEW}, _in_review, "no task waits for a review")
 
 
 def letters(shelf: Shelf, screen: Screen) -> int:
-    """List the tasks that were given up, until somebody has retried or discarded them."""
+    """Lists the dead letters that have been neither retried nor discarded."""
     return _list(shelf, screen, {State.FAILED, State.EXPIRED}, _dead_letter, "no dead letter waits for anybody")
 
 
 def order(screen: Screen, config: Config, action: str, task: str, said: Mapping[str, Any]) -> int:
-    """Have a running sidecar do something about a task, and print what came of it.
+    """Sends an order about a task to a running sidecar and prints the result.
 
     Returns:
-        ``OK`` if it is done, else ``WRONG``: it is not, or nobody knows.
+        ``OK`` if the order was executed; ``WRONG`` if it was not or the outcome is unknown.
 
     Raises:
-        ConfigError: no sidecar answers there.
+        ConfigError: no sidecar answers at the control port.
     """
     status, answer = ordered(config, TASKS, {"action": action, "task": task, **said})
     return _answer(screen, task, status, answer)
@@ -134,7 +134,7 @@ def _directly(screen: Screen, given: TaskOrder, direct: Direct) -> int:
 
 
 def _of_erased(given: TaskOrder) -> Json:
-    """What is done about a worker's handoff that has no content any more."""
+    """Handles an order about an erased worker handoff: ``erase`` succeeds, and every other order is refused."""
     if given.action != "erase":
         text = f"task {given.task}: it is over, and its content was erased"
         raise OrderRefused("ended", text, "dhp-sidecar show tells what is left")
@@ -156,14 +156,14 @@ def _answer(screen: Screen, task: str, status: int, answer: Json) -> int:
 
 
 def results(given: Sequence[str], asked: Iterable[str]) -> Json:
-    """What was said of effects that have happened: ``STEP`` or ``STEP=JSON`` to a result by step.
+    """Parses ``--done`` arguments (``STEP`` or ``STEP=JSON``) into results by step.
 
     Args:
-        given: as it was typed.
-        asked: the steps in question. One of them may have ``=`` in its name: the longest that fits is meant.
+        given: the arguments as typed.
+        asked: the steps under review. A step's name may contain ``=``, so the longest matching name wins.
 
     Raises:
-        ConfigError: a result is not JSON, or a step has two.
+        ConfigError: a result is not JSON, or a step is given twice.
     """
     found: Json = {}
     for each in given:
@@ -214,7 +214,10 @@ def _said(shelf: Shelf, view: TaskView, of: Callable[[Sequence[Entry]], Json | N
 
 
 def _bad_evidence(shelf: Shelf, view: TaskView) -> Json | None:
-    """What does not hold of a worker's journal. No entry can say so: none may follow a broken one."""
+    """Returns a review item if a worker's journal fails verification.
+
+    The journal cannot record this itself, because no entry may follow a broken one.
+    """
     if view.principal != PRINCIPAL or not (wrong := inspect.verdict_of(shelf, view.task_id).wrong):
         return None
     return {"reason": "bad_evidence", "detail": f"{wrong[0]}; restore the store from a copy"}

@@ -1,4 +1,8 @@
-"""Posting a task's events to the addresses that its clients named."""
+"""Delivery of push notifications to clients' webhooks.
+
+``HttpCourier`` posts a task's events. ``Vault`` encrypts webhook configurations and client credentials before they
+are journalled.
+"""
 
 from __future__ import annotations
 

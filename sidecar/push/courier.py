@@ -1,9 +1,8 @@
-"""Posts notices over HTTP, to nowhere that a stranger should reach through this process.
+"""The HTTP client for webhooks, with protection against server-side request forgery.
 
-The address is judged where it is dialled, by the socket's own destination: a name that means something else than
-when it was checked leads nowhere, and redirects are not followed. This file must not know tasks or when to try
-again. The failures it prevents: requests forged through the sidecar (``sidecar.allowed``), and one receiver
-that takes all connections: each host has a few, and waits for its own.
+The destination IP address is checked (``sidecar.allowed``) when the socket is created, so DNS rebinding cannot
+bypass the check. Redirects are not followed. Each host has its own concurrency limit, so a slow receiver cannot
+take all connections. The caller handles retries.
 """
 
 from __future__ import annotations
@@ -39,12 +38,12 @@ _FAULTS = (aiohttp.ClientError, OSError, TimeoutError, ValueError)
 
 
 class HttpCourier:
-    """A ``posting.Courier``. Belongs to one event loop.
+    """A ``posting.Courier`` that posts over HTTP. Use it from one event loop.
 
     Args:
-        vault: encrypts what clients say of their receivers.
-        allowed: where it may post besides the public internet.
-        timeout_s: for one post.
+        vault: encrypts and decrypts webhook configurations.
+        allowed: the destinations that are allowed in addition to public addresses.
+        timeout_s: the timeout for one post.
     """
 
     def __init__(self, vault: Vault, allowed: Allowed, timeout_s: float) -> None:
@@ -55,7 +54,7 @@ class HttpCourier:
         self._all = asyncio.Semaphore(AT_ONCE)
 
     async def examine(self, url: str) -> str:
-        """See ``posting.Courier``. A name that means nothing now is judged when it is dialled."""
+        """See ``posting.Courier``. A name that does not resolve now is accepted, and checked on connecting."""
         parts = destination(url)
         if parts is None or parts.hostname is None:
             return "it is no address that can be posted to"
@@ -97,7 +96,7 @@ class HttpCourier:
                 return Posted(_told(fault))
 
     async def close(self) -> None:
-        """Close every connection."""
+        """Closes all connections."""
         for session in self._sessions.values():
             await session.close()
         self._sessions.clear()
@@ -107,7 +106,7 @@ class HttpCourier:
         said = {"Content-Type": "application/json", EVENT_ID: notice.id, **headers(config)}
         url = URL(config["url"], encoded=True)
         response = await self._session(named=named).post(url, data=told, headers=said, allow_redirects=False)
-        with suppress(*_FAULTS):  # it is only read so that the connection can be used again
+        with suppress(*_FAULTS):  # the body is read only so that the connection can be reused
             await response.content.read(ANSWER_BYTES)
         response.release()
         if 200 <= response.status < 300:
@@ -115,7 +114,7 @@ class HttpCourier:
         return Posted(f"HTTP status {response.status}", final=response.status == GONE)
 
     def _session(self, *, named: bool) -> aiohttp.ClientSession:
-        """Connections to hosts that the operator named, and to all others: those are judged one by one."""
+        """Returns the session for hosts that the operator allowed by name, or the one that checks each address."""
         session = self._sessions.get(named)
         if session is None:
             connector = aiohttp.TCPConnector(limit=0, socket_factory=None if named else self._socket)
@@ -137,16 +136,16 @@ class HttpCourier:
 
 
 def _told(fault: Exception) -> str:
-    """A failure for log and journal. Once connected, the library's words quote the address, which is a secret."""
+    """Describes a failure for the log and journal, omitting aiohttp messages that may quote the secret URL."""
     if isinstance(fault, aiohttp.ClientConnectorError):
         return f"{type(fault).__name__}: {fault}"
     return f"{type(fault).__name__}: no valid HTTP answer"
 
 
 async def _older(task: bytes) -> bytes:
-    """A Task as a receiver of A2A 0.3 reads it."""
+    """Converts a Task to its A2A 0.3 form for a webhook."""
     await legacy.prepare()
-    from sidecar.legacy import results  # noqa: PLC0415 - the SDK
+    from sidecar.legacy import results  # noqa: PLC0415 - imports the A2A SDK, so it is loaded lazily
 
     if len(task) <= legacy.LARGE_BYTES:
         return results.for_receiver(task)

@@ -1,11 +1,8 @@
-"""What clients say in confidence (receivers of notifications, their own credentials), encrypted at rest.
+"""Encryption at rest for clients' secrets: webhook configurations and credentials.
 
-Journals travel between hosts, into exports and backups; so they hold ciphertext, and whoever takes a task over
-needs the same key. It comes from a file that an operator gives to every sidecar, else from the cluster's secret,
-which they have in common already, else from a random file beside the store, which is enough where they share that.
-
-The failures this prevents: a webhook's token in a log, an export or a stolen backup, and a host that takes over
-and silently tells nobody.
+Journals are replicated, exported and backed up, so they hold only ciphertext, and a sidecar that takes over a task
+needs the same key. The key comes from the operator's key file, otherwise from the cluster secret, otherwise from a
+random file next to the store, which suffices for sidecars that share that store.
 """
 
 from __future__ import annotations
@@ -30,16 +27,16 @@ _MADE_FOR = b"dhp-sidecar receivers of push notifications"
 
 
 class Vault:
-    """Encrypts and decrypts configurations of receivers.
+    """Encrypts and decrypts clients' secrets.
 
     Args:
-        key_file: that the operator gave, "" where none was: secrets, one a line. The first one encrypts, all
-            decrypt, so that a key can be replaced.
-        shared: what all sidecars of the cluster know, "" where there is nothing.
-        own_file: where a random one is kept if there is neither; made when it is needed.
+        key_file: the operator's key file, or "". It has one secret per line. The first encrypts and all of them
+            decrypt, which allows key rotation.
+        shared: the cluster secret, or "".
+        own_file: the file for a random secret if neither is given; created on first use.
 
     Raises:
-        ConfigError: the operator's file cannot be read or holds too little.
+        ConfigError: the key file is unreadable or empty, or a secret in it is too short.
     """
 
     def __init__(self, key_file: str, shared: str, own_file: Path) -> None:
@@ -53,7 +50,7 @@ class Vault:
 
     def unseal(self, sealed: str) -> Json:
         """See ``posting.Courier``."""
-        from cryptography.fernet import InvalidToken  # noqa: PLC0415 - 8 MB that a sidecar without secrets does not need
+        from cryptography.fernet import InvalidToken  # noqa: PLC0415 - loaded lazily, to save 8 MB
 
         try:
             return parse_stored(self._opened().decrypt(sealed))
@@ -74,7 +71,7 @@ class Vault:
 
 
 def _made(path: Path) -> Path:
-    """A file with a random secret; several processes that make it at once end up with one."""
+    """Creates a file with a random secret if it is missing. Racing processes all end up with the same secret."""
     if not path.exists():
         fresh = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
         try:

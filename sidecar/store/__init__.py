@@ -1,4 +1,8 @@
-"""Journals in SQLite: the only package that knows SQL."""
+"""The SQLite store for journals, task views and sessions.
+
+This is the only package that contains SQL. ``Store`` serves a sidecar's event loop, ``direct.DirectVoter`` serves
+blocking workers, and ``open_readonly`` serves inspection commands.
+"""
 
 from sidecar.store.callers import callers
 from sidecar.store.localvoter import Heard, LocalVoter

@@ -1,14 +1,11 @@
-"""The log's next part, written before it is needed.
+"""Preallocation of the WAL file, so that a commit does not have to extend it.
 
-A commit that makes a file longer has the disk write twice: what it holds, and the file system's own note of the
-new length. So zeros are written ahead, a part at a time, until the log is as long as it becomes anyway; from then
-on SQLite writes over what is there. Behind the last commit it expects nothing: old commits once the log was copied
-into the database, zeros until then.
+A commit that extends a file costs two disk writes: the data and the file system's record of the new length. So the
+WAL is padded with zeros, one chunk at a time, until it reaches its usual size. The padding is safe because SQLite
+ignores whatever follows the last commit.
 
-Measured (ext4, a worker's checkpoints of 100 bytes): 2,500 a second without this, 3,000 with it and ``place``.
-
-This file must not know what is committed. The failure it prevents: each commit to a young store waits for the disk
-twice.
+Measured on ext4 with a worker's 100-byte checkpoints: 2,500 per second without preallocation, 3,000 with it and
+``place``.
 """
 
 from __future__ import annotations
@@ -23,21 +20,21 @@ from sidecar.store.place import Seen
 
 PART_BYTES: Final = 256 << 10
 LOG_BYTES: Final = CHECKPOINT_PAGES * (4096 + 24)
-"""How long the log becomes: at this it is copied into the database, and begun anew."""
+"""The WAL size at which SQLite checkpoints it into the database and starts again from the beginning."""
 
 
 def write_ahead(path: Path, log: Seen) -> None:
-    """Write the next part of a log where a commit has gone beyond the last one.
+    """Pads the WAL with zeros to the next chunk boundary if a commit has written past the previous one.
 
-    Only within a write transaction on that log: nobody else makes it longer then.
+    Call this only inside a write transaction, so that no other process extends the WAL at the same time.
 
     Args:
-        path: where it is.
-        log: as it was after the last commit; another file under its path is left alone.
+        path: the WAL file.
+        log: its identity and size after the last commit. A different file at ``path`` is left alone.
     """
     if log.size % PART_BYTES == 0 or log.size >= LOG_BYTES:
         return
-    with suppress(OSError):  # a full disk is the commit's to tell, if it needs the room
+    with suppress(OSError):  # the commit reports a full disk if it needs the space
         file = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         try:
             now = os.fstat(file)

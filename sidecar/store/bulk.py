@@ -1,9 +1,8 @@
-"""Inserting many rows with few statements.
+"""Multi-row inserts.
 
-``executemany`` gives the interpreter lock away once per row; beside a busy event loop every return can cost a
-whole switch interval. A statement with many VALUES does so once. Sizes are powers of two, so that the driver's
-cache holds every statement that is ever prepared. The failure this prevents: thirty times fewer entries per
-second under load than without.
+``executemany`` releases the GIL once per row, and next to a busy event loop each reacquisition can cost a whole
+switch interval (thirty times fewer entries per second under load). A statement with many VALUES releases it once.
+Row counts are powers of two, so that all prepared statements fit in the driver's cache.
 """
 
 from __future__ import annotations
@@ -15,13 +14,14 @@ ROWS_MAX = 256
 
 
 class Bulk:
-    """An insert into one table.
+    """A prepared multi-row insert or upsert for one table.
 
     Args:
-        table: its name.
-        columns: comma separated, in the order of the values.
-        key: columns that identify a row: an existing one is replaced (all other columns). Empty: it is an error.
-        fixed: columns that never differ for one key: an index of those alone is not written again.
+        table: the table name.
+        columns: comma-separated column names, in the order of the values.
+        key: the columns that identify a row. On a conflict the other columns are updated; without a key a conflict
+            is an error.
+        fixed: columns to leave out of the update, so that indexes on them alone are not rewritten.
     """
 
     def __init__(self, table: str, columns: str, key: str = "", fixed: str = "") -> None:
@@ -38,14 +38,14 @@ class Bulk:
         ]
 
     def run(self, connection: sqlite3.Connection, values: list[Any]) -> None:
-        """Insert rows.
+        """Inserts rows.
 
         Args:
-            connection: inside a transaction.
-            values: the rows' values, one row after the other, in one flat list.
+            connection: a connection with an open transaction.
+            values: the values of all rows, in one flat list.
         """
         start, end, width = 0, len(values), self._width
-        if end <= width:  # one row, or none: most of what a single caller writes
+        if end <= width:  # fast path for at most one row, the usual case for a single caller
             if end:
                 connection.execute(self._statements[-1][1], values)
             return

@@ -1,7 +1,6 @@
-"""What others may want to know of a commit: other processes of the store, and followers in this one.
+"""Change records that the writer publishes after a commit.
 
-The failure it prevents: a client that follows a task here and hears nothing, because the entries came from a peer
-and not from an owner in this process.
+They notify other processes that share the store, and local subscribers of tasks whose entries came from a peer.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from bridge.journal import Entry
 
 
 class Done(NamedTuple):
-    """What was done to a journal (``bridge.quorum.AppendPlan``), and how far it is committed now."""
+    """One change to a journal (``bridge.quorum.AppendPlan``) and the committed position after it."""
 
     cut_from: int | None
     added: Sequence[Entry]
@@ -23,15 +22,15 @@ class Done(NamedTuple):
 
 @dataclass(slots=True)
 class Changes:
-    """What happened since others were told last.
+    """The changes accumulated since the last notification.
 
     Attributes:
-        tasks: those that were written to.
-        moved: those of them in which a peer's word moved what is committed, or gave the handoff up: nobody in this
-            process knows that yet.
-        done: to the journals of those tasks, in order.
-        foreign: other processes have committed.
-        urgent: somebody has to act: a handoff was given up, or something waits in an inbox.
+        tasks: the tasks that were written to.
+        moved: the tasks whose committed position a replicated append advanced. Local subscribers have not seen
+            that yet.
+        done: the journal changes, in order.
+        foreign: another process has committed.
+        urgent: a sidecar has to act, because a handoff was released or an inbox has a new item.
     """
 
     tasks: list[str] = field(default_factory=list)

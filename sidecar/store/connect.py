@@ -1,11 +1,11 @@
-"""Connections to a store's files: where they are, which pragmas they get, how SQLAlchemy uses them.
+"""SQLite connections: store paths, pragmas and SQLAlchemy engines.
 
-SQLite runs in WAL mode with ``synchronous=FULL``: a commit returns after its fsync, readers never wait for the
-writer. Transactions are begun explicitly (the driver's own guesses begin too late for a conditional write).
-This file must not know the tables. The failure it prevents: a connection that acknowledges before the disk has it.
+SQLite runs in WAL mode with ``synchronous=FULL``: a commit returns after its fsync, and readers never wait for the
+writer. Transactions are begun explicitly, because the driver's implicit BEGIN comes too late for a conditional
+write.
 
-Trade-off: ``wal_autocheckpoint`` at 4,000 pages (16 MiB) instead of SQLite's 1,000: a streamed page is written
-back less often, the WAL file stays larger.
+``wal_autocheckpoint`` is 4,000 pages (16 MiB) instead of SQLite's 1,000. Frequently changed pages are written back
+less often, at the cost of a larger WAL file.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ STATEMENTS_CACHED = 256
 
 
 def path_of(url: str | Path) -> Path:
-    """The file that a store URL names.
+    """Returns the absolute path of the file that a store URL names.
 
     Args:
         url: ``sqlite:///relative``, ``sqlite:////absolute``, or a plain path.
 
     Raises:
-        ConfigError: another kind of store.
+        ConfigError: the URL has another scheme or names no file.
     """
     text = str(url)
     if text.startswith("sqlite:///"):
@@ -50,23 +50,23 @@ def path_of(url: str | Path) -> Path:
 
 
 def beside(path: Path, suffix: str) -> Path:
-    """A file that belongs to a store: its path with ``-suffix`` behind the name."""
+    """Returns the path of one of the store's auxiliary files: ``<path>-<suffix>``."""
     return path.with_name(f"{path.name}-{suffix}")
 
 
 def connect(
     path: Path, *, readonly: bool = False, create: bool = True, synchronous: str = "FULL"
 ) -> sqlite3.Connection:
-    """A driver connection in autocommit: transactions are begun explicitly.
+    """Opens a sqlite3 connection in autocommit mode; the caller begins transactions explicitly.
 
     Args:
         path: the database file.
-        readonly: refuse every write on this connection.
-        create: make the file if it is missing, unless ``readonly``.
-        synchronous: SQLite's level; FULL for anything that is acknowledged.
+        readonly: open the database read-only.
+        create: create the file if it is missing, unless ``readonly``.
+        synchronous: SQLite's ``synchronous`` level. Acknowledged writes need FULL.
 
     Raises:
-        sqlite3.Error: to be translated by the caller.
+        sqlite3.Error: the caller must translate it.
     """
     mode = "ro" if readonly else "rwc" if create else "rw"
     connection = sqlite3.connect(
@@ -81,7 +81,7 @@ def connect(
         if not readonly:
             connection.execute(f"PRAGMA synchronous={synchronous}")
             connection.execute(f"PRAGMA wal_autocheckpoint={CHECKPOINT_PAGES}")
-            connection.execute("PRAGMA secure_delete=ON")  # what is deleted is gone; many builds do so by default
+            connection.execute("PRAGMA secure_delete=ON")  # overwrite deleted content; the default in many builds
     except BaseException:
         connection.close()
         raise
@@ -89,9 +89,10 @@ def connect(
 
 
 def reading_engine(path: Path, threads: int) -> Engine:
-    """SQLAlchemy over read-only connections, one per reading thread. Each statement is a snapshot of its own.
+    """Returns a SQLAlchemy engine with one read-only connection per reader thread.
 
-    A connection to a file that was since replaced is made anew before its next use.
+    Each statement reads its own snapshot. If the database file was replaced, a connection is reopened before its
+    next use.
     """
     engine = create_engine(
         "sqlite://",
@@ -111,13 +112,13 @@ def reading_engine(path: Path, threads: int) -> Engine:
 
 
 class ReadingConnections:
-    """One connection of a ``reading_engine`` for each thread that reads, kept from one read to the next.
+    """A cache of one ``reading_engine`` connection per reader thread.
 
-    Taking one from the pool and giving it back costs more than most reads do.
+    Checking a connection out of the pool and back in costs more than most reads.
 
     Args:
         path: the database file.
-        threads: how many read.
+        threads: the number of reader threads.
     """
 
     def __init__(self, path: Path, threads: int) -> None:
@@ -126,7 +127,10 @@ class ReadingConnections:
 
     @contextmanager
     def of_this_thread(self) -> Iterator[Connection]:
-        """To the file that stands under the path now. After a read that failed it is the pool's to look at."""
+        """Yields this thread's connection, reopened if the file was replaced.
+
+        After a failed read the connection goes back to the pool.
+        """
         thread = threading.get_ident()
         connection = self._kept.pop(thread, None) or self._engine.connect()
         try:
@@ -140,14 +144,14 @@ class ReadingConnections:
         self._kept[thread] = connection
 
     def close(self) -> None:
-        """Close all of them; nobody reads any more."""
+        """Closes all connections. No read may be in progress."""
         while self._kept:
             self._kept.popitem()[1].close()
         self._engine.dispose()
 
 
 def writing_engine(path: Path, *, synchronous: str = "FULL") -> Engine:
-    """SQLAlchemy over one writing connection; every transaction may write from its first statement."""
+    """Returns a SQLAlchemy engine with one write connection whose transactions use BEGIN IMMEDIATE."""
     engine = create_engine(
         "sqlite://",
         creator=lambda: connect(path, synchronous=synchronous),

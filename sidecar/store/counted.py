@@ -1,7 +1,4 @@
-"""How many of a caller's tasks a file counts, where each stands in several files and is to be counted once.
-
-This file must not know which of them counts a task.
-"""
+"""Task counts for clusters, where a task is replicated in several stores but must be counted once."""
 
 from __future__ import annotations
 
@@ -13,5 +10,5 @@ from sidecar.store.reads import Reads
 
 
 async def count_tasks(reads: Reads, query: ListQuery, caller: Caller, counts: Callable[[str], bool]) -> int:
-    """How many match and count, whatever page is asked for."""
+    """Counts the caller's tasks that match the query and the ``counts`` predicate, ignoring pagination."""
     return await reads.run(lambda connection: sum(map(counts, names(connection, query, caller))))

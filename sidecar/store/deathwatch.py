@@ -1,10 +1,8 @@
-"""Hearing of a process's death from the kernel instead of from a timer.
+"""Detection of process death through file locks, so that a takeover does not wait for a timer.
 
-A session holds a lock on a file for as long as its process lives. Here a thread for each other session waits for
-that lock; the moment the kernel frees it, whoever listens is told, and can look at the facts. This file must not
-know what a death means. The failure it prevents: a takeover that waits for the next look at the clock.
-
-The threads sleep in flock(2) and are daemons: nothing wakes them but a death, and they never keep a process.
+A session holds a file lock for as long as its process lives. One thread per watched session blocks in flock(2),
+and the listeners are called as soon as the kernel frees the lock. The threads are daemons, so they never delay
+exit.
 """
 
 from __future__ import annotations
@@ -19,10 +17,10 @@ OnDeath = Callable[[], None]
 
 
 class DeathWatch:
-    """Waits for the locks of sessions.
+    """Watches the locks of other sessions.
 
     Args:
-        wait: blocks until no process holds a session's lock; an OSError says that nobody can tell.
+        wait: blocks until no process holds a session's lock. Raises OSError if that cannot be determined.
     """
 
     def __init__(self, wait: Callable[[str], None]) -> None:
@@ -32,11 +30,11 @@ class DeathWatch:
         self._listeners: list[OnDeath] = []
 
     def on_death(self, listener: OnDeath) -> None:
-        """Add a listener."""
+        """Adds a listener."""
         self._listeners.append(listener)
 
     def watch(self, sessions: Iterable[str]) -> None:
-        """Watch these sessions as well; each is told of once."""
+        """Starts a watcher thread for each of these sessions that does not have one."""
         for session in sessions:
             if session not in self._watched:
                 self._watched.add(session)
@@ -48,10 +46,10 @@ class DeathWatch:
         with suppress(OSError):
             self._wait(session)
             freed = True
-        with suppress(RuntimeError):  # the loop is closed: nobody listens any more
+        with suppress(RuntimeError):  # the loop is closed, so there are no listeners
             self._loop.call_soon_threadsafe(self._over, session, freed)
 
     def _over(self, session: str, freed: bool) -> None:
-        self._watched.discard(session)  # watched again by the next look, if it still counts as alive then
+        self._watched.discard(session)  # the next ``watch`` adds it again if it still counts as alive
         for listener in self._listeners if freed else ():
             listener()

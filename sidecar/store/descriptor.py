@@ -1,9 +1,8 @@
-"""Looking at a database's file without taking away the locks that SQLite has on it.
+"""Access to a database file that preserves SQLite's POSIX locks.
 
-POSIX locks belong to a process: when it closes any descriptor of a file, all its locks on that file are gone.
-SQLite knows that of its own descriptors. So a database is never opened beside SQLite, only looked at through a
-descriptor that SQLite has. The failure this prevents: a process opens a store for the second time, another one
-believes to be the last that has it open, and removes the log under the first.
+When a process closes any descriptor of a file, it loses all its POSIX locks on that file. Another process could
+then believe that it holds the last connection and delete the WAL. So an existing database is never opened outside
+SQLite; it is inspected through one of SQLite's own descriptors.
 """
 
 from __future__ import annotations
@@ -25,26 +24,29 @@ _OWN: Final = Path("/proc/self/fd")
 
 
 def create(path: Path) -> None:
-    """Make an empty file for a database, for this user alone; leave the one that is there.
+    """Creates an empty database file with mode 0600, unless the file exists.
 
     Raises:
-        OSError: it cannot be made.
+        OSError: the file cannot be created.
     """
     with suppress(FileExistsError):
         os.close(os.open(path.resolve(), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
 
 
 def through(path: Path, look: Callable[[int], T]) -> T:
-    """What somebody finds who looks at a database through a descriptor, which it must neither close nor move.
+    """Calls ``look`` with one of SQLite's descriptors for the database and returns its result.
+
+    ``look`` must not close the descriptor or change its offset.
 
     Raises:
-        StoreUnavailable: the file was replaced meanwhile. sqlite3.Error, OSError: to be translated by the caller.
+        StoreUnavailable: the file was replaced during the call.
+        sqlite3.Error, OSError: the caller must translate them.
     """
     permitted(path, os.R_OK)
     with closing(connect(path, readonly=True)):
         place = place_of(path)
         for link in _OWN.iterdir():
-            # Other threads may close theirs, and open another file under the same number.
+            # Another thread may close a descriptor and reuse its number for a different file.
             with suppress(OSError):
                 if _place(descriptor := int(link.name)) == place:
                     found = look(descriptor)
@@ -54,12 +56,12 @@ def through(path: Path, look: Callable[[int], T]) -> T:
 
 
 def permitted(path: Path, mode: int) -> None:
-    """See that a database may be used so (``os.access``).
+    """Checks that this process may access the database in the given ``os.access`` mode.
 
-    SQLite would only say that it cannot open it, or open it for reading alone.
+    SQLite would only report that it cannot open the file, or would silently open it read-only.
 
     Raises:
-        OSError: it may not.
+        OSError: access is denied.
     """
     if not os.access(path, mode, effective_ids=True):
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM), str(path))

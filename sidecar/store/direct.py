@@ -1,12 +1,10 @@
-"""A store for callers that block: the thread that asks is the one that commits.
+"""A blocking store interface for workers, in which the calling thread commits.
 
-Beside a server one thread writes for everybody (``writer``). A worker has one thing to write and waits for it, so
-a second thread would only cost it two hand-overs for each checkpoint. Threads that come while another one commits
-are taken along by the next commit, all of them at once.
+A sidecar has a dedicated writer thread (``writer``). A worker waits for each write, so such a thread would only
+add two thread switches per checkpoint. Operations that arrive during a commit are grouped into the next one.
 
-Files, rules, turns and sessions are those of every other process at the store: a sidecar, its commands and workers
-may use one together. This file must not know what entries mean. The failures it prevents: an fsync for each thread
-where one would do for all, a claim whose journal has moved on in between.
+The files, rules, write lock and sessions are the same as a sidecar's, so sidecars, commands and workers can share
+one store.
 """
 
 from __future__ import annotations
@@ -46,18 +44,21 @@ _DISPATCH, _APPEND = partial(decide_dispatch, voters=1), partial(decide_append, 
 READERS = 4
 
 TTL_MS = 10_000
-"""Of a worker's session. The kernel tells of its death at once: this is for one that hangs, and must not strike
-one that computes for seconds without letting any other thread run."""
+"""The lease of a worker's session.
+
+The kernel reports a dead worker at once, so the lease only detects hangs. It must outlast a worker that holds the
+GIL for seconds.
+"""
 
 _ALL = 1 << 31
 
 
 class DirectVoter:
-    """A store, opened by a process that blocks while it writes. Any thread may call it.
+    """A store with blocking, thread-safe methods.
 
     Attributes:
-        session: under which this process claims; over when it dies, however it dies.
-        ttl_ms: how long a renewal of it lasts.
+        session: the session under which this process claims handoffs. It ends when the process dies.
+        ttl_ms: how long a renewal of the session lasts.
     """
 
     def __init__(self, path: Path, given: Opened, ttl_ms: int) -> None:
@@ -69,12 +70,12 @@ class DirectVoter:
         self._waiting: list[_Asked] = []
         self._queue, self._committing = threading.Lock(), threading.Lock()
         self._closed = False
-        # A name for one life only: nobody comes back under it.
+        # The name is random, so no later process registers under it.
         self.session = self._files.register(f"worker-{secrets.token_hex(8)}", role="worker").session
 
     @classmethod
     def open(cls, url: str | Path, *, ttl_ms: int = TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> Self:
-        """Open a store, creating or migrating it; arguments and errors as ``Store.open``."""
+        """Opens a store, creating or migrating it. Arguments and errors are those of ``Store.open``."""
         path = path_of(url)
         given = opened(path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=True, restored=False)
         try:
@@ -86,52 +87,58 @@ class DirectVoter:
 
     @property
     def commits(self) -> int:
-        """Disk writes so far."""
+        """The number of commits so far."""
         return self._transactions.commits
 
     def read(self, task: str, after: int = 0) -> list[Entry]:
-        """All committed entries of a journal after a position.
+        """Returns all committed entries of a journal after a position.
 
         Raises:
-            StoreError: they could not be read.
+            StoreError: the read failed.
         """
         self._check()
         with translated(self._doing), closing(self._reading.raw_connection()) as connection:
             return pieces.entries(pieces.driver(connection), task, after, _ALL)
 
     def dispatch(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
-        """Begin a journal; refused where there is one.
+        """Starts a new journal. The append is refused if the journal exists.
 
         Raises:
-            StoreError: nothing was written, or nobody knows; the same may be asked again.
+            StoreError: the write failed or its outcome is unknown. It is safe to retry.
         """
         return self._run(_Appending(append, view, _DISPATCH))
 
     def claim(self, claim: Claim, append: Append, view: TaskView | None = None) -> Appended | Refused:
-        """Claim a journal and continue it, in one transaction: refused where it does not end as the append says.
+        """Claims a journal and appends to it in one transaction.
+
+        The claim is refused if the journal does not end where the append expects.
 
         Raises:
-            StoreError: nothing was written, or nobody knows.
+            StoreError: the write failed or its outcome is unknown.
         """
         return self._run(_Claiming(claim, append, view, self._files.blocks))
 
     def seize(self, made: Callable[[], tuple[Claim, Append, TaskView | None]]) -> Appended | Refused:
-        """``claim``, although the owner lives: an operator says so. It is ``made`` while nobody can write."""
+        """Claims a journal on an operator's order, even if its owner is alive.
+
+        ``made`` builds the claim inside the write transaction, so the journal cannot change in between.
+        """
         return self._run(_Late(lambda: _Claiming(*made(), lambda _: False)))
 
     def erase(self, stone: Tombstone) -> None:
-        """Take the content out of a finished handoff; see ``erasure``."""
+        """Erases the content of a finished handoff; see ``erasure``."""
         self._run(_Erasing(stone))
         clean_log(self._path)
 
     def purge(self, before_ms: int) -> tuple[int, int]:
-        """Delete workers' handoffs that ended before this (milliseconds since 1970 UTC); see ``retention``.
+        """Deletes worker handoffs that ended before ``before_ms`` (Unix time); see ``retention``.
 
         Returns:
-            How many are gone, and how many dead letters stay because nobody has seen to them.
+            The number deleted, and the number of dead letters kept because they were neither retried nor
+            discarded.
 
         Raises:
-            StoreError: some may be gone; the same may be asked again.
+            StoreError: some handoffs may have been deleted. It is safe to retry.
         """
         self._check()
         with translated(self._doing), closing(self._reading.raw_connection()) as connection:
@@ -142,18 +149,18 @@ class DirectVoter:
         return len(over), len(old) - len(over)
 
     def append(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
-        """Continue a journal.
+        """Appends entries to a journal.
 
         Raises:
-            StoreError: nothing was written, or nobody knows; the same append may be offered again.
+            StoreError: the write failed or its outcome is unknown. It is safe to retry the same append.
         """
         return self._run(_Appending(append, view, _APPEND))
 
     def gone(self, session: str) -> str:
-        """Why a session keeps nobody from what it owned last; "" while it does.
+        """Returns the evidence that a session has ended, or "" while it still blocks claims on its handoffs.
 
         Raises:
-            StoreError: nobody knows.
+            StoreError: the session's state could not be read.
         """
         self._check()
         if session in ("", self.session) or self._files.blocks(session):
@@ -163,22 +170,22 @@ class DirectVoter:
         return (evidence or Evidence.EXPIRED).value
 
     def renew(self) -> bool:
-        """Say that this process lives; False where its session is over.
+        """Renews this process's session. Returns False if the session has ended.
 
         Raises:
-            StoreError: nobody knows.
+            StoreError: the outcome is unknown.
         """
         self._check()
         return self._files.renew(self.session, ready=False) is Renewal.RENEWED
 
     def close(self) -> None:
-        """End the session: whatever it still owns is free."""
+        """Ends the session and closes the store. Handoffs that the session still owns become claimable."""
         with self._committing:
             if self._closed:
                 return
             self._closed = True
             if os.getpid() == self._pid:
-                with suppress(StoreError):  # the lock that the kernel frees says the same
+                with suppress(StoreError):  # the freed lock also shows that the session has ended
                     self._files.release(self.session)
                 self._transactions.close()
             self._files.close()
@@ -197,7 +204,7 @@ class DirectVoter:
         with self._queue:
             self._waiting.append(asked)
         with self._committing:
-            if asked.outcome is None:  # nobody took it along
+            if asked.outcome is None:  # no other thread's batch included it
                 with self._queue:
                     batch, self._waiting = self._waiting, []
                 self._commit(batch)
@@ -216,8 +223,8 @@ class DirectVoter:
                 raise StoreCorrupt(told, "verify the store")
             with transactions.turn():
                 outcomes = transactions.commit(operations)
-            transactions.changes = Changes()  # nobody here follows them, and they would add up
-        except Exception as error:  # noqa: BLE001  (every thread of the batch gets it)
+            transactions.changes = Changes()  # workers have no subscribers; do not accumulate changes
+        except Exception as error:  # noqa: BLE001 - every thread in the batch receives the error
             outcomes = transactions.failed(operations, error)
         for asked, outcome in zip(batch, outcomes, strict=True):
             asked.outcome = outcome

@@ -1,8 +1,8 @@
-"""Marking what this file has the beginning of and another host keeps: a sweep passes it by.
+"""Marking of handoffs whose journal continues on another host, so that sweeps skip them.
 
-Of a pair each host's file takes the first entries of what its own sidecar dispatches, so that no message is
-dispatched twice, and none of the later ones: the other host is the only voter. The failure this prevents: sweeps
-that cost ever more, because what was ended elsewhere looks for ever as if it had just begun.
+In a pair, each host stores the first entries of the handoffs that it dispatches, to deduplicate messages. Later
+entries go only to the other host, which is the sole voter. Without the mark these handoffs would look newly
+started forever, and sweeps would keep getting slower.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from sidecar.store.writer import OPERATION_BYTES, Writer
 
 
 class _Mark:
-    """The writer's operation."""
+    """The writer operation that sets ``Held.elsewhere``."""
 
     __slots__ = ("_tasks", "future", "size")
 
@@ -25,7 +25,7 @@ class _Mark:
         self._tasks = tasks
 
     def run(self, rows: Rows) -> None:
-        """Mark the rows."""
+        """Marks the rows."""
         for task in self._tasks:
             held = rows.held(task)
             if held.id and not held.elsewhere:
@@ -34,10 +34,10 @@ class _Mark:
 
 
 async def mark(writer: Writer, tasks: Sequence[str]) -> None:
-    """Have sweeps pass these handoffs by.
+    """Marks these handoffs so that sweeps skip them.
 
     Raises:
-        StoreError: nothing is known to have been written.
+        StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     writer.submit(_Mark(future, tasks))

@@ -1,9 +1,7 @@
-"""Opening a store: is it ours, is it safe there, does it have this release's schema.
+"""Validation, creation and migration of the database file when a store is opened.
 
-Any number of processes may open a fresh store at once: one at a time passes a file lock, the first one creates the
-schema in one transaction, the others find it there. This file must not know what the tables mean. The failures it
-prevents: two processes that migrate at once, another program's file taken for a store, an older release writing
-into a newer one's file, and locks that a network file system only pretends to give.
+Any number of processes may open a new store at once. A file lock admits one at a time, and the first creates the
+schema in one transaction. Another program's file, a newer release's schema and network file systems are refused.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ OPEN_WAIT_S = 15.0
 
 _MIGRATIONS = Path(__file__).with_name("migrations")
 _ALEMBIC = threading.Lock()
-"""Alembic knows one migration at a time in a process, whichever files they are about."""
+"""Alembic can run only one migration at a time per process, even on different files."""
 _MAGIC = b"SQLite format 3\x00"
 _NETWORK = frozenset(
     {
@@ -47,7 +45,7 @@ _NETWORK = frozenset(
 
 
 def check(path: Path) -> None:
-    """Refuse a path under which no store can be, before anything stands beside it; makes its directory.
+    """Creates the store's directory and rejects an unsuitable path before any auxiliary file is created.
 
     Raises:
         NetworkFilesystem, StoreCorrupt, StoreReadOnly, StoreUnavailable: see their classes.
@@ -59,15 +57,15 @@ def check(path: Path) -> None:
 
 
 def prepare(path: Path, *, restored: bool = False, alone: bool = False) -> str:
-    """Make a store's file ready for this release: create it, migrate it, or refuse it.
+    """Creates or migrates the database for this release.
 
     Args:
         path: the database.
-        restored: whoever put the file there says that it is an old copy.
-        alone: it is the only voter of what it holds.
+        restored: the operator has declared that the file was restored from a backup.
+        alone: the store is the only voter of its handoffs.
 
     Returns:
-        The id under which it votes (``bridge.voterid``).
+        The store's voter id (``bridge.voterid``).
 
     Raises:
         NetworkFilesystem, StoreCorrupt, SchemaNewer, StoreReadOnly, StoreFull, StoreUnavailable: see their
@@ -86,10 +84,10 @@ def prepare(path: Path, *, restored: bool = False, alone: bool = False) -> str:
 
 
 def recognise(path: Path) -> None:
-    """Check without writing that a file is a store which this release can read.
+    """Checks, without writing, that a file is a store that this release can read.
 
     Raises:
-        StoreCorrupt, SchemaNewer: it is not.
+        StoreError: the file is not a store (StoreCorrupt), or its schema is newer (SchemaNewer) or older.
     """
     with translated(f"reading the store {path}"):
         check_format(path)
@@ -103,14 +101,14 @@ def recognise(path: Path) -> None:
 
 
 def check_filesystem(path: Path, mounts: Path = Path("/proc/self/mountinfo")) -> None:
-    """Refuse network file systems: their locks and shared memory cannot be trusted.
+    """Rejects network file systems, whose locks and shared memory are unreliable.
 
     Args:
         path: the store's file; it need not exist.
         mounts: the mount table (proc(5), ``mountinfo``).
 
     Raises:
-        NetworkFilesystem: the file would lie on one.
+        NetworkFilesystem: the path is on a network file system.
     """
     real, best, kind = path.parent.resolve(), "", ""
     for line in mounts.read_text(encoding="utf-8", errors="surrogateescape").splitlines():
@@ -127,10 +125,10 @@ def check_filesystem(path: Path, mounts: Path = Path("/proc/self/mountinfo")) ->
 
 
 def check_format(path: Path) -> None:
-    """Refuse what is not a database file. An empty or missing file is fine.
+    """Checks that the path is a SQLite database, an empty file, or missing.
 
     Raises:
-        StoreCorrupt: it is something else.
+        StoreCorrupt: the path is a directory or another kind of file.
     """
     if path.is_dir():
         raise StoreCorrupt(f"{path} is a directory", "name a file")
@@ -141,13 +139,11 @@ def check_format(path: Path) -> None:
 
 
 def check_schema(connection: Connection, path: Path) -> str | None:
-    """Which schema a database has.
-
-    Returns:
-        Its revision; None for an empty database.
+    """Returns the database's schema revision, or None if the database is empty.
 
     Raises:
-        StoreCorrupt: another program's database. SchemaNewer: a newer release's.
+        StoreCorrupt: the database belongs to another program.
+        SchemaNewer: a newer release wrote the schema.
     """
     ours = connection.exec_driver_sql("PRAGMA application_id").scalar() == APPLICATION_ID
     tables = set(connection.exec_driver_sql("SELECT name FROM sqlite_master WHERE type = 'table'").scalars())
@@ -166,7 +162,7 @@ def check_schema(connection: Connection, path: Path) -> str | None:
 
 
 def _in_time(migrate: Callable[[], str]) -> str:
-    """Migrate, however long a stopped process holds the store's write lock, within the time for opening."""
+    """Runs the migration, retrying for up to ``OPEN_WAIT_S`` while another process holds the write lock."""
     deadline = time.monotonic() + OPEN_WAIT_S
     while True:
         try:
@@ -179,7 +175,7 @@ def _in_time(migrate: Callable[[], str]) -> str:
 
 def _migrate(engine: Engine, path: Path, place: str, *, restored: bool, alone: bool) -> str:
     with engine.connect() as connection:
-        check_schema(connection, path)  # first of all: what is not ours stays as it is, its journal mode too
+        check_schema(connection, path)  # before the journal mode is set: a foreign database stays unchanged
         connection.exec_driver_sql("ROLLBACK")  # the journal mode cannot change inside a transaction
         if connection.exec_driver_sql("PRAGMA journal_mode=WAL").scalar() != "wal":
             raise StoreError(f"{path}: this file system does not support SQLite's WAL mode")
@@ -192,7 +188,7 @@ def _migrate(engine: Engine, path: Path, place: str, *, restored: bool, alone: b
 
 
 def _config() -> Any:
-    # Alembic is needed once in a store's life: most processes never load it.
+    # Imported lazily: only a process that creates or migrates a store needs Alembic.
     from alembic.config import Config  # noqa: PLC0415
 
     config = Config()

@@ -1,9 +1,8 @@
-"""Taking the content out of a finished handoff: bodies, the finished Task, the row for reads, its inbox.
+"""Erasure of a finished handoff's content: entry bodies, the final Task, the task view and the inbox.
 
-What may stay is ``bridge.erasure``'s to say. To everybody who writes or reads for clients the handoff is a purged
-one from then on. Deleted bytes are overwritten (``connect``), and so is the log that they came through: what a
-person has erased must not be found by who reads the file. This file must not know who orders it. The failure it
-prevents: content that is gone from every answer, and is still on the disk.
+``bridge.erasure`` decides which bodies stay. Afterwards writers and clients see the handoff as purged. Deleted
+bytes are overwritten (``secure_delete``) and the WAL is truncated, so that the content cannot be recovered from
+the files.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from sidecar.store.schema import first_position, last_position
 from sidecar.store.writer import BATCH_BYTES_MAX, Writer
 
 ERASED = "erased "
-"""Under this and a task's id is kept since when it was over: so its journal goes after its time as others do."""
+"""Prefix of the ``meta`` key that holds an erased task's end time, so that retention still deletes its journal."""
 
 _LAST = "SELECT at FROM entries WHERE position = ?"
 _NAMING = f"""
@@ -37,11 +36,11 @@ WHERE position BETWEEN ? AND ? AND kind IN ({", ".join(f"'{kind}'" for kind in N
 
 
 class Erase:
-    """The operation that does it, in a transaction of its own: it may be large.
+    """The writer operation that erases a handoff. It may be large, so it ends its batch.
 
     Args:
-        stone: which handoff, and where its journal ended where it is known to be over.
-        future: gets the answer, where the writer carries it out.
+        stone: the handoff and the position at which its journal ended.
+        future: receives the result after the commit.
     """
 
     __slots__ = ("_stone", "future", "size")
@@ -52,12 +51,12 @@ class Erase:
         self._stone = stone
 
     def run(self, rows: Rows) -> bool:
-        """Erase it; whether anything of it was here."""
+        """Erases the handoff. Returns whether this store had anything to erase."""
         return erase(rows, self._stone)
 
 
 def erase(rows: Rows, stone: Tombstone) -> bool:
-    """Erase what this file has of a handoff, in its open transaction; whether there was anything."""
+    """Erases a handoff in the open transaction. Returns whether this store had anything to erase."""
     held = rows.held(stone.task)
     if not held.id or held.view.purged:
         return False
@@ -66,14 +65,14 @@ def erase(rows: Rows, stone: Tombstone) -> bool:
         over = _emptied(rows, held)
         rows.bury(held, decided[0], journal=False)
         rows.connection.execute(KEEP, (ERASED + stone.task, str(over)))
-    else:  # it missed the end: of a part of a journal nobody could say what became of it
+    else:  # this replica lacks the end, and a partial journal proves nothing, so delete all of it
         rows.bury(held, bury(held.view, stone))
     rows.connection.execute("DELETE FROM inbox WHERE task = ?", (stone.task,))
     return True
 
 
 def _emptied(rows: Rows, held: Held) -> int:
-    """Take the bodies out of a journal; when it ended (milliseconds since 1970 UTC)."""
+    """Removes the entry bodies of a journal and returns the time at which it ended (Unix time, ms)."""
     rows.flush_entries()
     connection, end = rows.connection, first_position(held.id, held.terminal_seq)
     bounds = first_position(held.id), last_position(held.id)
@@ -89,10 +88,10 @@ def _emptied(rows: Rows, held: Held) -> int:
 
 
 async def erased(writer: Writer, path: Path, stone: Tombstone) -> bool:
-    """Erase what a store has of a finished handoff; whether there was anything.
+    """Erases a finished handoff and truncates the WAL. Returns whether the store had anything to erase.
 
     Raises:
-        StoreError: nothing is known to have been erased.
+        StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
     writer.submit(Erase(stone, future))
@@ -103,9 +102,9 @@ async def erased(writer: Writer, path: Path, stone: Tombstone) -> bool:
 
 
 def clean_log(path: Path) -> None:
-    """Have the write-ahead log emptied: what was written before stands in it until it is written over.
+    """Truncates the WAL, which otherwise keeps old content until it is overwritten.
 
-    Where others are writing or reading all the time it may not come to that: then they write over it.
+    This is best effort. Continuous reads or writes can prevent it; later writes then overwrite the old content.
     """
     with suppress(sqlite3.Error):
         connection = connect(path, create=False)
@@ -116,5 +115,5 @@ def clean_log(path: Path) -> None:
 
 
 async def left(reads: Reads, task: str) -> Sequence[Entry]:
-    """What stands of an erased journal; nothing of any other."""
+    """Returns the remaining entries of an erased journal, or no entries if the journal was not erased."""
     return await reads.run(lambda connection: pieces.left(pieces.driver(connection), task))

@@ -1,7 +1,7 @@
-"""SQLite's, SQLAlchemy's and the system's errors, translated to the tree in one place.
+"""Translation of sqlite3, SQLAlchemy and OS errors into ``StoreError`` subclasses.
 
-Everything in this package that touches a database or a file does so inside ``translated``. The failure it
-prevents: a caller that must know sqlite3 to find out whether a retry helps.
+Database and file access in this package runs inside ``translated``, so callers can tell whether to retry without
+knowing sqlite3.
 """
 
 from __future__ import annotations
@@ -58,11 +58,11 @@ _HINTS: dict[type[StoreError], str] = {
 
 
 def translate(error: BaseException, doing: str) -> StoreError:
-    """The error of the tree that stands for a library's one.
+    """Returns the ``StoreError`` that corresponds to a library error.
 
     Args:
-        error: from sqlite3, SQLAlchemy or the system.
-        doing: what was attempted, on which file: the beginning of the message.
+        error: an error from sqlite3, SQLAlchemy or the OS.
+        doing: the attempted action and its file; it starts the message.
     """
     if isinstance(error, DBAPIError) and error.orig is not None:
         return translate(error.orig, doing)
@@ -80,7 +80,7 @@ def translate(error: BaseException, doing: str) -> StoreError:
 
 @contextmanager
 def translated(doing: str) -> Iterator[None]:
-    """Run a block so that only errors of the tree leave it."""
+    """Translates sqlite3, SQLAlchemy and OS errors raised in the block into ``StoreError``."""
     try:
         yield
     except SidecarError:

@@ -1,9 +1,8 @@
-"""What is committed together: operations gather in the event loop until they are passed on to the writer.
+"""Batching of write operations in the event loop, before they go to the writer thread.
 
-Those of one loop iteration stay together. An operation that may wait (an event in the middle of a stream) does
-not get a commit of its own while the last one was a moment ago: with many streams most events share one, and a
-lone one is not delayed. This file must not know threads or transactions. The failure it prevents: a disk write
-for every event of every stream, paid for with the processor time that the agents need.
+Operations from one loop iteration stay together. An operation that may wait, such as an event in the middle of a
+stream, is delayed briefly if a batch was just sent. So many streams share commits, which saves CPU time for the
+agents, while a lone event is not delayed.
 """
 
 from __future__ import annotations
@@ -13,14 +12,14 @@ from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
 PACE_S = 0.005
-"""Operations that may wait follow each other to the disk no faster than this."""
+"""The minimum interval between batches that contain only operations that may wait."""
 
 WAITING_BYTES_MAX = 64 << 10
-"""More than this does not wait: a dense stream is bound by the disk, not by the pace."""
+"""A larger batch is sent at once, so that only the disk limits a dense stream."""
 
 
 class Sized(Protocol):
-    """Something with a size in bytes."""
+    """An object with a size in bytes."""
 
     size: int
 
@@ -29,10 +28,10 @@ T = TypeVar("T", bound=Sized)
 
 
 class Gathering(Generic[T]):
-    """The operations that were not passed on yet. Belongs to the running event loop.
+    """A buffer of operations not yet sent to the writer. Use it only from the running event loop.
 
     Args:
-        pass_on: takes them, in order.
+        pass_on: receives each batch, in order.
     """
 
     def __init__(self, pass_on: Callable[[list[T]], None]) -> None:
@@ -45,11 +44,12 @@ class Gathering(Generic[T]):
         self._passed_at = 0.0
 
     def add(self, operation: T, *, may_wait: bool) -> None:
-        """Put an operation behind all that were added before.
+        """Adds an operation to the end of the buffer and schedules a flush.
 
         Args:
-            operation: to be passed on in this iteration of the loop.
-            may_wait: nobody needs it at once; it may go with what comes within ``PACE_S``.
+            operation: the operation to buffer.
+            may_wait: allow a delay of up to ``PACE_S``. Otherwise the buffer is flushed in the next loop
+                iteration.
         """
         self._gathered.append(operation)
         self._bytes += operation.size
@@ -64,7 +64,7 @@ class Gathering(Generic[T]):
             self._timer = self._loop.call_later(due_s, self.pass_on)
 
     def pass_on(self) -> None:
-        """Pass everything on now."""
+        """Flushes the buffer now."""
         self._forget_timer()
         self._soon = False
         if self._gathered:

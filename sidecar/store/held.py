@@ -1,8 +1,4 @@
-"""One handoff's row as a write transaction holds it in memory, and as it stands in the file.
-
-This file must not know the rules of claims and appends. The failure it prevents: a column that is written by one
-meaning and read by another.
-"""
+"""The in-memory form of a ``handoffs`` row, and its conversion to and from the stored columns."""
 
 from __future__ import annotations
 
@@ -26,7 +22,7 @@ COLUMNS = (
 _NAMES = COLUMNS.split(", ")
 _LASTING_FROM, _WAITS = _NAMES.index("terminal_seq"), _NAMES.index("waits")
 LASTING = ", ".join(_NAMES[_LASTING_FROM:])
-"""Columns that most appends leave as they are, the last ones of a row: what tells a sweep of the handoff."""
+"""The trailing columns of a row. They summarise the handoff for sweeps, and most appends do not change them."""
 
 OVER = 2
 NOTHING = Gist()
@@ -34,18 +30,18 @@ NOTHING = Gist()
 
 @dataclass(slots=True)
 class Held:
-    """One handoff's rows as this transaction sees them.
+    """One handoff's state as the current write transaction sees it.
 
     Attributes:
-        id: the handoff's row.
-        task: its task id.
-        view: the voter's memory.
-        terminal_seq: position of the terminal entry, 0 without.
-        gist: what a sweep has to know of the journal.
-        shown_seq: position at which the row for reads was made that is shown, 0 where that is not known.
-        task_view: the row for reads as it was last written from here; None: not known.
-        elsewhere: another host is the only voter, and goes on with what stands here as it began (``elsewhere``).
-        lasting: the values of ``LASTING`` as they are stored; None: there is no row yet.
+        id: the row id; 0 if there is no row yet.
+        task: the task id.
+        view: the voter's state.
+        terminal_seq: the position of the terminal entry, or 0.
+        gist: the summary of the journal that sweeps use.
+        shown_seq: the journal position of the stored task view, or 0 if unknown.
+        task_view: the task view that this process last wrote, or None if unknown.
+        elsewhere: another host is the only voter and continues the journal (see the ``elsewhere`` module).
+        lasting: the stored values of the ``LASTING`` columns, or None if there is no row yet.
     """
 
     id: int
@@ -60,28 +56,28 @@ class Held:
 
     @property
     def let_go(self) -> bool:
-        """Its owner has given it up, and that is committed: before, nobody else can go on with it."""
+        """Whether the owner's release is committed. Until then no other sidecar can continue the handoff."""
         return self.gist.released and self.view.committed >= self.view.tip.seq
 
     @property
     def waits(self) -> bool:
-        """A sweep passes it by: nothing is to be done here, and all of it is known to be committed."""
+        """Whether sweeps skip the handoff, because it is at rest or continues on another host."""
         return self.elsewhere or self.rests
 
     @property
     def over(self) -> bool:
-        """Nothing will ever be done for it, and nobody is to be told of anything."""
+        """Whether the handoff is purged, or has a committed end and no pending push notifications."""
         ended = 0 < self.terminal_seq <= self.view.committed and self.gist.push is not Standing.OWED
         return ended or self.view.purged
 
     @property
     def rests(self) -> bool:
-        """The same, by the journal alone."""
+        """Whether the journal is fully committed and leaves no work or push notification pending."""
         return self.view.committed >= self.view.tip.seq and self.gist.rests
 
 
 def held_of(row: Sequence[Any], boot: str) -> Held:
-    """A handoff's rows from its stored row (all columns in the schema's order)."""
+    """Builds a ``Held`` from a stored row (all columns, in schema order)."""
     granted = Fence(row[9], row[10]) if row[9] is not None and row[12] == boot else None
     view = VoterView(
         promised=Fence(row[2], row[3]),
@@ -99,7 +95,7 @@ def held_of(row: Sequence[Any], boot: str) -> Held:
 
 
 def row_of(held: Held, boot: str) -> tuple[Any, ...]:
-    """The stored row (all columns in the schema's order)."""
+    """Returns the row to store for a ``Held`` (all columns, in schema order)."""
     view, gist = held.view, held.gist
     granted = view.granted
     return (
@@ -112,9 +108,10 @@ def row_of(held: Held, boot: str) -> tuple[Any, ...]:
 
 
 def to_write(held: Held, boot: str) -> tuple[tuple[Any, ...], int]:
-    """The row to be stored now, and how much of the stored one is another.
+    """Returns the row to store and how much of it has changed, and updates ``held.lasting``.
 
-    0 is where the journal ends, 1 something of ``LASTING`` as well, 2 ``waits`` too: the sweep's index has that.
+    The level is 0 if no ``LASTING`` column changed, 1 if one did, and 2 if the row is new or ``waits`` changed,
+    which also affects the sweep's index.
     """
     row = row_of(held, boot)
     before, held.lasting = held.lasting, row[_LASTING_FROM:]
@@ -124,11 +121,11 @@ def to_write(held: Held, boot: str) -> tuple[tuple[Any, ...], int]:
 
 
 def flatten(base: int, add: Sequence[Entry]) -> tuple[list[Any], list[tuple[int, Kind]]]:
-    """Entries as the values of their rows, and those of them that tell a sweep something.
+    """Returns the entries' column values in one flat list, and (seq, kind) of those that can change the gist.
 
     Args:
-        base: key of the handoff's entries.
-        add: entries to be added.
+        base: the ``entries.position`` of the handoff's position 0.
+        add: the entries to add.
 
     Raises:
         ValueError, AttributeError: an entry is malformed.
@@ -146,6 +143,6 @@ def flatten(base: int, add: Sequence[Entry]) -> tuple[list[Any], list[tuple[int,
 
 
 def told(gist: Gist, terminal_seq: int, telling: Sequence[tuple[int, Kind]]) -> tuple[Gist, int]:
-    """What a handoff's row remembers of its entries, after more of them."""
+    """Returns the gist and the terminal position after applying more entries."""
     ends = (seq for seq, kind in telling if kind in TERMINAL)
     return folded(gist, [kind for _, kind in telling]), terminal_seq or next(ends, 0)

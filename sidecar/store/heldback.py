@@ -1,14 +1,15 @@
-"""What came with an append and waits until its entries are committed: rows for reads, and what leaves the inbox.
+"""A buffer for task views and inbox deletions that wait until their entries are committed.
 
-A voter among several stores entries before it knows that they are committed. The row that reads use must not run
-ahead of that, and a message must not leave the inbox for an entry that may still be cut. So both are held here, in
-memory, until an append brings the word. What is held belongs to one fence: a later owner sends rows of its own and
-takes the inbox in itself. A process that ends forgets it all: rows for reads are made again by whoever needs them,
-and the inbox still has what was taken in, which its owner then recognises. The failure this prevents: a read that
-shows what a majority never had.
+A voter in a cluster stores entries before it knows that they are committed. The task view must not show data that
+a majority never had, and an inbox item must not be deleted for an entry that may still be truncated. So both wait
+in memory until a later append reports the commit.
 
-Belongs to the writer's thread. A transaction that fails may have added to this: what it held back is true all the
-same, once the position is committed under that fence.
+Buffered items belong to one fence; a later owner sends its own views and consumes the inbox itself. Losing the
+buffer is safe: task views are rebuilt on demand, and the owner recognises inbox items that it has already
+journalled.
+
+Only the writer thread uses the buffer. Items added by a failed transaction may stay, because they are still valid
+once their position is committed under that fence.
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ EACH_MAX = 8
 
 
 class Later(NamedTuple):
-    """What waits for a position.
+    """A task view or inbox deletion that waits for a journal position to be committed.
 
     Attributes:
-        seq: once this is committed.
-        view: the row for reads, made at that position; None where only the inbox waits.
-        inbox: ids of inbox rows to be deleted.
+        seq: the position to wait for.
+        view: the task view at that position, or None if only inbox deletions wait.
+        inbox: the ids of the inbox rows to delete.
     """
 
     seq: int
@@ -38,7 +39,7 @@ class Later(NamedTuple):
 
 
 class HeldBack:
-    """All that waits, by task."""
+    """The buffered items of all tasks."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, tuple[Fence, list[Later]]] = {}
@@ -48,10 +49,10 @@ class HeldBack:
         return len(self._waiting)
 
     def add(self, task: str, fence: Fence, later: Later) -> None:
-        """Hold something back that came under a fence.
+        """Buffers an item that arrived under a fence.
 
-        A stream whose row changes faster than it commits keeps the oldest rows, which are shown next, and the
-        newest.
+        If a task's view changes faster than its entries commit, the buffer keeps the oldest views, which are due
+        next, and the newest one.
         """
         self.under(task, fence)
         _, waiting = self._waiting.setdefault(task, (fence, []))
@@ -64,18 +65,18 @@ class HeldBack:
             self._drop(next(iter(self._waiting)))
 
     def under(self, task: str, fence: Fence) -> None:
-        """An append came under a fence: what an earlier one left is nobody's any more."""
+        """Records an append under a fence, dropping the task's items from any other fence."""
         held = self._waiting.get(task)
         if held is not None and held[0] != fence:
             self._drop(task)
 
     def due(self, task: str, committed: int) -> list[Later]:
-        """What waits no longer, oldest first; it stays until ``forget``."""
+        """Returns the items whose position is committed, oldest first. They stay buffered until ``forget``."""
         held = self._waiting.get(task)
         return [later for later in held[1] if later.seq <= committed] if held else []
 
     def forget(self, task: str, committed: int) -> None:
-        """What was due is on disk."""
+        """Drops the items up to ``committed``, once they have been written to disk."""
         held = self._waiting.get(task)
         if held is None:
             return

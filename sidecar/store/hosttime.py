@@ -1,8 +1,7 @@
-"""The host's own time: a clock that all of its processes share, and which boot it belongs to.
+"""The host's monotonic clock, which all its processes share, and its boot id.
 
-CLOCK_BOOTTIME never jumps and goes on while the host sleeps; it begins anew with each boot, so a time that is
-stored is only comparable together with the boot id. The failure this prevents: a lease that a set-back wall
-clock keeps alive, or one from before a reboot.
+CLOCK_BOOTTIME never jumps and keeps running during suspend, so setting the wall clock back cannot extend a lease.
+It restarts at each boot, so stored times are comparable only within one boot id.
 """
 
 from __future__ import annotations
@@ -14,10 +13,10 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 def now_ms() -> int:
-    """Milliseconds since the host booted, suspended time included."""
+    """Returns the milliseconds since the host booted, including suspended time."""
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
 
 def boot_id() -> str:
-    """This boot of the host."""
+    """Returns the kernel's id for the current boot."""
     return _BOOT_ID.read_text(encoding="ascii").strip()

@@ -1,11 +1,10 @@
-"""Which voter a store's file is, and that one process has it to itself.
+"""A store's voter id, and the lock that gives a cluster voter exclusive use of its file.
 
-The id stands in the file, beside the place where the file was when it took that id; ``bridge.voterid`` says what
-becomes of it. A place is what stays over reboots of the host and is not copied with the bytes: the machine's id,
-the file system's, the inode and its version (a file that was deleted and restored may get the old inode number
-again). Where a file system or a container has no such word that part is empty.
+The database holds its voter id and the file's *place* at the time the id was assigned. If the place has changed,
+the file is a copy and must not vote as the original (``bridge.voterid``).
 
-The failures this prevents: a copied file that votes as its original, and two processes that answer as one voter.
+A place survives reboots but not copying. It consists of the machine id, file system id, inode number and inode
+generation (a restored file may reuse the inode number). A part that the system does not provide is left empty.
 """
 
 from __future__ import annotations
@@ -35,11 +34,11 @@ _WRITE = "INSERT INTO meta (name, value) VALUES (?, ?) ON CONFLICT (name) DO UPD
 
 
 def place_of_file(descriptor: int, machine_id: Path = _MACHINE_ID) -> str:
-    """Where an open file physically is.
+    """Returns a string that identifies the physical location of an open file.
 
     Args:
-        descriptor: of the file.
-        machine_id: holds the machine's id, see machine-id(5).
+        descriptor: the open file.
+        machine_id: the file that holds the machine id; see machine-id(5).
     """
     host, version = "", 0
     with suppress(OSError, UnicodeDecodeError):
@@ -50,13 +49,13 @@ def place_of_file(descriptor: int, machine_id: Path = _MACHINE_ID) -> str:
 
 
 def identify(connection: Connection, place: str, *, restored: bool, alone: bool = False) -> str:
-    """The id under which a store votes from now on; written before its first answer.
+    """Returns the store's voter id, first storing a new one if the file is new or a copy.
 
     Args:
-        connection: inside a transaction.
-        place: where the file is.
-        restored: whoever put the file there says that it is an old copy.
-        alone: nobody else votes, so that it makes no difference to anybody which voter this is.
+        connection: a connection with an open transaction.
+        place: the file's current place.
+        restored: the operator has declared that the file was restored from a backup.
+        alone: the store is the only voter, so a new id does not deserve a warning.
     """
     known = [connection.exec_driver_sql(_READ, (name,)).scalar() for name in (_ID, _PLACE)]
     stored = VoterFile(str(known[0]), str(known[1])) if all(known) else None
@@ -73,14 +72,14 @@ def identify(connection: Connection, place: str, *, restored: bool, alone: bool 
 
 
 class Use:
-    """This process's use of a store: together with others, or alone as a voter among peers.
+    """This process's lock on a store: shared normally, exclusive for a voter with peers.
 
     Args:
         path: the database.
-        shared: other processes may use it as well.
+        shared: let other processes use the store too.
 
     Raises:
-        StoreUnavailable: they may not, or somebody else has it alone.
+        StoreUnavailable: another process holds a conflicting lock.
     """
 
     def __init__(self, path: Path, *, shared: bool) -> None:
@@ -95,7 +94,7 @@ class Use:
             raise StoreUnavailable(f"{path}: {told}", hint) from None
 
     def end(self) -> None:
-        """Others may use it."""
+        """Releases the lock."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1

@@ -1,7 +1,6 @@
-"""Tasks that wait for their clients: how many have for too long, and which of them nobody was told of.
+"""Queries for idle tasks, which have waited too long for their client.
 
-That a task was reported stands in its row, so that it is once, whichever process of the store looks first. This
-file must not know how long is too long. The failure it prevents: a look at every task that waits.
+The task's row records that it was reported, so it is reported once even if several processes share the store.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from sidecar.store.schema import IDLING
 from sidecar.store.voter import answer
 from sidecar.store.writer import OPERATION_BYTES, Writer
 
-# Both find their rows in the index of those that wait.
+# Both queries use the partial index ``tasks_idling``.
 _COUNT = f"SELECT count(*) FROM tasks WHERE {IDLING} AND status_at < ?"  # noqa: S608
 _UNREPORTED = f"""
 SELECT handoff, task, context_id, status_at FROM tasks
@@ -30,7 +29,7 @@ UPDATE tasks SET reported = status_at WHERE handoff = ? AND status_at = ? AND re
 
 
 class IdleTask(NamedTuple):
-    """A task that waits for its client, by its row, and since when (milliseconds since 1970 UTC)."""
+    """A task that waits for its client: its row id, its ids, and the start of the wait (Unix time, ms)."""
 
     handoff: int
     task: str
@@ -39,7 +38,7 @@ class IdleTask(NamedTuple):
 
 
 class Report:
-    """The writer's operation that marks tasks as reported; its answer is those that were not yet."""
+    """The writer operation that marks idle tasks as reported."""
 
     __slots__ = ("_tasks", "future", "size")
 
@@ -49,21 +48,21 @@ class Report:
         self._tasks = tasks
 
     def run(self, rows: Rows) -> list[IdleTask]:
-        """Mark them; one that was answered meanwhile is left alone."""
+        """Marks the tasks and returns those newly marked. A task whose status has since changed is skipped."""
         marked = rows.connection.execute
         return [each for each in self._tasks if marked(_REPORT, (each.handoff, each.since)).rowcount]
 
 
 async def idle(reads: Reads, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
-    """How many tasks have waited since before a moment, and those that nobody was told of, the oldest first."""
+    """Returns the number of tasks idle since before ``before_ms``, and the unreported ones, oldest first."""
     return await reads.run(lambda connection: _idle(connection, before_ms, limit))
 
 
 def report(writer: Writer, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, list[IdleTask]]:
-    """Mark tasks as reported; those that were not yet, and that the caller has to tell of.
+    """Marks tasks as reported and returns those newly marked, which the caller must then report.
 
     Raises:
-        StoreError: nothing is known to have been written.
+        StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[list[IdleTask]] = asyncio.get_running_loop().create_future()
     writer.submit(Report(future, tasks))

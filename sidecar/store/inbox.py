@@ -1,8 +1,7 @@
-"""The inbox: what a sidecar receives for a handoff that another one owns.
+"""The inbox: durable storage for requests that a sidecar receives for a handoff that it does not own.
 
-Inputs and cancels wait here until the owner's next append takes them into the journal, in one transaction with
-their deletion, or until their receiver claims the handoff and does so itself. The failure it prevents: a client's
-message that was acknowledged by one sidecar and never reached the one that runs its task.
+Inputs and cancels wait here until the owner journals them and deletes them in the same transaction. The receiving
+sidecar may also claim the handoff and do that itself.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from sidecar.store.writer import OPERATION_BYTES, Writer
 
 
 class Put:
-    """The writer's operation that puts one thing into the inbox."""
+    """The writer operation that adds one item to the inbox."""
 
     __slots__ = ("_body", "_kind", "_task", "future", "size")
 
@@ -26,12 +25,12 @@ class Put:
         self._task, self._kind, self._body = task, kind, body
 
     def run(self, rows: Rows) -> None:
-        """Queue the row."""
+        """Queues the insert."""
         rows.inbox_put(self._task, self._kind, self._body)
 
 
 class Done:
-    """The writer's operation that takes rows out of the inbox."""
+    """The writer operation that deletes inbox rows."""
 
     __slots__ = ("_ids", "future", "size")
 
@@ -41,15 +40,15 @@ class Done:
         self._ids = ids
 
     def run(self, rows: Rows) -> None:
-        """Queue the deletions."""
+        """Queues the deletions."""
         rows.inbox_done(self._ids)
 
 
 def put(writer: Writer, task: str, kind: str, body: bytes) -> Coroutine[Any, Any, int]:
-    """Put something into a handoff's inbox; durable once the answer is there.
+    """Adds an item to a handoff's inbox. The item is durable when the coroutine returns.
 
     Raises:
-        StoreError: nothing is known to have been written.
+        StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     writer.submit(Put(future, task, kind, body))
@@ -57,10 +56,10 @@ def put(writer: Writer, task: str, kind: str, body: bytes) -> Coroutine[Any, Any
 
 
 def done(writer: Writer, ids: Sequence[int]) -> Coroutine[Any, Any, int]:
-    """Take rows out of the inbox that somebody else has taken in.
+    """Deletes inbox rows that another sidecar has consumed.
 
     Raises:
-        StoreError: nothing is known to have been written.
+        StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     writer.submit(Done(future, ids))

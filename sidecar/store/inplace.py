@@ -1,11 +1,11 @@
-"""Whether the files that a connection has open are still those that stand under their names.
+"""Detection of a database or WAL file that was removed or replaced while it was open.
 
-SQLite goes on with files that were removed or replaced under it, and so would acknowledge what no later process
-can read. A replaced database is opened anew, unless this process votes among peers by it: another file is another
-voter. A removed log cannot be: every process of the store shares the old one's index, and whoever began a new log
-beside them would write over them. So what the old log holds is brought into the database while somebody still has
-it open, and nothing more is acknowledged until the sidecars were started again. This file must not know what is
-stored.
+SQLite keeps using such a file, and would acknowledge writes that no later process can read. A replaced database is
+reopened, unless this process is a voter with peers, because a different file is a different voter.
+
+A removed WAL cannot be reopened: all processes share the old WAL's index, and a new WAL would corrupt their
+writes. So the old WAL is checkpointed into the database while it is still open, and all writes fail until the
+sidecars are restarted.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from sidecar.store.place import Seen, look, place_of
 
 
 class InPlace:
-    """The database and the log of one writer.
+    """Tracks the identity of one writer's database and WAL files.
 
     Args:
         path: the database.
-        replaceable: it may become another file while this process runs.
+        replaceable: allow the database file to be replaced while this process runs.
 
     Attributes:
-        log: what the last look at the log has found; None before the first, and where it was not there.
+        log: the WAL's identity and size at the last check; None before the first check or if it was missing.
     """
 
     def __init__(self, path: Path, *, replaceable: bool = True) -> None:
@@ -40,11 +40,11 @@ class InPlace:
         self._lost: StoreUnavailable | None = None
 
     def moved(self) -> bool:
-        """Whether the database is another file than at the last call; a new one begins with a new log.
+        """Returns whether the database file was replaced since the last call, and if so forgets the old WAL.
 
         Raises:
-            OSError: there is none.
-            StoreUnavailable: it is, and that may not be.
+            OSError: the database is missing.
+            StoreUnavailable: the file was replaced and is not ``replaceable``.
         """
         place = place_of(self._path_bytes)
         if place == self._database:
@@ -56,24 +56,24 @@ class InPlace:
         return True
 
     def begun(self) -> None:
-        """A transaction has begun: the log is open and stays the same file until the last connection closes."""
+        """Records the WAL's identity after a transaction begins. It is fixed until all connections close."""
         if self._opened is None:
             with suppress(FileNotFoundError):
                 self._opened = place_of(self._log)
 
     def closed(self) -> None:
-        """The connection is closed; the last one of all takes the log along."""
+        """Forgets the WAL's identity after the connection closes, because the last connection deletes the WAL."""
         if self._lost is None:
             self._opened = None
 
     def check(self, connection: sqlite3.Connection | None) -> None:
-        """See that the log is in place.
+        """Checks that the open WAL is still the file at its path.
 
         Args:
-            connection: has the log open.
+            connection: the connection that has the WAL open.
 
         Raises:
-            StoreUnavailable: it was removed; said again until the database is another one.
+            StoreUnavailable: the WAL was removed. Every later call raises too, until the database is replaced.
         """
         if self._lost is None and self._opened is not None and self._opened != self._there():
             told = f"{self._log} was removed under a running sidecar: nothing more is written to {self._path}"

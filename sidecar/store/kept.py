@@ -1,7 +1,7 @@
-"""Small values that outlive the process, and the attempt to write at all.
+"""A small persistent key-value table, and a probe that tests whether the store is writable.
 
-A sidecar that restarts while its agent is away needs the agent's last card to know which paths are A2A. This file
-must not know what a value means. The failure it prevents: reads that fail for want of something that was known.
+For example, a sidecar that restarts while its agent is down reads the agent's last card from here to know which
+paths are A2A.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _VALUE = select(meta.c.value).where(meta.c.name == bindparam("name"))
 
 
 class Keep:
-    """The writer's operation that keeps a value under a name."""
+    """The writer operation that stores a value under a name."""
 
     __slots__ = ("_name", "_value", "future", "size")
 
@@ -32,12 +32,12 @@ class Keep:
         self._name, self._value = name, value
 
     def run(self, rows: Rows) -> None:
-        """Insert or replace the row."""
+        """Inserts or replaces the row."""
         rows.connection.execute(KEEP, (self._name, self._value))
 
 
 class Attempt:
-    """The writer's operation that writes without changing anything: a transaction, or the reason why not."""
+    """The writer operation that tests writability with a write that changes no data."""
 
     __slots__ = ("future", "size")
 
@@ -46,15 +46,15 @@ class Attempt:
         self.size = OPERATION_BYTES
 
     def run(self, rows: Rows) -> None:
-        """Rewrite rows as they are: SQLite takes the page to the log all the same."""
+        """Rewrites the ``meta`` rows unchanged; SQLite still writes the page to the WAL."""
         rows.connection.execute("UPDATE meta SET value = value")
 
 
 def keep(writer: Writer, name: str, value: str) -> Coroutine[Any, Any, None]:
-    """Keep a value; durable once the answer is there.
+    """Stores a value under a name. The value is durable when the coroutine returns.
 
     Raises:
-        StoreError: nothing is known to have been written.
+        StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     writer.submit(Keep(future, name, value))
@@ -62,10 +62,10 @@ def keep(writer: Writer, name: str, value: str) -> Coroutine[Any, Any, None]:
 
 
 def attempt(writer: Writer) -> Coroutine[Any, Any, None]:
-    """Find out whether the store can be written.
+    """Tests whether the store is writable.
 
     Raises:
-        StoreError: it cannot.
+        StoreError: the write failed.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     writer.submit(Attempt(future))
@@ -73,12 +73,12 @@ def attempt(writer: Writer) -> Coroutine[Any, Any, None]:
 
 
 async def kept(reads: Reads, name: str) -> str | None:
-    """The value that was kept under a name."""
+    """Returns the value stored under a name, or None."""
     return await reads.run(lambda connection: connection.execute(_VALUE, {"name": name}).scalar_one_or_none())
 
 
 async def kept_names(reads: Reads, prefix: str) -> set[str]:
-    """What follows a prefix in the names under which something was kept."""
+    """Returns the stored names that start with a prefix, with the prefix removed."""
     statement = select(meta.c.name).where(meta.c.name.startswith(prefix, autoescape=True))
     names = await reads.run(lambda connection: list(connection.execute(statement).scalars()))
     return {name.removeprefix(prefix) for name in names}

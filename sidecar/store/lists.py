@@ -1,8 +1,7 @@
-"""Lists of a caller's tasks: which rows match, and one page of them.
+"""Filtering and pagination of a caller's task list.
 
-Every list has another set of filters, and every message that names a context asks for one: the statements are put
-together from pieces that never change, since building them from expressions costs ten times as much as running
-them. Values are always bound. This file must not know what a list is for.
+Every message that names a context triggers a list query, so the SQL is assembled from constant strings: building
+SQLAlchemy expressions costs ten times as much as running the query. Values are always bound as parameters.
 """
 
 from __future__ import annotations
@@ -21,18 +20,18 @@ _NEWEST_FIRST = "ORDER BY status_at DESC, task DESC LIMIT ?"
 
 
 class Matching(NamedTuple):
-    """Which rows of ``tasks`` a list has: a condition and its values."""
+    """A WHERE condition on ``tasks`` and its bound values."""
 
     condition: str
     values: tuple[str | int, ...]
 
     def but(self, condition: str, *values: str | int) -> Matching:
-        """Those of them that also meet this condition."""
+        """Returns this condition combined with another by AND."""
         return Matching(f"{self.condition} AND {condition}", (*self.values, *values))
 
 
 def matching(query: ListQuery, caller: Caller) -> Matching:
-    """Which rows a caller's list has, on whatever page."""
+    """Returns the condition that selects the caller's matching tasks, ignoring pagination."""
     found = Matching(f"{LISTED} AND tenant = ? AND principal = ?", (caller.tenant, caller.principal))
     if query.context_id is not None:
         found = found.but("context_id = ?", query.context_id)
@@ -44,15 +43,15 @@ def matching(query: ListQuery, caller: Caller) -> Matching:
 
 
 def page(connection: Connection, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
-    """See ``Reads.list_tasks``; the connection reads one state of the file."""
+    """Implements ``Reads.list_tasks``. The connection must be inside a snapshot."""
     whole = matching(query, caller)
     wanted = whole if query.page_after is None else whole.but("(status_at, task) < (?, ?)", *query.page_after)
-    # The length of a body is known without reading it.
+    # SQLite gets a body's length without reading the body.
     body = "f.body" if body_max is None else f"CASE WHEN length(f.body) <= {body_max:d} THEN f.body END"
     statement = f"""
 SELECT {_COLUMNS}, {body} FROM tasks LEFT JOIN finished f ON f.handoff = tasks.handoff
 WHERE {wanted.condition} {_NEWEST_FIRST}
-"""  # noqa: S608 - of pieces that stand here
+"""  # noqa: S608 - built from constants in this module
     rows = connection.exec_driver_sql(statement, (*wanted.values, query.page_size + 1)).all()
     views = [
         TaskView(task, tenant, principal, context, state, task_state, at, bool(listed), text)
@@ -64,7 +63,7 @@ WHERE {wanted.condition} {_NEWEST_FIRST}
 
 
 def names(connection: Connection, query: ListQuery, caller: Caller) -> list[str]:
-    """Ids of all tasks that match, whatever page is asked for."""
+    """Returns the ids of all matching tasks, ignoring pagination."""
     whole = matching(query, caller)
     statement = f"SELECT task FROM tasks WHERE {whole.condition}"  # noqa: S608
     return list(connection.exec_driver_sql(statement, whole.values).scalars())

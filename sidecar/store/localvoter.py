@@ -1,13 +1,11 @@
-"""This store as one voter among several: what a ``RemoteVoter`` answers, from its own file.
+"""The local store as one voter in a cluster; the counterpart of ``RemoteVoter``.
 
-The owner of a handoff, here or at a peer, drives it (``bridge.proposer``) and says what is committed. Requests are
-carried out in the order in which they come, decided by ``bridge.quorum`` in the transaction that writes, and
-answered after its disk write. What else comes with an append is shown once it is committed (``heldback``).
+A handoff's owner, local or on a peer, sends the requests (``bridge.proposer``) and reports the committed position.
+Requests run in arrival order, are decided by ``bridge.quorum`` inside the write transaction, and are answered
+after the commit. Task views and inbox deletions wait until their entries are committed (``heldback``).
 
-A request names the voter that it is meant for: a file that came back as another one answers nothing for it. What
-came from a peer is checked down to the last byte: what one voter stores damaged, the next owner would adopt.
-
-This file must not contain a rule. The failure it prevents: a vote for what this file does not have.
+A peer's request names the voter id that it is meant for, and a store with a different id refuses it. Entries from
+peers are verified against their hashes, because the next owner could adopt a damaged entry.
 """
 
 from __future__ import annotations
@@ -35,30 +33,30 @@ ONLY_KEPT = 20_000
 
 
 class Heard(Protocol):
-    """What this host has heard of sessions (``bridge.session.SessionsHeard``), on its own clock."""
+    """This host's record of session renewals, timed by its own clock (``bridge.session.SessionsHeard``)."""
 
     def renewed(self, renewal: Renewal, card: SessionCard) -> bool:
-        """A renewal has come; whether this voter stands by the session."""
+        """Records a renewal and returns whether this voter accepts the session."""
         ...
 
     def released(self, renewal: Renewal) -> None:
-        """A session let go of everything."""
+        """Records that a session has released all its handoffs."""
         ...
 
     def blocks(self, holder: str, candidate: str) -> bool:
-        """See ``HolderBlocks``: called in the writer's thread."""
+        """Implements ``HolderBlocks``. Called in the writer thread."""
         ...
 
 
 class LocalVoter:
-    """One voter. Belongs to the event loop of its store.
+    """One voter of a cluster, backed by the local store. Use it only from the store's event loop.
 
     Args:
-        voter: its id (``bridge.voterid``).
-        writer: commits.
-        reads: reads what is durable.
-        heard: sessions.
-        listed: handoffs are placed by the member list, which is a journal of this store; if not, in a pair.
+        voter: the voter id (``bridge.voterid``).
+        writer: the store's writer.
+        reads: the store's readers.
+        heard: this host's record of sessions.
+        listed: the member list, a journal in this store, determines each handoff's voters. False in a pair.
     """
 
     def __init__(self, voter: str, writer: Writer, reads: Reads, heard: Heard, *, listed: bool = True) -> None:
@@ -68,45 +66,48 @@ class LocalVoter:
         self._only = None if listed else _Only(voter)
 
     def pre_vote(self, claim: Claim, *, asked: str | None = None) -> Coroutine[Any, Any, Granted | Refused]:
-        """What it would answer to a claim; nothing is changed. Queued before this returns.
+        """Returns the answer that a claim would get, without changing anything.
+
+        The request is queued before this method returns.
 
         Args:
-            claim: as it would be made.
-            asked: id of the voter that a peer means; None from this process.
+            claim: the claim to test.
+            asked: the voter id that a peer addressed; None for a local request.
 
         Raises:
-            StoreError: nothing is known.
+            StoreError: the store could not answer.
         """
         return self._claiming(claim, asked, ask=True)
 
     def claim(self, claim: Claim, *, asked: str | None = None) -> Coroutine[Any, Any, Granted | Refused]:
-        """Promise a handoff to a candidate, or refuse it. Order, arguments and errors as ``pre_vote``."""
+        """Grants or refuses a candidate's claim. Ordering, arguments and errors are those of ``pre_vote``."""
         return self._claiming(claim, asked, ask=False)
 
     async def read_prefix(
         self, task: str, tip: Tip, after: int, *, asked: str | None = None
     ) -> tuple[Entry, ...] | None:
-        """The next chunk of exactly the journal that ends at this tip, None where it is not, or no more, here.
+        """Returns the next chunk of the journal that ends at ``tip``, or None if this voter does not have it.
 
         Raises:
-            StoreError: it could not be read.
+            StoreError: the read failed.
         """
         return None if self._misdirected(task, asked) else await self._reads.prefix(task, tip, after)
 
     def append_soon(
         self, append: Append, riders: Riders = NO_RIDERS, *, asked: str | None = None, may_wait: bool = False
     ) -> asyncio.Future[Appended | Refused]:
-        """Continue a journal; queued before it returns, behind everything that was asked before.
+        """Queues an append behind all earlier requests.
 
         Args:
-            append: the entries and where they go.
-            riders: what comes with them. A peer's inbox is another one: its ids are not looked at.
-            asked: id of the voter that a peer means; None from this process.
+            append: the entries and their position.
+            riders: the task view, message keys and inbox ids sent with the entries. A peer's inbox ids refer to
+                its own store and are ignored.
+            asked: the voter id that a peer addressed; None for a local request.
             may_wait: see ``ports.Voter.append_soon``.
 
         Returns:
-            The answer. StoreError: nothing of it was written, or nobody knows. BrokenChain: entries of a peer that
-            are not what was hashed; nothing was written.
+            A future for the answer. It raises StoreError if the write failed or its outcome is unknown, and
+            BrokenChain, with nothing written, if a peer's entries do not match their hashes.
         """
         future: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
         if asked is not None:
@@ -123,12 +124,12 @@ class LocalVoter:
         return future
 
     async def renew(self, renewal: Renewal, card: SessionCard, *, asked: str | None = None) -> bool:
-        """A session says that it lives; whether this voter stands by it."""
+        """Records a session's renewal and returns whether this voter accepts the session."""
         stands = self._heard.renewed(renewal, card)
         return stands and asked in (None, self.voter)
 
     async def release(self, renewal: Renewal) -> None:
-        """A session lets go of everything."""
+        """Records that a session has released all its handoffs."""
         self._heard.released(renewal)
 
     def _misdirected(self, task: str, asked: str | None) -> Refused | None:
@@ -152,7 +153,7 @@ def _never(holder: str, candidate: str) -> bool:  # noqa: ARG001
 
 
 def _broken(append: Append) -> BrokenChain | None:
-    # Where it goes is the rule's to judge; that it is what was hashed, from there on, is looked at here.
+    # ``decide_append`` checks the position; this checks only the hash chain from that position on.
     tip = Tip(append.entries[0].fence if append.entries else append.fence, append.after_seq, append.after_hash)
     try:
         for entry in append.entries:
@@ -163,7 +164,7 @@ def _broken(append: Append) -> BrokenChain | None:
 
 
 class _Members:
-    """The member list as this store holds it, read again only once its journal has moved. The writer's."""
+    """A cache of this store's member list, reloaded when its journal changes. Writer thread only."""
 
     def __init__(self) -> None:
         self._at: tuple[str, int] | None = None
@@ -179,9 +180,9 @@ class _Members:
 
 
 class _Only:
-    """Of which handoffs this voter is the only one, as their journals name it; the writer's.
+    """A cache of the handoffs whose journals name this voter as their only one. Writer thread only.
 
-    What it has taken is committed then, and it is the first to know (``decide_append``).
+    For such a handoff an entry is committed as soon as this voter stores it (``decide_append``).
     """
 
     def __init__(self, me: str) -> None:
@@ -189,7 +190,7 @@ class _Only:
         self._known: dict[str, bool] = {}
 
     def one(self, rows: Rows, held: Held, append: Append) -> bool:
-        """Whether it is, with an append that it is about to take."""
+        """Returns whether this voter is the handoff's only voter once the append is applied."""
         names = append.entries and (
             not append.after_seq or any(each.kind is Kind.VOTERS for each in append.entries)
         )
@@ -198,12 +199,12 @@ class _Only:
             before = rows.journal(held) if held.id else []
             after = [*before[: append.after_seq], *append.entries]
             if after and len(before) > len(after) and before[len(after) - 1].hash == after[-1].hash:
-                after = before  # a journal that is longer and equal stays as it is
+                after = before  # the stored journal already contains the append and is kept whole
             known = alone(after, held.view.committed, self._me)
             if len(self._known) >= ONLY_KEPT:
                 self._known.clear()
             self._known[append.task] = known
-            if not after or any(each.kind is Kind.VOTERS for each in after):  # what is committed decides, too
+            if not after or any(each.kind is Kind.VOTERS for each in after):  # depends on the commit position
                 del self._known[append.task]
         return known
 
@@ -227,7 +228,7 @@ class _Append:
         append = self._append
         held = rows.held(append.task)
         before = held.view
-        if self._members is not None and not append.after_seq and append.task != MEMBERS:  # it places others
+        if self._members is not None and not append.after_seq and append.task != MEMBERS:  # a new task
             refused = misplaced(before, append, self._members.held(rows))
             if refused is not None:
                 return refused
@@ -241,7 +242,7 @@ class _Append:
         if isinstance(decision, Refused):
             return decision
         view, plan, appended = decision
-        if plan.add or view != before:  # a repeat, or a word that is known, costs no disk write
+        if plan.add or view != before:  # skip the disk write if the append changes nothing
             rows.put(held, view, plan.add, plan.cut_from)
         rows.ride(held, append.fence, append.after_seq + len(append.entries), self._riders)
         if view.committed > before.committed:

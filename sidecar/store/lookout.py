@@ -1,11 +1,10 @@
-"""Who lives at a store, and what nobody living owns: for whoever looks after workers' handoffs all day.
+"""The supervisor's queries: live sessions, worker handoffs without a live owner, and deadlines.
 
-A look costs what there is of sessions and of orphans, however many handoffs run: those are gone through only
-when a process has died. What has a deadline is learnt once, when it is new. Any number of processes may look; the
-eldest one that lives is the one to act, and the kernel tells the others of its death.
+A poll costs time in proportion to the sessions and orphans. Running handoffs are scanned only after a process has
+died, and each deadline is read once, when its handoff is new.
 
-This file must not decide what is done about anything, and must not write a journal. The failures it prevents: a
-supervisor that costs more the more work there is, and two that start the same program.
+Any number of supervisors may poll, but only the oldest live one acts, so that two never start the same program.
+The others detect its death through its session lock. This module never writes a journal.
 """
 
 from __future__ import annotations
@@ -48,32 +47,32 @@ WHERE {TO_DO} AND handoffs.state = 'review' AND json_valid(CAST(entries.body AS 
 
 
 class Left(NamedTuple):
-    """A handoff that nobody living owns, and the end of its journal: it moves when somebody does something."""
+    """A handoff without a live owner, and its last journal position, which changes with any activity."""
 
     task: str
     seq: int
 
 
 class Due(NamedTuple):
-    """A handoff and its deadline, as its contract has it."""
+    """A handoff and the deadline from its contract."""
 
     task: str
     deadline: str
 
 
 class Lookout:
-    """One supervisor's look at a store that exists. Not for several threads.
+    """One supervisor's view of an existing store. Not thread safe.
 
     Args:
         url: as for ``Store.open``.
-        name: of the supervisor, for people; several may have the same.
+        name: the supervisor's display name; it need not be unique.
     """
 
     def __init__(self, url: str | Path, name: str) -> None:
         self.path = path_of(url)
         self._files = SessionFile(self.path, TTL_MS, LEASE_MARGIN_MS)
         self._reading = reading_engine(self.path, 1)
-        # Sessions are listed by name, so the eldest comes first.
+        # Sessions are listed by name, so the timestamp puts the oldest supervisor first.
         self._session = self._files.register(f"{ROLE}-{now_ms():015}-{name}", role=ROLE).session
         self._living: frozenset[str] = frozenset()
         self._buried: frozenset[str] = frozenset()
@@ -81,10 +80,10 @@ class Lookout:
         self._newest: int | None = None
 
     def first(self) -> bool:
-        """Say that this supervisor lives, and find out whether it is the one to act.
+        """Renews this supervisor's session and returns whether it is the oldest live supervisor.
 
         Raises:
-            StoreError: nobody knows.
+            StoreError: the sessions could not be read or written.
         """
         self._files.renew(self._session, ready=False)
         rows = self._files.rows()
@@ -95,23 +94,23 @@ class Lookout:
         return next((row.session for row in rows if row.role == ROLE and _lives(row)), "") == self._session
 
     def left(self) -> list[Left]:
-        """What nobody living owns and somebody has begun; as of the last ``first``.
+        """Returns the started handoffs that have no live owner, using the sessions seen by the last ``first``.
 
         Raises:
-            StoreError: it could not be read.
+            StoreError: the read failed.
         """
         found = self._read(_ORPHANS, PRINCIPAL)
         if self._unsettled:
             owned = self._read(_OWNED_BY_OTHERS, PRINCIPAL, json.dumps(sorted(self._living)))
-            self._unsettled = bool(owned)  # until somebody has taken them, or written down that they are orphans
+            self._unsettled = bool(owned)  # keep scanning until they are claimed or recorded as orphans
             found += owned
         return [Left(*row) for row in found]
 
     def deadlines(self) -> list[Due]:
-        """Of the handoffs that are new since the last time; at first of all that are at work.
+        """Returns the deadlines of handoffs created since the last call; on the first call, of all active ones.
 
         Raises:
-            StoreError: they could not be read.
+            StoreError: the read failed.
         """
         before = self._newest
         ((newest,),) = self._read("SELECT coalesce(max(id), 0) FROM handoffs")
@@ -122,16 +121,18 @@ class Lookout:
         return [Due(*row) for row in rows]
 
     def requests(self) -> dict[str, int]:
-        """When requests for an approval expire (ms), by task. Read only after a death: the living end their own.
+        """Returns the expiry times (ms) of pending approval requests, by task.
+
+        They are read only after a process has died, because a live worker expires its own requests.
 
         Raises:
-            StoreError: they could not be read.
+            StoreError: the read failed.
         """
         rows = self._read(_ASKING, PRINCIPAL) if self._unsettled else []
         return {task: expires_ms for task, expires_ms in rows if isinstance(expires_ms, int)}
 
     def close(self) -> None:
-        """Another one acts from now on."""
+        """Releases the session, so that another supervisor takes over, and closes the store."""
         self._files.release(self._session)
         self._files.close()
         self._reading.dispose()

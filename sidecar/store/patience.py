@@ -1,12 +1,8 @@
-"""Noticing that the writer's thread has stopped, and telling those who wait for it.
+"""A watchdog that fails pending writes when the writer thread hangs.
 
-A write that fails is told at once. One that never comes back (a disk that hangs, a frozen file system) would leave
-everybody waiting: a sidecar that says it is ready, takes messages and leaves them. So whoever has waited
-for ``STUCK_S`` in which nothing at all came back is told that the outcome is unknown, as after any other failure,
-and what comes next is refused until the thread moves again. What it then does for callers who were told so counts:
-an unknown outcome may be either.
-
-This file must not know what is written. The failure it prevents: a hang where an error would do.
+A write that never returns (a hung disk, a frozen file system) would block every caller while the sidecar still
+reports ready. If no write completes for ``STUCK_S``, pending operations fail with an unknown outcome, and new ones
+are refused until the thread makes progress. The failed operations may still be committed later.
 """
 
 from __future__ import annotations
@@ -20,19 +16,19 @@ from sidecar.errors import StoreUnavailable
 from sidecar.sizes import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
 
 STUCK_S = 2.5
-"""Longer than the longest wait that ends by itself: a turn (0.4 s) and SQLite's busy handler (2 s)."""
+"""Longer than the longest bounded wait: the fair lock (0.4 s) plus SQLite's busy handler (2 s)."""
 
 LOOK_S = 0.25
 
 
 class Patience:
-    """What was given to the writer's thread and has not come back. Belongs to the loop.
+    """Tracks the operations pending in the writer thread. Use it only from the event loop.
 
     Args:
-        path: of the store.
+        path: the database, for error messages.
 
     Attributes:
-        stuck: nothing has come back for too long.
+        stuck: no operation has completed within the timeout.
     """
 
     def __init__(self, path: Path) -> None:
@@ -46,7 +42,7 @@ class Patience:
         self._last_large: asyncio.Future[Any] | None = None
 
     def wait_for(self, future: asyncio.Future[Any], size: int = 0) -> None:
-        """An operation of so many bytes was given to the thread, behind the others."""
+        """Tracks a newly queued operation of ``size`` bytes. A large operation extends the timeout."""
         self._waiting.append(future)
         if size > QUEUE_CHARGE_MAX:
             self._extra_s += size / SLOWEST_BYTES_PER_S
@@ -56,7 +52,7 @@ class Patience:
             self._look_later()
 
     def came_back(self, count: int) -> None:
-        """The first ``count`` of those that wait have been answered."""
+        """Records that the oldest ``count`` pending operations have completed."""
         if count:
             self.stuck, self._moved_at = False, self._loop.time()
         for _ in range(count):
@@ -64,7 +60,7 @@ class Patience:
                 self._extra_s, self._last_large = 0.0, None
 
     def refusal(self) -> StoreUnavailable:
-        """What is told to those who wait and to those who come."""
+        """Returns the error for pending and new operations while the writer is stuck."""
         told = f"{self._path}: a write has not come back for {STUCK_S:g} s"
         return StoreUnavailable(told, "the disk may hang; the outcome is unknown, ask the same again later")
 
@@ -79,7 +75,7 @@ class Patience:
             return
         now = self._loop.time()
         if now - self._due_at > LOOK_S:
-            self._moved_at = now  # this process did not run itself: answers may be on their way to this loop
+            self._moved_at = now  # the whole process was paused, so results may still be on their way
         if now - self._moved_at > STUCK_S + self._extra_s:
             self.stuck = True
             for future in self._waiting:

@@ -1,9 +1,8 @@
-"""Reading a journal in pieces: so many entries, and so many bytes, at once.
+"""Reading of journals in chunks that are bounded by entry count and size.
 
-What is read at once is in memory several times for a moment: as rows, as text, as entries. The failures this
-prevents: an answer larger than SQLite makes, and a reader that costs many times what it goes through.
+A chunk is briefly in memory three times (rows, text, entries), and SQLite limits the size of a result.
 
-A piece is fetched as one text row: sqlite3 gives the interpreter lock away once per row, and beside a busy event
+Each chunk is fetched as a single row of JSON text. sqlite3 releases the GIL once per row, so next to a busy event
 loop a thousand rows would take a thousand switch intervals.
 """
 
@@ -22,7 +21,7 @@ from sidecar.errors import StoreCorrupt
 from sidecar.store.schema import SEQ_BITS, first_position, last_position
 
 PIECE_BYTES = 1 << 20
-"""Bodies that are read at once, apart from one that is larger by itself."""
+"""The limit on body bytes per chunk. A single larger entry is read on its own."""
 
 LEFT_AT_ONCE = 5000
 
@@ -32,11 +31,11 @@ _BOUNDS = f"e.position > (h.id << {SEQ_BITS}) + ? AND e.position <= (h.id << {SE
 
 
 class _Statements:
-    """The statements that read entries: after which position, of which task, how many at most.
+    """The SQL statements that read entries. Each takes the start position, the task and a row limit.
 
     Args:
-        upto: the last position that may be read, as SQL.
-        purged: read what is left of those that were erased, and of no others.
+        upto: a SQL expression for the last readable position.
+        purged: read only erased journals; otherwise read only journals that are not erased.
     """
 
     def __init__(self, upto: str, *, purged: bool = False) -> None:
@@ -69,13 +68,13 @@ SELECT lower(hex(e.hash)) FROM handoffs h JOIN entries e ON e.position = (h.id <
 
 
 def driver(connection: Connection | PoolProxiedConnection) -> sqlite3.Connection:
-    """What stands behind a pool's connection: to SQLAlchemy a result costs more than these are worth."""
+    """Returns the sqlite3 connection behind a pooled one, to avoid SQLAlchemy's overhead per result."""
     proxied = connection.connection if isinstance(connection, Connection) else connection
     return cast("sqlite3.Connection", proxied.driver_connection)
 
 
 def entries(connection: sqlite3.Connection, task: str, after: int, limit: int) -> list[Entry]:
-    """Committed entries after a position, all of them up to ``limit``."""
+    """Returns up to ``limit`` committed entries after a position."""
     found: list[Entry] = []
     more = True
     while more and len(found) < limit:
@@ -88,15 +87,15 @@ def entries(connection: sqlite3.Connection, task: str, after: int, limit: int) -
 def piece(
     connection: sqlite3.Connection, task: str, after: int, limit: int, bytes_max: int, *, committed: bool = True
 ) -> tuple[list[Entry], bool]:
-    """Entries that are not more than so many bytes, one at least, and whether they were cut there.
+    """Returns one chunk of entries, and whether the size limit cut it short.
 
     Args:
-        connection: reads.
-        task: task id.
-        after: position.
-        limit: how many at most.
-        bytes_max: of bodies.
-        committed: only what is committed.
+        connection: a read connection.
+        task: the task id.
+        after: the position after which to start.
+        limit: the maximum number of entries.
+        bytes_max: the limit on body bytes. The first entry is returned even if it is larger.
+        committed: return only committed entries.
     """
     statements = _COMMITTED if committed else _STORED
     (found,) = connection.execute(statements.sizes, (after, task, limit)).fetchone()
@@ -107,7 +106,7 @@ def piece(
 
 
 def left(connection: sqlite3.Connection, task: str) -> list[Entry]:
-    """What is left of an erased journal: entries of which most have no body."""
+    """Returns the entries of an erased journal, most of which have no body."""
     found: list[Entry] = []
     while some := _read(connection, _LEFT, task, found[-1].seq if found else 0, LEFT_AT_ONCE):
         found += some
@@ -115,13 +114,13 @@ def left(connection: sqlite3.Connection, task: str) -> list[Entry]:
 
 
 def hash_at(connection: sqlite3.Connection, task: str, seq: int) -> str | None:
-    """Hash of the stored entry at a position, committed or not."""
+    """Returns the hash of the stored entry at a position, committed or not, or None."""
     found = connection.execute(_HASH, (seq, task)).fetchone()
     return None if found is None else str(found[0])
 
 
 def journal(connection: sqlite3.Connection, handoff: int) -> list[Entry]:
-    """All that is stored of a short journal, inside of a writer's transaction."""
+    """Returns all stored entries of a short journal. Used inside a write transaction."""
     rows = connection.execute(_WHOLE, (first_position(handoff), last_position(handoff)))
     return [_entry((*row[:5], row[5].hex(), row[6].hex(), row[7].hex(), row[8])) for row in rows]
 
@@ -134,7 +133,7 @@ def _read(
             (text,) = connection.execute(statements.at_once, (after, task, limit)).fetchone()
             rows = orjson.loads(text)
         except (sqlite3.OperationalError, sqlite3.DataError, ValueError):
-            # no text (someone wrote into the file), or too much of it
+            # Read row by row: a body is not valid text (the file was modified), or the JSON is too large.
             rows = [
                 (*row[:5], row[5].hex(), row[6].hex(), row[7].hex(), row[8])
                 for row in connection.execute(statements.rows, (after, task, limit))

@@ -1,8 +1,8 @@
-"""Which file stands under a path, and how long it is, asked so that the next write to it costs no more.
+"""File identity and size, read without slowing down the next write to the file.
 
-``os.stat`` asks for a file's times, too, and whoever was told a time must see a later one after the next write:
-Linux (6.13 and later) then writes the inode anew for it, in the middle of a commit. The store looks at its log
-after each one. Source: statx(2); "Multigrain Timestamps" in the kernel's documentation.
+``os.stat`` also requests timestamps. After that, Linux 6.13 and later must give the next write a newer timestamp,
+which updates the inode in the middle of a commit. The store checks its WAL after every commit, so it calls
+statx(2) without timestamps. See "Multigrain Timestamps" in the kernel documentation.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ import struct
 from pathlib import Path
 from typing import Final, NamedTuple
 
-_HERE, _WANTED = -100, 0x100 | 0x200  # AT_FDCWD; STATX_INO | STATX_SIZE: nothing that changes with a write
+_HERE, _WANTED = -100, 0x100 | 0x200  # AT_FDCWD; STATX_INO | STATX_SIZE (no timestamps)
 _BUFFER, _FIELDS = ctypes.c_char * 256, struct.Struct("=32xQQ88xII")  # inode, size; the device's two numbers
 _statx: Final = getattr(ctypes.CDLL(None), "statx", None)
 
 
 class Seen(NamedTuple):
-    """What was found: the device and the inode are the file, whatever it is called; its length is in bytes."""
+    """A file's identity (device and inode) and its size in bytes."""
 
     device: int
     inode: int
@@ -27,19 +27,19 @@ class Seen(NamedTuple):
 
     @property
     def place(self) -> tuple[int, int]:
-        """Which file it is."""
+        """The file's identity: (device, inode)."""
         return self.device, self.inode
 
 
 def look(path: Path | bytes) -> Seen:
-    """Look at the file under a path; who does so at each commit has it encoded once.
+    """Returns the identity and size of the file at a path. Frequent callers pass bytes to skip the encoding.
 
     Raises:
-        OSError: there is none, or it cannot be seen.
+        OSError: the file is missing or inaccessible.
     """
     buffer = _BUFFER()
     if _statx is None or _statx(_HERE, bytes(path), 0, _WANTED, buffer):
-        # There is none, or the C library or a container's sandbox does not know the call: this one tells.
+        # statx failed, or libc or the sandbox lacks it. stat either works or raises the real error.
         found = Path(os.fsdecode(path)).stat()
         return Seen(found.st_dev, found.st_ino, found.st_size)
     inode, size, major, minor = _FIELDS.unpack_from(buffer)
@@ -47,5 +47,5 @@ def look(path: Path | bytes) -> Seen:
 
 
 def place_of(path: Path | bytes) -> tuple[int, int]:
-    """Which file stands under a path: (device, inode). Errors as ``look``."""
+    """Returns (device, inode) of the file at a path. Raises the same errors as ``look``."""
     return look(path).place

@@ -1,8 +1,8 @@
-"""Reading what a candidate adopts: the journal up to exactly the tip that this voter granted, committed or not.
+"""Catch-up reads: the journal up to the tip that this voter reported in its grant, committed or not.
 
-It comes in chunks; between two of them the voter may have cut and continued its journal for somebody else, and
-then that prefix is gone (``bridge.catchup``). The failure this prevents: half of one owner's journal and half of
-another's.
+A candidate reads this prefix in chunks. Between two chunks another owner may truncate and extend the journal. Each
+read therefore checks that the prefix still exists (``bridge.catchup``), so that a candidate never mixes two
+owners' entries.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ def prefix(
     after: int,
     bounds: Bounds = DEFAULT_BOUNDS,
 ) -> tuple[Entry, ...] | None:
-    """The next chunk of a prefix.
+    """Returns the next chunk of the journal prefix that ends at ``tip``.
 
     Args:
-        connection: reads within one snapshot.
-        view: the voter's row in that snapshot.
-        task: task id.
-        tip: where the prefix must end.
-        after: position that the chunk follows.
-        bounds: of a chunk.
+        connection: a connection inside a snapshot.
+        view: the voter's state in that snapshot.
+        task: the task id.
+        tip: the required end of the prefix.
+        after: the position after which the chunk starts.
+        bounds: the chunk's size limits.
 
     Returns:
-        At least one entry unless none is left; None where that prefix is not, or no more, here.
+        At least one entry unless the prefix is exhausted; None if this voter does not have the prefix.
     """
     if not holds(view, tip, lambda seq: hash_at(connection, task, seq)):
         return None
@@ -48,7 +48,7 @@ def prefix(
 
 
 def _whole(connection: sqlite3.Connection, task: str, tip: Tip, found: Sequence[Entry]) -> Sequence[Entry]:
-    # The record of a replacement does not travel without the replacement.
+    # A ``rewound`` entry must be in the same chunk as the replacement that follows it.
     while found and found[-1].kind is Kind.REWOUND and found[-1].seq < tip.seq:
         more, _ = piece(connection, task, found[-1].seq, 1, 1, committed=False)
         found = [*found, *more]

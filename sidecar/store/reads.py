@@ -1,8 +1,7 @@
-"""Reading a store, on connections of its own and never behind the writer.
+"""Read access to a store: journals, task views, message keys, the inbox and the queries for sweeps.
 
-Journals, the rows that GetTask and ListTasks use, message keys, the inbox, and what the supervisor sweeps. Every
-answer is of committed entries only. This file must not write, and must not know what an entry means. The failure
-it prevents: a read that waits for an fsync, or shows what is not durable.
+Reads use their own threads and read-only connections, so they never wait for the writer's fsync. They return only
+committed entries, except where a method says otherwise.
 """
 
 from __future__ import annotations
@@ -46,18 +45,18 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class HandoffRow:
-    """What the store knows of a handoff without reading its journal.
+    """A handoff's summary, available without reading its journal.
 
     Attributes:
-        task: task id.
-        voter: what the voter remembers: promised fence, tip, committed.
-        owner: session that owns it: of the last entry's fence; "" before the first claim.
-        released: its owner gave it up (``orphaned``) and nobody has claimed it since.
+        task: the task id.
+        voter: the voter's state: promised fence, tip and committed position.
+        owner: the session in the last entry's fence; "" before the first claim.
+        released: the owner has released the handoff (``orphaned``) and it has not been claimed since.
         terminal: a terminal entry is committed.
-        state: the handoff's state, as a sweep sees it (``bridge.gist``): of all entries, committed or not.
-        task_state: A2A's state of the task, "" if none.
-        status_at: milliseconds since 1970 UTC of the last status, 0 if none.
-        shown_seq: at a voter among several: position that the row for reads was made at, 0 if it has none.
+        state: the handoff's state for sweeps (``bridge.gist``), including uncommitted entries.
+        task_state: the A2A task state, or "".
+        status_at: the time of the last status (Unix time, ms), or 0.
+        shown_seq: in a cluster, the journal position of the stored task view; 0 if there is none.
     """
 
     task: str
@@ -73,12 +72,12 @@ class HandoffRow:
 
 @dataclass(frozen=True, slots=True)
 class InboxRow:
-    """Something that a non-owner received for a handoff: the owner folds it in, or its receiver claims.
+    """A request that a sidecar received for a handoff that it does not own.
 
     Attributes:
-        id: to be named in the append that takes it in.
-        task: task id.
-        kind: what it is (``input``, ``cancel`` …).
+        id: the row id. The append that journals the request names it.
+        task: the task id.
+        kind: the kind of request, such as ``input`` or ``cancel``.
         body: JSON text.
     """
 
@@ -105,44 +104,46 @@ class Reads:
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
-        """Committed entries with a position greater than ``after``, at most ``limit``, in order.
+        """Returns the committed entries after a position, in order.
 
         Args:
-            task: task id.
-            after: position.
-            limit: how many at most.
-            bytes_max: how much at most, at least one entry: then fewer than ``limit`` do not mean the end.
+            task: the task id.
+            after: the position after which to start.
+            limit: the maximum number of entries.
+            bytes_max: a size limit that the first entry may exceed. With it, a result shorter than ``limit`` does
+                not imply the end of the journal.
         """
         if bytes_max is not None:
             return (await self.run(lambda connection: piece(driver(connection), task, after, limit, bytes_max)))[0]
         return await self.run(lambda connection: entries(driver(connection), task, after, limit))
 
     async def prefix(self, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
-        """A chunk of the journal up to exactly this tip, committed or not; None where that is not here."""
+        """Returns a chunk of the journal that ends at ``tip``, committed or not; None if the store lacks it."""
         return await self.run(lambda connection: _prefix(connection, self._boot, task, tip, after))
 
     async def view(self, task: str) -> TaskView | None:
-        """The row that reads use, with the final Task once there is one."""
+        """Returns a task's view, including the final Task once it has finished; None if there is none."""
         return await self.run(lambda connection: _view(connection, task))
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
-        """The voter's row of a handoff; None for one it has never heard of."""
+        """Returns a handoff's summary, or None if the store does not know the handoff."""
         rows = await self.run(lambda connection: _handoffs(connection, self._boot, ONE_HANDOFF, task=task))
         return rows[0] if rows else None
 
     async def open_handoffs(self) -> list[HandoffRow]:
-        """All handoffs with entries and without a terminal one. Costs nothing per finished handoff."""
+        """Returns all handoffs that have entries but no committed end. Finished handoffs are not scanned."""
         return await self.run(lambda connection: _handoffs(connection, self._boot, OPEN_HANDOFFS))
 
     async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
-        """Open handoffs that are not waiting for a client or an operator. Costs nothing per waiting one.
+        """Returns the handoffs that need an owner's attention. Waiting handoffs are not scanned.
 
-        One of which something is not known to be committed waits for nobody: perhaps nobody living can tell, and
-        whoever claims it learns it.
+        A handoff that waits for a client or an operator is still included if its last entries are not known to be
+        committed: a new claim may be the only way to find out.
 
         Args:
-            but_of: leave out what these sessions own and have not given up.
-            promised: but not what this session was promised and wrote nothing of: that keeps others off.
+            but_of: omit handoffs that these sessions own and have not released.
+            promised: still include handoffs that were promised to this session but that it has not written to,
+                because the promise blocks other sessions.
         """
         if not but_of:
             return await self.run(lambda connection: _handoffs(connection, self._boot, HANDOFFS_AT_WORK))
@@ -150,38 +151,38 @@ class Reads:
         return await self.run(lambda connection: _handoffs(connection, self._boot, AT_WORK_OF_OTHERS, **names))
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> lists.Page:
-        """One page of a caller's tasks, newest status first.
+        """Returns one page of a caller's tasks, newest status first.
 
         Args:
-            query: filters.
-            caller: whose.
-            body_max: finished Tasks that are larger are left out (``finished`` is None), to be read one by one.
+            query: the filters and the page.
+            caller: the caller whose tasks are listed.
+            body_max: larger final Tasks are omitted (``finished`` is None) and must be read individually.
 
         Returns:
-            The page, how many match in all, and the cursor of the next page (None on the last).
+            The page, the total number of matches, and the cursor of the next page (None on the last).
         """
         return await self.run(lambda connection: _page(connection, query, caller, body_max))
 
     async def keys(self, key_hash: str) -> list[KeyRow]:
-        """The last dispatches under a message key, oldest generation first.
+        """Returns the last ``KEYS_MOST`` dispatches under a message key, oldest generation first.
 
-        Some clients give all their messages one id: what they sent last year is nothing that anybody repeats.
+        The limit exists because some clients use one id for all their messages; only recent ones are retried.
         """
         return await self.run(lambda connection: _keys(connection, key_hash))
 
     async def inbox_take(self, task: str) -> list[InboxRow]:
-        """What waits for a handoff, oldest first. It stays until an append names its ids."""
+        """Returns a handoff's inbox items, oldest first. They stay until an append names their ids."""
         rows = await self.run(lambda connection: _rows(connection, INBOX_OF_ONE, task=task))
         return [InboxRow(*row) for row in rows]
 
     async def inbox_waiting(self) -> list[str]:
-        """Tasks for which something waits."""
+        """Returns the ids of the tasks whose inbox is not empty."""
         return [task for (task,) in await self.run(lambda connection: _rows(connection, INBOX_WAITING))]
 
     async def task_ids(self, after: str = "", limit: int = 1000, *, told: bool = False) -> list[str]:
-        """Every handoff of which something is committed, by its id, in pages: for verification and export.
+        """Returns one page of the sorted ids of handoffs with committed entries, for verification and export.
 
-        With ``told`` only those that somebody is, or was, told of by push.
+        With ``told``, returns only tasks that have or had a push notification receiver.
         """
         there = (handoffs.c.task > after) & (handoffs.c.committed > 0) & (handoffs.c.push >= int(told))
         there &= handoffs.c.purged == 0 if told else text(HAS_JOURNAL)
@@ -189,12 +190,12 @@ class Reads:
         return await self.run(lambda connection: list(connection.execute(statement).scalars()))
 
     async def close(self) -> None:
-        """Finish running reads and close."""
+        """Waits for running reads and closes the connections."""
         await asyncio.to_thread(self._threads.shutdown)
         self._connections.close()
 
     async def run(self, read: Callable[[Connection], T]) -> T:
-        """Run a reading function on a connection of the readers' threads."""
+        """Runs a read function in a reader thread, with that thread's connection."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, self._reading, read)
 
     def _reading(self, read: Callable[[Connection], T]) -> T:
@@ -203,7 +204,7 @@ class Reads:
             return read(connection)
 
 
-# What every request asks is written out: building a statement costs ten times as much as running it.
+# Per-request queries are plain SQL: building a statement costs ten times as much as running it.
 _KEYS = """
 SELECT key_hash, generation, task, intent, answered FROM keys WHERE key_hash = ? ORDER BY generation DESC LIMIT ?
 """
@@ -264,5 +265,5 @@ def _handoffs(connection: Connection, boot: str, statement: str, **given: object
 
 
 def _page(connection: Connection, query: ListQuery, caller: Caller, body_max: int | None) -> lists.Page:
-    with _snapshot(connection):  # the page and the total are of one
+    with _snapshot(connection):  # the page and the total must be consistent
         return lists.page(connection, query, caller, body_max)

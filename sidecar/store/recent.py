@@ -1,9 +1,7 @@
-"""What peers' appends have added of late to the journals that are followed here.
+"""A cache of recently appended entries, for tasks that have subscribers on this host.
 
-Who follows a task on this host hears of each new entry. It was in memory when it was written, so it need not be
-read from the file again. A journal is kept from when it was first asked for, as long as there is room. This file
-must not decide what is committed: it repeats what the writer has done. The failure it prevents: a thread and two
-queries for every event of every stream.
+It saves a thread switch and two queries per streamed event. A journal is cached from its first lookup until it is
+evicted (least recently used first). The cache only mirrors the writer's changes, including the committed position.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ ENTRY_BYTES = 256
 
 
 class _Journal:
-    """The last entries that are stored of one, in order, and how far it is committed."""
+    """The cached tail of one journal and its committed position."""
 
     __slots__ = ("committed", "entries", "size")
 
@@ -29,7 +27,7 @@ class _Journal:
         self.committed = self.size = 0
 
     def take(self, done: Done) -> int:
-        """Do what the writer did; by how much it has grown."""
+        """Applies one of the writer's changes and returns the change in size."""
         before, entries = self.size, self.entries
         while entries and done.cut_from is not None and entries[-1].seq >= done.cut_from:
             self.size -= _size(entries.pop())
@@ -54,14 +52,14 @@ class _Journal:
 
 
 class Recent:
-    """The last entries of followed journals. Belongs to the event loop of its store."""
+    """The cached tails of subscribed journals. Use it only from the store's event loop."""
 
     def __init__(self) -> None:
         self._journals: OrderedDict[str, _Journal] = OrderedDict()
         self._size = 0
 
     def since(self, task: str, after: int, limit: int) -> list[Entry] | None:
-        """Committed entries after a position, None where only the file knows. It is kept from now on."""
+        """Returns committed entries after a position, or None on a cache miss. Starts caching the journal."""
         journal = self._journals.get(task)
         if journal is None:
             self._journals[task] = _Journal()
@@ -71,7 +69,7 @@ class Recent:
         return journal.since(after, limit)
 
     def committed(self, changes: Changes) -> None:
-        """The writer has committed."""
+        """Applies a commit's changes. A commit by another process clears the cache."""
         if changes.foreign:
             self._journals.clear()
             self._size = 0
@@ -87,7 +85,7 @@ class Recent:
 
 
 def cut(entries: list[Entry], bytes_max: int | None) -> list[Entry]:
-    """The first entries, as many as fit, and one at least."""
+    """Returns the leading entries that fit in ``bytes_max``, and always the first one."""
     return entries if bytes_max is None else [*chunk(entries, 0, Bounds(len(entries) or 1, bytes_max))]
 
 

@@ -1,9 +1,10 @@
-"""Deleting what was kept for long enough: entries, the row for reads and the finished Task; a tombstone stays.
+"""Deletion of finished handoffs after their retention period.
 
-``bridge.tombstone`` decides, in the transaction that deletes. The keys of a task's messages stay as well: they are
-what a late repeat is known by. Sidecars let go of their clients' tasks only: of workers' handoffs an operator says
-when. This file must not know how long anything is kept. The failures it prevents: a disk that fills up with what
-is over, a purge that keeps everybody else from writing, and a dead letter that is gone before anybody has seen it.
+The entries, the task view and the final Task are deleted. A tombstone stays, and so do the message keys, which
+identify late retries. ``bridge.tombstone`` decides inside the deleting transaction.
+
+Sidecars purge only their clients' tasks. Worker handoffs are purged on an operator's command, which keeps dead
+letters until they are retried or discarded.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _OVER = f"""
 SELECT h.task {_IS_OVER} AND h.push != {Standing.OWED.value} AND NOT {_OF_WORKERS} ORDER BY t.status_at LIMIT ?
 """
 _WORK_OVER = f"SELECT h.task, h.state {_IS_OVER} AND {_OF_WORKERS} ORDER BY t.status_at"
-# An erased handoff has no row for reads: the word that had it erased, its last entry, says whose it was.
+# An erased handoff has no task view. Its last entry, the erase order, records whether it was a worker's.
 _ERASED_OF_WORKERS = f"""
 EXISTS (SELECT 1 FROM handoffs h JOIN entries e ON e.position = (h.id << {SEQ_BITS}) + h.tip_seq
 WHERE h.task = substr(meta.name, {len(ERASED) + 1})
@@ -50,7 +51,7 @@ _GIVEN_UP = (State.FAILED, State.EXPIRED)
 
 
 class Purge:
-    """The writer's operation that deletes a finished handoff, in a transaction of its own: it may be large."""
+    """The writer operation that deletes a finished handoff. It may be large, so it ends its batch."""
 
     __slots__ = ("_task", "future", "size")
 
@@ -65,7 +66,7 @@ class Purge:
 
 
 def delete(rows: Rows, task: str) -> bool:
-    """Delete a finished handoff, unless something is to be done for it; whether it is gone."""
+    """Deletes a finished handoff unless it has pending push notifications. Returns whether it is purged."""
     held = rows.held(task)
     decided = None if held.gist.push is Standing.OWED else decide_purge(held.view, task, held.terminal_seq)
     if decided is not None and (not held.view.purged or _forgotten(rows, task)):
@@ -74,15 +75,15 @@ def delete(rows: Rows, task: str) -> bool:
 
 
 def _forgotten(rows: Rows, task: str) -> bool:
-    """Whether its content was erased before: then there is a journal that goes as well."""
+    """Removes the task's erasure marker. Returns whether it had one, and so still has a journal to delete."""
     return rows.connection.execute("DELETE FROM meta WHERE name = ?", (ERASED + task,)).rowcount > 0
 
 
 def purge(writer: Writer, task: str) -> Coroutine[Any, Any, bool]:
-    """Delete what is kept of a finished handoff; whether it is gone.
+    """Deletes a finished handoff through the writer. Returns whether it is purged.
 
     Raises:
-        StoreError: nothing is known to have been deleted.
+        StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
     writer.submit(Purge(future, task))
@@ -90,7 +91,10 @@ def purge(writer: Writer, task: str) -> Coroutine[Any, Any, bool]:
 
 
 async def over(reads: Reads, before_ms: int, limit: int) -> list[str]:
-    """Finished tasks whose last status is older than this and that nobody is to be told of, the oldest first."""
+    """Returns client tasks that ended before ``before_ms`` and have no pending push notifications.
+
+    The result has up to ``limit`` finished tasks, oldest first, followed by up to ``limit`` erased ones.
+    """
     return await reads.run(
         lambda connection: [
             *connection.exec_driver_sql(_OVER, (before_ms, limit)).scalars(),
@@ -100,12 +104,12 @@ async def over(reads: Reads, before_ms: int, limit: int) -> list[str]:
 
 
 def work_over(connection: sqlite3.Connection, before_ms: int) -> list[tuple[str, bool]]:
-    """Workers' handoffs that ended before this, the oldest first, and whether each may be a dead letter."""
+    """Returns the worker handoffs that ended before ``before_ms``, and whether each may be a dead letter."""
     ended = connection.execute(_WORK_OVER, (before_ms,))
     erased = connection.execute(_WORK_ERASED, (before_ms,))
     return [*((task, state in _GIVEN_UP) for task, state in ended), *((task, False) for (task,) in erased)]
 
 
 def waits(entries: Sequence[Entry]) -> bool:
-    """Whether this is a dead letter that nobody has retried or discarded yet."""
+    """Returns whether the journal is a dead letter that has been neither retried nor discarded."""
     return given_up(entries) is not None and settled_by(entries) is None

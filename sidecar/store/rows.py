@@ -1,9 +1,8 @@
-"""A write transaction's working set: voters' rows read once, decided on in memory, written in few statements.
+"""The working set of a write transaction: rows are read once, changed in memory and written in bulk.
 
-sqlite3 gives the interpreter lock away on every statement, and under load each return costs up to a switch
-interval. So operations change these rows in memory and ``flush`` writes a batch of any size with a handful of
-multi-row statements. This file must not know the rules of claims and appends. The failures it prevents: a
-decision made on a row that another process has changed since, and a convoy of thousands of tiny statements.
+sqlite3 releases the GIL on every statement, and under load each reacquisition can cost a switch interval. So
+operations change rows in memory, and ``flush`` writes a batch of any size with a few multi-row statements. Cached
+rows are dropped whenever another process has committed, so no decision uses a stale row.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ SELECT position, kind FROM entries WHERE position BETWEEN ? AND ?
 AND kind IN ({", ".join(f"'{name}'" for name in sorted(_KINDS))}) ORDER BY position
 """  # noqa: S608
 _HANDOFFS = [Bulk("handoffs", COLUMNS, key="id", fixed=f"task{same}") for same in (f", {LASTING}", ", waits", "")]
-"""By what ``to_write`` says of a row: an index of columns that are not set is not written."""
+"""Upserts indexed by the change level from ``to_write``. Omitting unchanged columns avoids index updates."""
 _TASKS = Bulk(
     "tasks", "handoff, task, tenant, principal, context_id, state, task_state, status_at, listed", key="handoff"
 )
@@ -42,10 +41,10 @@ _KEYS = Bulk("keys", "key_hash, generation, task, intent, answered", key="key_ha
 
 
 class Rows:
-    """What the writer's transactions read and will write.
+    """The writer's cache of handoff rows and the pending writes of its current transaction.
 
     Args:
-        boot: the host's boot id: grants of an earlier boot ran out with its clock.
+        boot: the host's boot id. Grants from an earlier boot count as expired.
     """
 
     def __init__(self, boot: str) -> None:
@@ -72,10 +71,10 @@ class Rows:
         self._urgent = False
 
     def begin(self, connection: sqlite3.Connection) -> bool:
-        """Start on a connection that has just begun its transaction.
+        """Starts using a connection that has just begun its transaction.
 
         Returns:
-            Whether another connection has committed since the last transaction: then nothing that was held counts.
+            Whether another connection has committed since the last transaction. If so, the cache was cleared.
         """
         self._connection = connection
         (version,) = connection.execute("PRAGMA data_version").fetchone()
@@ -84,17 +83,17 @@ class Rows:
             self._held.clear()
             self._next_id = 0
         self._version = version
-        # What the last transaction did is on disk.
+        # The previous transaction is on disk.
         for task, committed in self._due.items():
             self._held_back.forget(task, committed)
         for held in self._dirty.values():
-            if held.over:  # nobody writes there any more: thousands of them are memory for nothing
+            if held.over:  # finished handoffs get no more writes, so free their memory
                 self._held.pop(held.task, None)
         self._clear()
         return changed
 
     def forget(self) -> None:
-        """The transaction failed or the connection is a new one: trust nothing that is held."""
+        """Drops all cached rows and pending writes, after a failed transaction or a reconnect."""
         self._held.clear()
         self._next_id = 0
         self._version = None
@@ -107,7 +106,7 @@ class Rows:
         return self._connection
 
     def held(self, task: str) -> Held:
-        """A handoff's rows; a handoff that does not exist yet is an empty journal without a row."""
+        """Returns a handoff's state. An unknown handoff has an empty journal and row id 0."""
         held = self._held.get(task)
         if held is None:
             row = self.connection.execute(_READ_HANDOFF, (task,)).fetchone()
@@ -117,7 +116,7 @@ class Rows:
         return held
 
     def stored_hash(self, held: Held, seq: int) -> str | None:
-        """Hash of the entry at a position from 1 to the tip, None where there is none."""
+        """Returns the hash of the entry at a position from 1 to the tip, or None if there is no entry."""
         pending = self._pending.get(held.id)
         if pending and seq >= pending[0].seq:
             return pending[seq - pending[0].seq].hash
@@ -127,18 +126,18 @@ class Rows:
         return None if row is None else row[0].hex()
 
     def journal(self, held: Held) -> list[Entry]:
-        """A whole journal as it stands in this transaction."""
+        """Returns a whole journal, including the entries added in this transaction."""
         self.flush_entries()
         return journal(self.connection, held.id)
 
     def put(self, held: Held, view: VoterView, add: Sequence[Entry] = (), cut_from: int | None = None) -> None:
-        """Take over a decision about a handoff; gives a new handoff its row.
+        """Applies a voter's decision to a handoff, creating its row if it is new.
 
         Args:
-            held: the handoff's rows.
-            view: the voter's memory afterwards.
-            add: entries to add behind the last one.
-            cut_from: position from which entries are removed first, if any.
+            held: the handoff's state.
+            view: the voter's state after the decision.
+            add: the entries to append.
+            cut_from: if set, entries from this position on are deleted first.
 
         Raises:
             ValueError, AttributeError: an entry is malformed; nothing was changed.
@@ -185,20 +184,20 @@ class Rows:
         ]
 
     def show(self, held: Held, view: TaskView) -> None:
-        """Write the row that reads use, unless it is as it was."""
+        """Queues a write of the task view, unless it is unchanged."""
         if held.task_view != view:
-            # A finished Task may be large and is written once: it is not worth remembering.
+            # A final Task may be large and is written only once, so it is not cached.
             held.task_view = view if view.finished is None else None
             self._views[held.id] = view
 
     def ride(self, held: Held, fence: Fence, seq: int, riders: Riders) -> None:
-        """Take in what came with an append to one voter of several: the keys now, the rest once it is committed.
+        """Applies a replicated append's riders: keys now, the view and inbox deletions once committed.
 
         Args:
-            held: the handoff's rows, as they are with the append.
-            fence: that it came under.
-            seq: position of its last entry.
-            riders: what came with it.
+            held: the handoff's state after the append.
+            fence: the append's fence.
+            seq: the position of the append's last entry.
+            riders: the data sent with the append.
         """
         self.key(riders.keys)
         back, task, committed = self._held_back, held.task, held.view.committed
@@ -219,7 +218,7 @@ class Rows:
                 self.show(held, each.view)
 
     def bury(self, held: Held, view: VoterView, *, journal: bool = True) -> None:
-        """Delete everything of a handoff but the voter's memory of it, and its journal if that is to stay."""
+        """Deletes a handoff's task view, final Task and (with ``journal``) entries. The voter's row stays."""
         if journal:
             self._cut(held, 1)
         for table in ("tasks", "finished"):
@@ -230,11 +229,11 @@ class Rows:
         self._dirty[held.id] = held
 
     def moved(self, held: Held) -> None:
-        """A peer's word moved what is committed of a handoff: its followers here do not know that yet."""
+        """Records that a replicated append advanced the committed position, so that subscribers are notified."""
         self._moved[held.task] = None
 
     def tell(self, changes: Changes, *, foreign: bool) -> None:
-        """The transaction is on disk: add what others may want to know of it."""
+        """Adds this transaction's changes to ``changes``. Call it after the commit."""
         changes.tasks += self._touched
         changes.moved += self._moved
         changes.done += self._done
@@ -242,22 +241,22 @@ class Rows:
         changes.urgent |= self._urgent
 
     def key(self, rows: Iterable[KeyRow]) -> None:
-        """Insert or replace message keys."""
+        """Queues an upsert of message keys."""
         for row in rows:
             self._keys[row.key_hash, row.generation] = row
 
     def inbox_put(self, task: str, kind: str, body: bytes) -> None:
-        """Put something into a handoff's inbox."""
+        """Queues an insert into a handoff's inbox."""
         self._inbox_new.append((task, kind, body))
         self._urgent = True
         self._touched[task] = None
 
     def inbox_done(self, ids: Sequence[int]) -> None:
-        """Delete inbox rows whose entries this transaction adds."""
+        """Queues the deletion of consumed inbox rows."""
         self._inbox_done += ids
 
     def flush(self) -> None:
-        """Write everything; the transaction is ready to commit."""
+        """Executes all pending writes, leaving the transaction ready to commit."""
         self.flush_entries()
         connection = self.connection
         rows: dict[Bulk, list[Any]] = {}
@@ -278,7 +277,7 @@ class Rows:
             connection.executemany("INSERT INTO inbox (task, kind, body) VALUES (?, ?, ?)", self._inbox_new)
 
     def flush_entries(self) -> None:
-        """Write the entries that were put so far: a statement of this transaction sees them."""
+        """Writes the pending entries, so that later statements in this transaction see them."""
         _ENTRIES.run(self.connection, self._entries)
         self._entries = []
         self._pending = {}

@@ -1,23 +1,22 @@
-"""The store's tables.
+"""The store's tables and indexes.
 
-One row per handoff is the voter's memory (``handoffs``), one row per handoff is what reads and lists use
-(``tasks``); entries are clustered by handoff and position, so a journal is read and extended in one place of the
-file. This file must not know any rule. The failure it prevents: two statements that disagree about a column.
+Each handoff has one row in ``handoffs``, the voter's state, and one in ``tasks``, the task view that reads and
+lists use. Entries are clustered by handoff and position, so each journal is contiguous in the table.
 
-Design notes and trade-offs:
+Design notes:
 
 * ``entries.position`` packs ``(handoff row, seq)`` into one integer key (``seq`` in the low 32 bits). SQLite
   clusters a table by its integer key only; a composite key would need a second b-tree and double every append.
-* ``terminal_seq`` of a handoff and what a sweep looks for (``bridge.gist``) are kept by the voter from the
-  entries' kinds, not from the view: the sweep must be right even where no view was ever written.
-* One partial index serves the sweep and the list of all open handoffs, those that wait behind the others. It looks
-  at one column only, which an append of events or a checkpoint does not change: they leave the index alone. A
-  finished handoff is in it for as long as somebody is owed news of it.
-* Orphans have an index of their own: whoever looks after workers' handoffs asks for them all day, and there may be
-  thousands that run. A checkpoint does not write it.
-* So have tasks that wait for their clients: how many have for too long is known without a look at the others. An
-  owner's next row leaves ``reported`` as it is; a later question has another time.
-* Hashes are stored as 32 bytes, not as hex: a fifth less to write per streamed event.
+* The voter derives ``terminal_seq`` and the summary for sweeps (``bridge.gist``) from the entries' kinds, not from
+  the task view, because sweeps must be correct even if no view was ever written.
+* One partial index serves both sweeps and the list of open handoffs, with waiting handoffs sorted last. It depends
+  only on ``waits``, which events and checkpoints do not change, so they never update the index. A finished handoff
+  stays in the index while it has pending push notifications.
+* Orphans have their own index, because the supervisor polls for them while thousands of handoffs may be running.
+  Checkpoints do not update it.
+* Idle tasks have their own index too, so counting them does not scan other tasks. Rewriting a task view leaves
+  ``reported`` unchanged; a later question to the client has a new ``status_at`` and can be reported again.
+* Hashes are stored as 32 bytes, not as hex, which saves a fifth of the bytes written per streamed event.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from sqlalchemy import (
 )
 
 APPLICATION_ID = 0x44485053
-"""``PRAGMA application_id`` of a journal file: another program's database is not taken for a store."""
+"""The ``PRAGMA application_id`` that distinguishes a store from another program's database."""
 
 SEQ_BITS = 32
 
@@ -45,15 +44,15 @@ TO_DO = (
     "(handoffs.terminal_seq = 0 OR handoffs.terminal_seq > handoffs.committed OR handoffs.push = 2) "
     "AND handoffs.purged = 0 "
     "AND handoffs.waits < 2 "
-    "AND handoffs.waits IN (0, 1)"  # SQLite looks into the index only where its first column is asked for
+    "AND handoffs.waits IN (0, 1)"  # SQLite uses the index only if the query constrains its first column
 )
 AT_WORK = TO_DO.replace("waits IN (0, 1)", "waits = 0")
 OPEN = TO_DO + " AND (handoffs.terminal_seq = 0 OR handoffs.terminal_seq > handoffs.committed)"
 LISTED = "tasks.listed"
-# A run may go on while its client has to authorise something: no limit on its progress would notice.
+# A run may stay ``running`` while it waits for its client's authorisation, and no progress timeout catches that.
 IDLING = "(state = 'suspended' OR (state = 'running' AND task_state = 'TASK_STATE_AUTH_REQUIRED'))"
 ORPHANED = "handoffs.state = 'orphaned'"
-# A purged handoff has no entries, an erased one has them all.
+# A purged handoff has no entries; an erased one keeps all of them.
 _FIRST = f"(handoffs.id << {SEQ_BITS}) + 1"
 HAS_JOURNAL = f"(handoffs.purged = 0 OR EXISTS (SELECT 1 FROM entries WHERE position = {_FIRST}))"  # noqa: S608
 
@@ -82,20 +81,20 @@ handoffs = Table(
     Column("granted_n", Integer),
     Column("granted_session", Text),
     Column("granted_until_ms", Integer, nullable=False),
-    Column("granted_boot", Text),  # grants count on the clock of one boot of the host
+    Column("granted_boot", Text),  # grant times are valid only within one boot of the host
     Column("terminal_seq", Integer, nullable=False),  # 0: not terminal
     Column("purged", Boolean(create_constraint=False), nullable=False),
     Column(
         "released", Boolean(create_constraint=False), nullable=False
     ),  # orphaned by its owner, not claimed since
-    Column("state", Text, nullable=False, server_default="absent"),  # of all entries, committed or not
+    Column("state", Text, nullable=False, server_default="absent"),  # includes uncommitted entries
     Column("due", Boolean(create_constraint=False), nullable=False, server_default="0"),
     Column("cancel", Boolean(create_constraint=False), nullable=False, server_default="0"),
-    # 1: nothing is to be done, and all of it is known to be committed, so a sweep passes it by; 2: it is over.
+    # 0: active. 1: fully committed with nothing to do, so sweeps skip it. 2: finished.
     Column("waits", Boolean(create_constraint=False), nullable=False, server_default="0"),
     Column(
         "shown_seq", Integer, nullable=False, server_default="0"
-    ),  # what the row for reads was made at, 0: unknown
+    ),  # journal position of the task view; 0: unknown
     Column("push", Integer, nullable=False, server_default="0"),  # bridge.push.Standing
 )
 Index(
@@ -117,7 +116,7 @@ entries = Table(
     Column("prev", LargeBinary, nullable=False),
     Column("hash", LargeBinary, nullable=False),
     Column("body", LargeBinary),
-    # For people who look with the sqlite3 shell; they take no space.
+    # Virtual columns for inspection in the sqlite3 shell; they take no space.
     Column("handoff", Integer, Computed(f"position >> {SEQ_BITS}", persisted=False)),
     Column("seq", Integer, Computed(f"position & {(1 << SEQ_BITS) - 1}", persisted=False)),
 )
@@ -173,16 +172,16 @@ inbox = Table(
     Column("task", Text, nullable=False),
     Column("kind", Text, nullable=False),
     Column("body", LargeBinary, nullable=False),
-    sqlite_autoincrement=True,  # ids are never used twice: a late deletion cannot hit another message
+    sqlite_autoincrement=True,  # ids are never reused, so a late deletion cannot hit another message
 )
 Index("inbox_by_task", inbox.c.task)
 
 
 def first_position(handoff: int, seq: int = 0) -> int:
-    """The entries key of a position in a handoff's journal."""
+    """Returns the ``entries.position`` key for a position in a handoff's journal."""
     return (handoff << SEQ_BITS) | seq
 
 
 def last_position(handoff: int) -> int:
-    """The largest entries key that a handoff's journal can have."""
+    """Returns the largest ``entries.position`` key that a handoff's journal can have."""
     return (handoff << SEQ_BITS) | ((1 << SEQ_BITS) - 1)

@@ -1,10 +1,10 @@
-"""The sessions' file: who registered, when each renewed, who was replaced by a newer boot.
+"""The sessions database: registrations, renewals and a boot counter per sidecar name.
 
-It is a database of its own, so that a renewal never waits behind appends. Ages are by CLOCK_BOOTTIME and only
-within one boot of the host: a row from another boot belongs to a process that is gone. It is not synced at
-renewals: after a power cut nothing in it matters but the boot counters. This file must not know what a lease
-means beyond asking ``bridge.lease``. The failure it prevents: two sessions of one name that both believe to be
-the newest.
+It is separate from the journal database, so a renewal never waits behind appends. Registering a name increments
+its boot counter, which fences older sessions of that name.
+
+Ages use CLOCK_BOOTTIME and are valid only within one boot of the host; a row from another boot belongs to a dead
+process. Renewals are not fsynced, because only the boot counters matter after a power failure.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ from sidecar.store.sessionlocks import Hold, SessionLocks
 from sidecar.store.sessionrow import Renewal, Session, SessionRow
 
 KEPT_MS = 3_600_000
-"""Rows of sessions that are gone are kept for an hour: for the console, and as evidence.
+"""How long the rows of ended sessions are kept, for the console and as evidence.
 
-Silence alone does not end a session: its process may have been stopped, or its disk full, for longer than that."""
+A row whose lock is still held is never deleted: its process may have been paused, or its disk full, for longer.
+"""
 
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS sessions (
@@ -72,12 +73,12 @@ INSERT INTO boots (name, boot) VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET bo
 
 
 class SessionFile:
-    """The sessions of one store; thread safe, and blocking: ``Sessions`` is its face towards the event loop.
+    """Blocking, thread-safe access to a store's sessions. ``Sessions`` wraps it for the event loop.
 
     Args:
-        path: the store's database; the sessions' file and lock files stand beside it.
+        path: the store's database. The sessions database and the lock files are next to it.
         ttl_ms: how long a renewal lasts.
-        margin_ms: what others add to it.
+        margin_ms: the extra time that other processes wait before they treat a lease as expired.
     """
 
     def __init__(self, path: Path, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> None:
@@ -94,10 +95,10 @@ class SessionFile:
             self._execute("SELECT 1")
 
     def register(self, name: str, *, group: str = "", role: str = "", url: str = "", address: str = "") -> Session:
-        """Begin a session; older ones of this name are fenced from now on.
+        """Starts a session and fences all older sessions of the same name.
 
         Raises:
-            StoreError: nothing was registered.
+            StoreError: the session was not registered.
         """
         session, described = secrets.token_hex(16), (group, role, url, address)
         with translated(f"registering {name!r} in {self._path}"):
@@ -133,20 +134,21 @@ class SessionFile:
         capacity: int = 0,
         group: str | None = None,
     ) -> Renewal:
-        """Renew a session.
+        """Renews a session and records its sidecar's status.
 
         Args:
-            session: as registered.
-            ready: the agent can be used.
-            draining: the sidecar is leaving.
-            capacity: how many more handoffs it would take.
-            group: the agent group, which may become known only when the agent's card was read; None leaves it.
+            session: the session id.
+            ready: the agent is usable.
+            draining: the sidecar is shutting down.
+            capacity: how many more handoffs the sidecar would accept.
+            group: the agent group, which may be known only after the agent's card is read. None leaves it
+                unchanged.
 
         Raises:
-            StoreError: unknown, not lost.
+            StoreError: the outcome is unknown; the session is not necessarily lost.
         """
         reach("session.before_renew")
-        with suppress(OSError):  # a renewal in time says as much as the lock file, which is tried again
+        with suppress(OSError):  # a timely renewal is enough; the next one retries the lock file
             self._locks.keep(session)
         values = (now_ms(), ready, draining, capacity, group, session, self._host_boot)
         for _ in range(2):
@@ -158,7 +160,7 @@ class SessionFile:
         return Renewal.FENCED
 
     def _again(self, session: str) -> bool:
-        """Enter a session that was forgotten, unless it is there or a newer one of its name is."""
+        """Restores the missing row of one of our sessions, unless its name has a newer boot. True on success."""
         if session not in self._mine:
             return False
         name, boot, described = self._mine[session]
@@ -172,13 +174,13 @@ class SessionFile:
         return not newer
 
     def release(self, session: str) -> None:
-        """End a session: whoever sees it may take over at once."""
+        """Ends a session, so that other processes may take over its handoffs at once."""
         self._execute("UPDATE sessions SET released = 1 WHERE session = ?", (session,))
         self._mine.pop(session, None)
         self._locks.let_go(session)
 
     def rows(self, session: str | None = None) -> list[SessionRow]:
-        """All sessions, or one."""
+        """Returns all sessions, or only the given one."""
         if session is None:
             found = self._execute(f"{_ROWS} ORDER BY name, s.boot").fetchall()
         else:
@@ -187,7 +189,7 @@ class SessionFile:
         return [self._row(row, now) for row in found]
 
     def blocks(self, session: str) -> bool:
-        """Whether a session still keeps others from what it owns, by ``bridge.lease`` on today's facts."""
+        """Returns whether a session still blocks claims on its handoffs, as decided by ``bridge.lease``."""
         rows = self.rows(session)
         if not rows:
             return self._locks.look(session) is Hold.HELD
@@ -198,11 +200,11 @@ class SessionFile:
         return not may_claim(lease, row.evidence, now, boot=self._host_boot)
 
     def wait_for_death(self, session: str) -> None:
-        """Block until no process holds a session's lock; from any thread."""
+        """Blocks until no process holds a session's lock. Any thread may call it."""
         self._locks.wait(session)
 
     def close(self) -> None:
-        """Let go of everything; sessions that were not released look as if their process had died."""
+        """Frees the locks and closes the database. Unreleased sessions look as if their process had died."""
         self._locks.close()
         with self._mutex:
             if self._connection is not None:
@@ -213,7 +215,7 @@ class SessionFile:
         (session, name, boot, group, role, url, address, host_boot, renewed, *flags) = row
         ready, draining, capacity, released, fenced = flags
         age_ms, hold = max(0, now - renewed), self._locks.look(session)
-        # Who renewed in time lives, whoever removed its lock file.
+        # A session that renewed in time is alive, even if its lock file was removed.
         silent = released or age_ms >= self._ttl_ms + self._margin_ms
         free = hold is Hold.FREE or (hold is Hold.MISSING and bool(silent))
         return SessionRow(

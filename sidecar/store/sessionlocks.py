@@ -1,8 +1,7 @@
-"""One lock file per session: the kernel frees its lock when the process dies, however it dies.
+"""One lock file per session. The kernel frees the lock when the process dies, for any reason.
 
-The failure this prevents: waiting out a lease although the host itself knows that its holder is gone. This file
-must not know what a session owns. A file that somebody removed says nothing, and neither does one that cannot be
-looked at: only a lock that could be had shows that its holder is gone.
+This lets other processes on the host take over without waiting for the lease to expire. Only an acquirable lock
+proves that its holder is dead; a missing or unreadable file proves nothing.
 """
 
 from __future__ import annotations
@@ -15,18 +14,18 @@ from pathlib import Path
 
 
 class Hold(Enum):
-    """What a session's lock file shows."""
+    """The state of a session's lock file."""
 
-    HELD = "held"  # or nobody can tell
+    HELD = "held"  # or the state cannot be determined
     FREE = "free"  # its process is gone
-    MISSING = "missing"  # released, or removed by somebody: no evidence by itself
+    MISSING = "missing"  # released or removed; not evidence of death by itself
 
 
 class SessionLocks:
     """The lock files of one store.
 
     Args:
-        directory: where they are.
+        directory: the directory that holds them.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -34,17 +33,17 @@ class SessionLocks:
         self._mine: dict[str, int] = {}
 
     def create(self) -> None:
-        """Make the directory."""
+        """Creates the directory."""
         self._directory.mkdir(mode=0o700, exist_ok=True)
 
     def hold(self, session: str) -> None:
-        """Create and lock a new session's file.
+        """Creates and locks a new session's file.
 
         Raises:
             OSError: it cannot be created.
         """
         file = self._file(session)
-        locked = file.with_suffix(".new")  # it appears under its name locked: nobody sees it free in between
+        locked = file.with_suffix(".new")  # lock first, then rename: the file is never visible unlocked
         descriptor = os.open(locked, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -58,10 +57,10 @@ class SessionLocks:
             os.close(former)
 
     def keep(self, session: str) -> None:
-        """Make a lock file of this process again if somebody has removed or replaced it.
+        """Recreates one of this process's lock files if it was removed or replaced.
 
         Raises:
-            OSError: it is gone and cannot be made.
+            OSError: the file is gone and cannot be recreated.
         """
         descriptor = self._mine.get(session)
         if descriptor is None:
@@ -73,17 +72,17 @@ class SessionLocks:
         self.hold(session)
 
     def look(self, session: str) -> Hold:
-        """What a session's lock file shows."""
+        """Returns the state of a session's lock file."""
         if session in self._mine:
             return Hold.HELD
         try:
             descriptor = os.open(self._file(session), os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
             return Hold.MISSING
-        except OSError:  # out of descriptors, say
+        except OSError:  # for example, out of descriptors
             return Hold.HELD
         try:
-            # Shared, so that two who look at once do not take each other for the holder.
+            # A shared lock, so that two concurrent checks do not mistake each other for the holder.
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except OSError:
             return Hold.HELD
@@ -92,10 +91,10 @@ class SessionLocks:
         return Hold.FREE
 
     def wait(self, session: str) -> None:
-        """Block until no process holds a session's lock.
+        """Blocks until no process holds a session's lock.
 
         Raises:
-            OSError: there is nothing to wait for, or it cannot be waited for.
+            OSError: the file is missing or cannot be locked.
         """
         descriptor = os.open(self._file(session), os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -104,19 +103,19 @@ class SessionLocks:
             os.close(descriptor)
 
     def let_go(self, session: str) -> None:
-        """Free a session's lock."""
+        """Deletes the lock file of one of this process's sessions and frees the lock."""
         descriptor = self._mine.pop(session, None)
         if descriptor is not None:
             self.remove(session)
             os.close(descriptor)
 
     def remove(self, session: str) -> None:
-        """Delete the file of a session that is gone."""
+        """Deletes the lock file of an ended session."""
         with suppress(OSError):
             self._file(session).unlink()
 
     def close(self) -> None:
-        """Free every lock of this process; the files stay, as after its death."""
+        """Frees all of this process's locks. The files stay, as they would after a crash."""
         for descriptor in self._mine.values():
             os.close(descriptor)
         self._mine.clear()

@@ -1,7 +1,6 @@
-"""What is known of a session, as data.
+"""Data types that describe a session.
 
-Facts only: how old the last renewal is, whether the kernel lock is free, whether a newer boot exists. The failure
-this prevents: one place that takes a fact for another's verdict.
+They hold facts only, such as the age of the last renewal. ``bridge.lease`` decides whether those allow a claim.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from bridge.lease import Evidence
 
 
 class Renewal(StrEnum):
-    """A renewal's answer; an exception means that nobody knows."""
+    """The result of a renewal. If the outcome is unknown, the renewal raises instead."""
 
     RENEWED = "renewed"
     FENCED = "fenced"  # a newer session of this name exists, or this one was released
@@ -36,20 +35,20 @@ class Session:
 
 @dataclass(frozen=True, slots=True)
 class SessionRow:
-    """What is known of a session.
+    """The known state of a session.
 
     Attributes:
         session, name, boot: see ``Session``.
-        group: agent group.
+        group: the agent group.
         role, url: as registered.
-        address: of its wake-up socket.
+        address: the address of its wake-up socket.
         ready, draining, capacity: as of its last renewal.
-        age_ms: since the last renewal.
-        this_boot: it was registered since the host booted; if not, its process is gone and the age says nothing.
-        lock_free: no process holds its lock file, or there is none and it did not renew in time: it is gone.
-        fenced: a newer session of its name was registered.
-        released: it said that it is leaving.
-        refused: nobody listens at its address any more, and the operator says that this proves its end.
+        age_ms: the time since its last renewal.
+        this_boot: it was registered since the host booted. If not, its process is dead and the age is meaningless.
+        lock_free: its lock is free, or its lock file is missing and it has expired or been released.
+        fenced: a newer session of the same name was registered.
+        released: it ended itself.
+        refused: its address refuses connections, and the operator has configured that to count as proof of death.
     """
 
     session: str

@@ -1,8 +1,7 @@
-"""Sessions: which sidecars use this store, and what shows that one is gone.
+"""The asynchronous interface to sessions: which sidecars use the store, and the evidence that one has died.
 
-Here are only facts (ages, locks, newer boots, releases) as data, and the asynchronous face of the file that keeps
-them; what they mean is ``bridge.lease``'s. The failures it prevents: a healthy owner that looks dead because the
-journal is busy, and a dead one that looks alive until a timer runs out.
+It reports facts (ages, locks, newer boots, releases), which ``bridge.lease`` interprets. Renewals have their own
+thread and database, so a busy journal cannot make a healthy owner look dead.
 """
 
 from __future__ import annotations
@@ -22,52 +21,52 @@ T = TypeVar("T")
 
 
 class AnySessions(Protocol):
-    """Who uses a store: the processes of one host (``Sessions``), or a cluster."""
+    """A session registry, either for the processes of one host (``Sessions``) or for a cluster."""
 
     async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
-        """Begin a session; older ones of this name are over from now on."""
+        """Starts a session and fences all older sessions of the same name."""
         ...
 
     async def renew(
         self, session: Session, *, ready: bool = True, draining: bool = False, capacity: int = 0,
         group: str | None = None,
     ) -> Renewal:  # fmt: skip
-        """Say that a session lives, and how its sidecar is. StoreError: whether that counts is unknown."""
+        """Renews a session and records its sidecar's status. Raises StoreError if the outcome is unknown."""
         ...
 
     async def list(self) -> list[SessionRow]:
-        """All sessions, those that are gone included."""
+        """Returns all sessions, including ended ones."""
         ...
 
     async def row(self, session: str) -> SessionRow | None:
-        """One session."""
+        """Returns one session, or None if it is unknown."""
         ...
 
     def on_death(self, listener: OnDeath) -> None:
-        """Have a listener called when another session is known to be over."""
+        """Adds a listener that is called when another session is known to have ended."""
         ...
 
     async def release(self, session: Session) -> None:
-        """End a session that owns nothing any more."""
+        """Ends a session that no longer owns any handoff."""
         ...
 
     async def close(self) -> None:
-        """Nothing is renewed any more."""
+        """Closes the registry; its sessions are no longer renewed."""
         ...
 
 
 class Sessions:
-    """The sessions of a store, for the event loop.
+    """The sessions of a store, for use from the event loop.
 
     Args:
-        files: the blocking side.
-        wake: learns from every renewal who else is there.
+        files: the blocking implementation.
+        wake: receives the addresses of the live sessions after every renewal.
     """
 
     def __init__(self, files: SessionFile, wake: Wake) -> None:
         self._files = files
         self._wake = wake
-        # A thread of its own: a renewal must not queue behind whatever else blocks in this process.
+        # A dedicated thread, so that a renewal never queues behind other blocking work.
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="store-sessions")
         self._deaths = DeathWatch(files.wait_for_death)
         self._mine: set[str] = set()
@@ -92,7 +91,7 @@ class Sessions:
         return renewal
 
     async def list(self) -> list[SessionRow]:
-        """All sessions, those that are gone included."""
+        """Returns all sessions, including ended ones, and updates the wake-up peers and death watchers."""
         rows = await self._run(self._files.rows)
         living = [row for row in rows if row.evidence is None]
         self._wake.set_peers(row.address for row in living)
@@ -100,11 +99,11 @@ class Sessions:
         return rows
 
     def on_death(self, listener: OnDeath) -> None:
-        """Have a listener called when the process of another session dies."""
+        """Adds a listener that is called when another session's process dies."""
         self._deaths.on_death(listener)
 
     async def row(self, session: str) -> SessionRow | None:
-        """One session."""
+        """Returns one session, or None if it is unknown."""
         rows = await self._run(self._files.rows, session)
         return rows[0] if rows else None
 
@@ -113,7 +112,7 @@ class Sessions:
         await self._run(self._files.release, session.session)
 
     async def close(self) -> None:
-        """Let go of all sessions of this process."""
+        """Frees the locks of all this process's sessions and stops the thread."""
         await self._run(self._files.close)
         self._thread.shutdown()
 

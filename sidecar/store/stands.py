@@ -1,7 +1,4 @@
-"""How far a file has come with its handoffs: what hosts compare.
-
-This file must not know who asks. The failure it prevents: a comparison that reads journals.
-"""
+"""Queries for the committed positions of handoffs, which hosts compare without reading journals."""
 
 from __future__ import annotations
 
@@ -14,21 +11,21 @@ from sidecar.store.schema import handoffs
 
 
 async def committed(reads: Reads, tasks: Collection[str]) -> dict[str, int]:
-    """Up to where the journals of these handoffs are known to be committed; without those never heard of."""
+    """Returns the committed position of each of these handoffs, omitting unknown ones."""
     statement = select(handoffs.c.task, handoffs.c.committed).where(handoffs.c.task.in_(sorted(tasks)))
     return await reads.run(lambda connection: {row.task: row.committed for row in connection.execute(statement)})
 
 
 async def begun_after(reads: Reads, number: int, limit: int) -> list[tuple[int, str, int]]:
-    """Handoffs in the order in which this file first heard of them.
+    """Returns one page of the handoffs with committed entries, in the order in which this store first saw them.
 
     Args:
-        reads: of the file.
-        number: of the last one that is known already, 0 for none.
-        limit: how many at most.
+        reads: the store's readers.
+        number: the row id after which to start; 0 for the first page.
+        limit: the maximum number of handoffs.
 
     Returns:
-        (number, task, up to where it is known to be committed) of those of which anything is.
+        (row id, task, committed position) for each handoff.
     """
     statement = (
         select(handoffs.c.id, handoffs.c.task, handoffs.c.committed)

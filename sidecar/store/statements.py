@@ -1,7 +1,6 @@
-"""What is asked of a store again and again, as SQL that is made once, with its parameters by name.
+"""Frequently used queries, compiled once to SQL with named parameters.
 
-Making a statement costs ten times as much as running it, handing it through SQLAlchemy twice as much, and a sweep
-runs for ever. This file must not run one.
+Building a statement costs ten times as much as running it, and executing it through SQLAlchemy twice as much.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _HANDOFFS = (
     .order_by(handoffs.c.task)
 )
 ONE_HANDOFF = _sql(_HANDOFFS.where(text("handoffs.task = :task")))
-# A handoff that was claimed but never written to is nobody's work: the claim's caller was told nothing yet.
+# A handoff that was claimed but has no entries needs no work: its client has not been acknowledged yet.
 _BEGUN = text("handoffs.tip_seq > 0")
 _AT_WORK = _HANDOFFS.where(and_(text(AT_WORK), _BEGUN))
 _OTHERS = or_(

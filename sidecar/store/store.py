@@ -1,9 +1,8 @@
-"""The store of one sidecar: opens the files, wires writer, voter, reads, sessions and wake-ups together.
+"""The ``Store`` class, which opens a sidecar's files and connects the writer, voter, readers and sessions.
 
-One SQLite file holds the journals, shared by any number of processes of one host; beside it stand the sessions'
-file, the queue of writers, the lock files and the sockets of wake-ups (``<db>-sessions``, ``-turns``, ``-locks``,
-``-open``, ``-use``, ``-wake``). This file must not contain SQL or a rule. The failure it prevents: parts of one
-store that were opened on different terms.
+One SQLite file holds the journals, and any number of processes on one host may share it. Next to it are the
+sessions database (``<db>-sessions``), the writers' fair lock (``-turns``), the lock files (``-locks``, ``-open``,
+``-use``) and the wake-up sockets (``-wake``).
 """
 
 from __future__ import annotations
@@ -40,17 +39,17 @@ T = TypeVar("T")
 
 
 class Store:
-    """An open store. Made by ``open``; belongs to the event loop that opened it.
+    """An open store. Create it with ``open`` and use it only from the event loop that opened it.
 
     Attributes:
         path: the database.
         voter_id: the id under which it votes (``bridge.voterid``).
         voter: this store as a voter.
-        sessions: who uses the store.
-        reads: reading, never behind the writer.
-        recent: the last entries of journals that are followed.
-        wake: change notices between processes.
-        writer: the one writer of this process.
+        sessions: the sessions of the processes that use the store.
+        reads: read access, which never waits for the writer.
+        recent: the cache of recent entries for subscribed tasks.
+        wake: change notifications between processes.
+        writer: this process's writer thread.
     """
 
     def __init__(self, path: Path, given: Opened, holder_blocks: HolderBlocks | None, *, alone: bool) -> None:
@@ -78,19 +77,23 @@ class Store:
         alone: bool = True,
         restored: bool = False,
     ) -> Self:
-        """Open a store, creating or migrating it.
+        """Opens a store, creating or migrating it.
 
         Args:
             url: ``sqlite:///relative``, ``sqlite:////absolute`` or a path.
             ttl_ms: how long a session's renewal lasts.
-            margin_ms: what others add to it.
-            holder_blocks: whether a session keeps others from what it owns; by default by this store's sessions.
-            alone: this store is the only voter of its handoffs, and any number of processes may use it. If not,
-                it is one voter of several (``local_voter``), in this process only.
-            restored: whoever put the file there says that it is an old copy: as a voter it is another one.
+            margin_ms: the extra time that other processes wait before they treat a lease as expired.
+            holder_blocks: decides whether an owner's session blocks a claim. The default uses this store's
+                sessions.
+            alone: this store is the only voter of its handoffs, and any number of processes may share it.
+                Otherwise
+                it is one voter of several (``local_voter``), and only this process may open it.
+            restored: the operator has declared that the file was restored from a backup, so it gets a new voter
+                id.
 
         Raises:
-            StoreError: see the subclasses. ConfigError: the url names no SQLite file.
+            StoreError: see the subclasses.
+            ConfigError: the URL does not name a SQLite file.
         """
         path = path_of(url)
         files = await asyncio.to_thread(
@@ -99,16 +102,16 @@ class Store:
         return cls(path, files, holder_blocks, alone=alone)
 
     def local_voter(self, heard: Heard, *, listed: bool = True) -> LocalVoter:
-        """This store as one voter among several.
+        """Returns this store as one voter of a cluster.
 
         Args:
-            heard: what this host has heard of sessions.
-            listed: handoffs are placed by the member list that this store holds; if not, in a pair.
+            heard: this host's record of sessions.
+            listed: the member list in this store determines each handoff's voters. False in a pair.
         """
         return LocalVoter(self.voter_id, self.writer, self.reads, heard, listed=listed)
 
     async def close(self) -> None:
-        """Commit what is queued, finish reads, let go of sessions that were not released."""
+        """Commits queued writes, waits for running reads and frees the locks of unreleased sessions."""
         if not self._closed:
             self._closed = True
             await self.writer.close()
@@ -117,31 +120,31 @@ class Store:
             await self.sessions.close()
             self._use.end()
 
-    def names(self, task: str) -> Json:  # noqa: ARG002 - one store keeps everything
-        """What a ``dispatched`` of a task says of its voters."""
+    def names(self, task: str) -> Json:  # noqa: ARG002 - a single store holds every task
+        """Returns the fields of a task's ``dispatched`` entry that name its voters."""
         return {"voters": ["self"]}
 
     def holds(self, task: str) -> bool:  # noqa: ARG002
-        """Whether what a session owned last is still its own without a new claim: as long as nobody claims it."""
+        """Returns whether this session can keep writing to a handoff it owned without a new claim; here always."""
         return True
 
     def outdone(self, row: HandoffRow, fence: Fence) -> bool:
-        """Whether who owned a handoff under a fence does so no more, because another session was promised it."""
+        """Returns whether the ownership under ``fence`` has ended because a higher fence was promised."""
         return row.voter.promised > fence
 
     def step_back(self) -> Sequence[str]:
-        """Give up what this session owns under a fence that leads nowhere any more; it may claim it anew."""
+        """Drops the handoffs whose fence can no longer commit and returns them to be claimed again; here none."""
         return ()
 
     def moving(self, task: str) -> Json | None:  # noqa: ARG002
-        """What is to be written of a handoff that is owned here so that its voters are others; None if nothing."""
+        """Returns the entry body that would move an owned handoff to other voters; None if no move is needed."""
         return None
 
     def let_go(self, task: str) -> None:
-        """Nobody here has anything to do for a handoff at the moment."""
+        """Tells the store that this sidecar currently has no work for a handoff. A single store ignores it."""
 
     def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:  # noqa: ARG002
-        """Names of the sidecars that have a handoff in a file of their own, where not all do, or ``all_too``."""
+        """Returns the names of the sidecars that replicate a handoff; empty if all do, unless ``all_too``."""
         return ()
 
     async def entries(
@@ -180,19 +183,19 @@ class Store:
         """See ``inbox.put``.
 
         Returns:
-            The journal position that it has led to, where somebody has taken it in already; 0 where it waits.
+            The item's journal position if the owner has already consumed it; 0 while it waits.
         """
         return inbox.put(self.writer, task, kind, body)
 
     async def started(self) -> None:
-        """Wait until a store that was just opened can take new tasks; a single file always can."""
+        """Waits until a newly opened store can accept tasks. A single store always can."""
 
     def once_started(self, operation: Callable[[], Awaitable[T]]) -> Awaitable[T]:
-        """Run an idempotent operation for a client, again after ``started`` if it came too early."""
+        """Runs an idempotent operation for a client, retrying it after ``started`` if it came too early."""
         return operation()
 
     async def in_reach(self, task: str) -> None:
-        """See that somebody can write down what a client wants of a handoff (StoreUnavailable): here always."""
+        """Raises StoreUnavailable if a client's request for a handoff cannot be stored now; here it never does."""
 
     def attempt(self) -> Coroutine[Any, Any, None]:
         """See ``kept.attempt``."""
@@ -223,14 +226,14 @@ class Store:
         return retention.purge(self.writer, task)
 
     def _committed(self, changes: Changes) -> None:
-        self.recent.committed(changes)  # first: who is told now asks at once
+        self.recent.committed(changes)  # update the cache first: notified listeners read it at once
         self.wake.committed(changes)
 
     async def erase(self, stone: Tombstone) -> Sequence[str]:
-        """Have the content of a finished task erased.
+        """Erases the content of a finished task.
 
         Returns:
-            Names of hosts that may still have some, because they do not answer: they erase it once they are back.
+            The names of unreachable hosts that may still have content. They erase it when they return.
         """
         await erasure.erased(self.writer, self.path, stone)
         return ()
@@ -252,23 +255,23 @@ class Store:
         self.wake.on_change(listener)
 
     async def latest(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
-        """The same as ``entries`` of the own file, without reading what was written to it just now."""
+        """Returns committed entries from the local file, using the cache of recent entries when possible."""
         found = self.recent.since(task, after, limit)
         if found is None:
             return await self.reads.entries(task, after, limit, bytes_max)
         return cut(found, bytes_max)
 
     async def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
-        """The same as ``entries``, for those that follow a task and are told when to look again (``watch``)."""
+        """Returns the same as ``entries``, for subscribers that read again when notified (see ``watch``)."""
         return await self.entries(task, after, limit, bytes_max)
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:  # noqa: ARG002
-        """Have changes noticed while somebody waits for what follows a position of a task; see ``Wake.watch``."""
+        """Returns a context in which new entries of a task are reliably noticed; see ``Wake.watch``."""
         return self.wake.watch()
 
 
 class Opened(NamedTuple):
-    """A store's files, opened: under which id it votes, its sessions, this process's use of it."""
+    """An opened store's voter id, its sessions database and this process's lock on it."""
 
     voter_id: str
     files: SessionFile
@@ -276,7 +279,7 @@ class Opened(NamedTuple):
 
 
 def opened(path: Path, files: Callable[[], SessionFile], *, alone: bool, restored: bool) -> Opened:
-    """Open a store's files on the terms of ``Store.open``."""
+    """Opens a store's files. The arguments are those of ``Store.open``."""
     check(path)
     use = Use(path, shared=alone)
     try:
@@ -291,10 +294,11 @@ def _by_sessions(files: SessionFile) -> HolderBlocks:
 
 
 def open_readonly(url: str | Path) -> Reads:
-    """A store's journals and rows for verification and export; writes nothing, creates nothing.
+    """Opens a store read-only, for inspection, verification and export.
 
     Raises:
-        StoreUnavailable: there is no such file. StoreCorrupt, SchemaNewer: it is not a store this release reads.
+        StoreUnavailable: the file does not exist.
+        StoreCorrupt, SchemaNewer: the file is not a store that this release can read.
     """
     path = path_of(url)
     with translated(f"reading the store {path}"):

@@ -1,9 +1,7 @@
-"""One connection's transactions: a turn, a batch of operations, one commit, an answer to each.
+"""Group commit on one connection: take the fair lock, run a batch of operations, commit, return each outcome.
 
-Whoever writes (``writer`` from a thread of its own, ``direct`` from its callers' threads) does it through this.
-A commit that fails leaves nothing behind, and the connection is made anew for the next batch; an operation that
-raises on its own fails alone. This file must not know what operations mean, nor who waits for them. The failures
-it prevents: a half-written batch, an acknowledgement of what only a removed file holds.
+Both ``writer`` and ``direct`` write through this module. A batch is atomic, and the connection is reopened after a
+failed commit. An operation that raises fails alone, without affecting the rest of its batch.
 """
 
 from __future__ import annotations
@@ -29,22 +27,22 @@ _MALFORMED = (sqlite3.DataError, sqlite3.InterfaceError, ValueError, OverflowErr
 
 
 class Runnable(Protocol):
-    """Something that changes rows inside a transaction."""
+    """An operation that changes rows inside a transaction."""
 
     def run(self, rows: Rows) -> Any:
-        """Change ``rows`` and return the answer; an exception must have changed nothing."""
+        """Changes ``rows`` and returns the result. If it raises, it must not have changed anything."""
         ...
 
 
 class Outcome(NamedTuple):
-    """What became of one operation: its answer, or the error it failed with."""
+    """The result of one operation, or the error that it raised."""
 
     answer: Any
     error: BaseException | None = None
 
 
 class Transactions:
-    """The transactions of one connection. For one thread at a time.
+    """Runs write transactions on one connection. Only one thread may use it at a time.
 
     Args:
         path: the database.
@@ -52,10 +50,10 @@ class Transactions:
         replaceable: see ``InPlace``.
 
     Attributes:
-        commits, operations: counted since the start.
-        longest_wait_s: the longest that a turn was waited for.
-        halted: what is impossible and has happened; nothing more may be written.
-        changes: what others may want to know of the commits; taken by whoever tells them.
+        commits, operations: totals since creation.
+        longest_wait_s: the longest wait for the fair lock.
+        halted: the invariant violation that occurred, if any. No further writes are allowed after one.
+        changes: the changes of recent commits. The caller takes them and sends the notifications.
     """
 
     def __init__(self, path: Path, boot: str, *, replaceable: bool = True) -> None:
@@ -72,7 +70,7 @@ class Transactions:
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Wait for this process's turn; others have theirs when the block ends."""
+        """Holds the fair lock between processes (``Turns``) for the duration of the block."""
         turns = self._ready()
         turns.take()
         try:
@@ -82,29 +80,29 @@ class Transactions:
             turns.give()
 
     def commit(self, batch: Sequence[Runnable]) -> list[Outcome]:
-        """Carry out a batch within a turn.
+        """Runs and commits a batch. Call it inside ``turn``.
 
         Returns:
             One outcome for each operation, in order.
 
         Raises:
-            Exception: nothing was written, or nobody knows; ``failed`` says what everybody is told.
+            Exception: the write failed or its outcome is unknown. Pass the error to ``failed``.
         """
         try:
             return self._transaction(batch)
         except _MALFORMED:
-            # A value that cannot be stored: find its operation, the others are not to suffer.
+            # A value cannot be stored. Retry each operation separately, so that only the faulty one fails.
             return [self._alone(operation) for operation in batch]
 
     def failed(self, batch: Sequence[Runnable], error: Exception) -> list[Outcome]:
-        """What each operation of a batch is told that could not be committed."""
+        """Drops the connection after a failed commit and returns an error outcome for each operation."""
         self._rows.forget()
         self.drop_connection()
         fault = error if isinstance(error, StoreError) else translate(error, f"writing to {self._path}")
         return [Outcome(None, type(fault)(fault.message, fault.hint)) for _ in batch]
 
     def others_wrote(self) -> bool:
-        """Whether another process has committed since the last look; False where that cannot be seen."""
+        """Returns whether another process has committed since the last call; False if the check fails."""
         try:
             self._ready()
             assert self._connection is not None
@@ -116,7 +114,7 @@ class Transactions:
         return bool(seen != version)
 
     def drop_connection(self) -> None:
-        """Close the connection; the next use makes another one."""
+        """Closes the connection. The next use opens a new one."""
         if self._connection is not None:
             with suppress(sqlite3.Error):
                 self._connection.close()
@@ -124,7 +122,7 @@ class Transactions:
             self._in_place.closed()
 
     def close(self) -> None:
-        """Close everything."""
+        """Closes the connection and the fair lock."""
         self.drop_connection()
         if self._turns is not None:
             self._turns.close()
@@ -177,7 +175,7 @@ class Transactions:
                 connection.execute("ROLLBACK")
             raise
         reach("store.after_commit")
-        self._in_place.check(connection)  # nothing is acknowledged that only a removed file holds
+        self._in_place.check(connection)  # never acknowledge a write that went to a removed WAL
         self.commits += 1
         self.operations += len(batch)
         rows.tell(self.changes, foreign=foreign)

@@ -1,25 +1,20 @@
-"""Turns: the fair lock that processes take before they ask SQLite for its write lock.
+"""A fair (ticket) lock that processes take before they ask SQLite for its write lock.
 
 SQLite's busy handler sleeps and retries, so the process that has just committed usually wins again and others
-starve for seconds. Here every process draws a ticket by locking the next byte of a file beside the database, and
-its turn comes when all bytes before its own are free: first come, first served. The kernel frees the bytes of a
-process that dies. This file must not know what is written. The failure it prevents: a writer that waits for
-seconds although the disk is free.
+starve for seconds. Here a process draws a ticket by locking the next byte of a file next to the database, and
+proceeds when all earlier bytes are free. These are open file description locks (fcntl(2)), which the kernel frees
+when a process dies.
 
-The lock is courtesy, not safety: SQLite's own lock still decides who writes. So where nobody is served for
-``PATIENCE_S`` (a *stopped* process ahead keeps its bytes) the waiting ones go on without it, and do not wait for
-those tickets again.
+The lock provides fairness only; SQLite's own lock provides safety. So if the queue does not move for
+``PATIENCE_S`` (a paused process keeps its bytes), waiters proceed anyway and ignore those tickets from then on.
 
-Waiting is a futex on a counter in the file's first bytes, woken by each hand-over, with a short time limit as the
-net for a holder that died. Nobody contending: three system calls on the file and one wake-up that finds nobody.
+Waiters sleep on a futex, a counter at the start of the file that each release increments. A short timeout covers a
+holder that died. Without contention the lock costs three system calls on the file and one futex wake.
 
-Measured on two cores shared with other work, saturating processes, 8 s each: the longest wait for a commit was
-0.9 to 1.2 s with two and 1.9 to 2.1 s with eight on SQLite's own lock alone, 0.16 s and 0.2 to 0.3 s with turns,
-at about the same number of entries per second. The interpreter's switch interval counts here: a turn lasts as
-long as the writer thread needs, and at the default of 5 ms beside a busy event loop that is four times as long
-as at 0.5 ms.
-
-Source: the ticket lock; open file description locks (fcntl(2)) for crash safety.
+Measured on two shared cores with saturating processes, 8 s per run: with SQLite's lock alone, the longest wait for
+a commit was 0.9 to 1.2 s with two processes and 1.9 to 2.1 s with eight. With this lock it was 0.16 s and 0.2 to
+0.3 s, at about the same throughput. The interpreter's switch interval matters: next to a busy event loop, the
+writer thread holds the lock four times as long at the default 5 ms as at 0.5 ms.
 """
 
 from __future__ import annotations
@@ -37,10 +32,10 @@ PATIENCE_S = 0.4
 NET_S = 0.01
 
 _SIZE = 4096
-_TICKETS_AT = 1 << 32  # byte ranges of tickets lie far beyond the file's bytes: locks need no bytes below them
+_TICKETS_AT = 1 << 32  # tickets lie far beyond the end of the file; byte-range locks need no data
 _TICKETS = 1 << 61
 _FLOCK = struct.Struct("hhqqi4x")
-_COUNTERS = struct.Struct("=IIQ")  # hand-overs (the futex), padding, last ticket drawn
+_COUNTERS = struct.Struct("=IIQ")  # release count (the futex), padding, last ticket drawn
 _SYS_FUTEX = {"x86_64": 202, "aarch64": 98, "riscv64": 98}.get(platform.machine())
 
 
@@ -49,14 +44,14 @@ class _Timespec(ctypes.Structure):
 
 
 class Turns:
-    """The queue of one store, seen from one process. Use from one thread.
+    """One process's handle on a store's ticket lock. Use it from one thread.
 
     Args:
-        path: the file that all processes of the store share; created if missing.
+        path: the lock file that all processes of the store share; created if missing.
 
     Attributes:
         waited_s: how long the last ``take`` waited.
-        passed: how often patience ran out.
+        passed: how many times ``take`` timed out and proceeded without the lock.
 
     Raises:
         OSError: the file cannot be created or locked.
@@ -70,8 +65,8 @@ class Turns:
         self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             if os.fstat(self._file).st_size < _SIZE:
-                # Real bytes: touching a hole of a full file system would kill the process (SIGBUS). Growing by
-                # zero bytes at the end never changes counters that another process has begun to use.
+                # Allocate real blocks: touching a hole on a full file system raises SIGBUS. Allocation never
+                # changes counters that another process already uses.
                 os.posix_fallocate(self._file, 0, _SIZE)
             self._shared = mmap.mmap(self._file, _SIZE)
         except BaseException:
@@ -81,7 +76,7 @@ class Turns:
         self._syscall = ctypes.CDLL(None, use_errno=True).syscall
 
     def take(self) -> None:
-        """Wait for this process's turn (or until patience runs out)."""
+        """Waits for the lock, or until the queue has not moved for ``PATIENCE_S``."""
         began = time.monotonic()
         _, _, last = _COUNTERS.unpack_from(self._shared)
         ticket = last + 1
@@ -94,7 +89,7 @@ class Turns:
             handed_over, now = self._word.value, time.monotonic()
             if handed_over != seen:
                 seen, moved = handed_over, now
-                continue  # somebody was served since the attempt: try again before sleeping
+                continue  # the queue has moved since the attempt; retry before sleeping
             if now - moved > PATIENCE_S:
                 self.passed += 1
                 self._floor = ticket
@@ -103,14 +98,14 @@ class Turns:
         self.waited_s = time.monotonic() - began
 
     def give(self) -> None:
-        """Let the next one go on."""
+        """Releases the lock and wakes the waiters."""
         fcntl.fcntl(self._file, fcntl.F_OFD_SETLK, _range(fcntl.F_UNLCK, 0, _TICKETS))
         self._word.value += 1
         if _SYS_FUTEX is not None:
             self._syscall(_SYS_FUTEX, ctypes.byref(self._word), 1, 0x7FFFFFFF, None, None, 0)
 
     def close(self) -> None:
-        """Leave the queue; the kernel frees what is held."""
+        """Closes the file, which frees any lock still held."""
         del self._word
         self._shared.close()
         os.close(self._file)

@@ -1,10 +1,8 @@
-"""This store as a voter: claims and appends as conditional transactions.
+"""The store as a voter: claims and appends run as conditional transactions.
 
-``bridge.quorum`` decides on rows read in the same transaction; what it decides is written in that transaction, and
-the answer leaves after the commit. So a stale owner's entry can never slip between the check of its fence and the
-write. With one SQL voter what is written is committed; one of several (``localvoter``) is told what is.
-
-This file must not contain a rule. The failure it prevents: ownership and journal changing in two commits.
+``bridge.quorum`` decides on rows read in the same transaction that writes the result, and the answer is sent after
+the commit. So no write can come between a fence check and its append. With a single voter every stored entry is
+committed; in a cluster (``localvoter``) the owner reports the committed position.
 """
 
 from __future__ import annotations
@@ -37,21 +35,23 @@ T = TypeVar("T")
 Decide = Callable[
     [VoterView, Append, Callable[[int], str | None]], tuple[VoterView, AppendPlan, Appended] | Refused
 ]
-"""What becomes of an append: ``quorum.decide_append`` or one that ends in it, for a known number of voters."""
+"""The rule that decides an append: ``quorum.decide_append`` or a wrapper, with the number of voters bound."""
 
 HolderBlocks = Callable[[str, str], bool]
-"""Whether a session (first) stands in the way of another's claim (second). Called by the writer, in the
-transaction."""
+"""Returns whether the holder's session (first argument) blocks a claim by the candidate (second argument).
+
+The writer calls it inside the transaction.
+"""
 
 
 class SqlVoter:
-    """A ``ports.Voter`` over this process's writer.
+    """A ``ports.Voter`` backed by this process's writer.
 
     Args:
         writer: commits the operations.
         read: reads committed entries.
-        holder_blocks: whether the session that owns a handoff keeps others from it.
-        alone: it is the only voter: what it has written is committed. If not, the owner says what is.
+        holder_blocks: decides whether the owner's session blocks a claim.
+        alone: this is the only voter, so stored entries are committed. Otherwise the owner reports the commits.
     """
 
     def __init__(
@@ -72,12 +72,12 @@ class SqlVoter:
     def claim(
         self,
         claim: Claim,
-        known: Sequence[Entry] = (),  # noqa: ARG002 - one voter's candidate adopts by reading what it lacks
+        known: Sequence[Entry] = (),  # noqa: ARG002 - with one voter, the candidate reads missing entries itself
     ) -> Coroutine[Any, Any, Granted | Refused]:
-        """Ask for a handoff; queued before this returns, awaiting is for the answer.
+        """Queues a claim at once and returns a coroutine for the answer.
 
         Raises:
-            StoreError: nothing is known to have been written; ask again.
+            StoreError: the write failed or its outcome is unknown. It is safe to retry.
         """
         future: asyncio.Future[Granted | Refused] = asyncio.get_running_loop().create_future()
         self._writer.submit(Claiming(future, claim, self._holder_blocks))
@@ -90,13 +90,13 @@ class SqlVoter:
         keys: Sequence[KeyRow] = (),
         inbox: Sequence[int] = (),
     ) -> Coroutine[Any, Any, Appended | Refused]:
-        """Continue a journal; queued before this returns, awaiting is for the answer. See ``ports.Voter``."""
+        """Queues an append at once and returns a coroutine for the answer. See ``ports.Voter``."""
         return answer(self.append_soon(append, view, keys, inbox))
 
     def dispatch(
         self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()
     ) -> Coroutine[Any, Any, Appended | Refused]:
-        """Claim a journal that does not exist yet and write its first entries, in one transaction."""
+        """Claims a new journal and writes its first entries, in one transaction."""
         future: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
         self._writer.submit(_Append(future, append, view, keys, (), self._decide_dispatch))
         return answer(future)
@@ -110,24 +110,24 @@ class SqlVoter:
         *,
         may_wait: bool = False,
     ) -> asyncio.Future[Appended | Refused]:
-        """``append`` for callers that pipeline: a future costs a tenth of a task."""
+        """Queues an append and returns a future. For pipelining: a future costs a tenth of an asyncio task."""
         future: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
         self._writer.submit(_Append(future, append, view, keys, inbox, self._decide), may_wait=may_wait)
         return future
 
     async def read(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
-        """Committed entries of a journal after a position."""
+        """Returns the committed entries of a journal after a position."""
         return await self._read(task, after, limit)
 
 
 def continued(rows: Rows, append: Append, decide: Decide, view: TaskView | None) -> Appended | Refused:
-    """Decide on an append by the voter's row, and carry that out in the same transaction.
+    """Decides an append against the voter's row and applies it in the same transaction.
 
     Args:
-        rows: of the transaction.
-        append: what is asked.
-        decide: the rule.
-        view: the row for reads that goes with it; None leaves it as it is.
+        rows: the transaction's working set.
+        append: the request.
+        decide: the rule to apply.
+        view: the task view to store with the entries; None leaves the stored view unchanged.
     """
     held = rows.held(append.task)
     decision = decide(held.view, append, lambda seq: rows.stored_hash(held, seq))
@@ -141,23 +141,23 @@ def continued(rows: Rows, append: Append, decide: Decide, view: TaskView | None)
 
 
 def size_of(append: Append) -> int:
-    """Bytes that an append keeps in memory while it is queued."""
+    """Returns the approximate memory, in bytes, that a queued append occupies."""
     return OPERATION_BYTES + sum([256 + len(entry.body or b"") for entry in append.entries])
 
 
 async def answer(future: asyncio.Future[T]) -> T:
-    """A future as a coroutine."""
+    """Wraps a future in a coroutine."""
     return await future
 
 
 class Claiming:
-    """The writer's operation that answers a claim, or, as a pre-vote, says what it would answer.
+    """The writer operation that decides a claim or a pre-vote.
 
     Args:
-        future: gets the answer.
-        claim: what is asked.
-        holder_blocks: whether the last owner's session stands in the way.
-        ask: only ask: nothing is changed.
+        future: receives the answer.
+        claim: the request.
+        holder_blocks: decides whether the last owner's session blocks the claim.
+        ask: this is a pre-vote, so nothing is written.
     """
 
     __slots__ = ("_ask", "_claim", "_holder_blocks", "future", "size")
@@ -175,7 +175,7 @@ class Claiming:
         self._claim, self._holder_blocks, self._ask = claim, holder_blocks, ask
 
     def run(self, rows: Rows) -> Granted | Refused:
-        """Decide on the voter's row."""
+        """Decides the claim against the voter's row."""
         claim = self._claim
         held = rows.held(claim.task)
         holder = held.view.tip.fence.session

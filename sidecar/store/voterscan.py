@@ -1,7 +1,6 @@
-"""Which voters the journals of a file name: what is looked through when the member list has changed.
+"""A scan of each handoff's voters, used after the member list has changed.
 
-Only committed entries count, and only two kinds of them are read. This file must not know who is a member. The
-failure it prevents: a look through all handoffs that reads whole journals.
+It reads only the last committed ``dispatched`` or ``voters`` entry of each journal.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ FROM handoffs h WHERE h.id > ? AND h.committed > 0 AND h.purged = 0 ORDER BY h.i
 
 
 class Named(NamedTuple):
-    """A handoff and who keeps it.
+    """A handoff and its voters.
 
     Attributes:
-        number: its place in this file.
-        task: public task id.
-        owner: session that wrote last.
-        released: and gave it up.
-        state: as its journal's kinds tell (``bridge.gist``).
-        voters: as named last, () where nothing names any.
+        number: its row id in this store.
+        task: the public task id.
+        owner: the session that wrote the last entry.
+        released: that session has released the handoff.
+        state: the handoff's state (``bridge.gist``).
+        voters: the voters that the journal named last; empty if it names none.
     """
 
     number: int
@@ -43,15 +42,15 @@ class Named(NamedTuple):
 
 
 async def named_after(reads: Reads, number: int, limit: int) -> list[Named]:
-    """Handoffs of which something is committed, in the order in which this file heard of them.
+    """Returns one page of the handoffs with committed entries, in the order in which this store first saw them.
 
     Args:
-        reads: of the file.
-        number: of the last one that was looked at, 0 for none.
-        limit: how many at most.
+        reads: the store's readers.
+        number: the row id after which to start; 0 for the first page.
+        limit: the maximum number of handoffs.
 
     Raises:
-        StoreError: the file cannot be read.
+        StoreError: the read failed.
     """
     rows = await reads.run(lambda connection: connection.exec_driver_sql(_SCAN, (number, limit)).all())
     return [

@@ -1,11 +1,8 @@
-"""Wake-ups between the processes that share a store.
+"""Change notifications between the processes that share a store.
 
-After a commit the committing process tells the others which tasks changed, by a datagram. A datagram may be lost:
-while somebody here is interested (``watch``), a poll every 20 ms notices any commit of another process. This file
-must not know what changed in a task. The failure it prevents: a client on one sidecar that sees another's events a
-poll interval late, and idle processes that poll for nobody.
-
-Where a process is reached: ``wakeaddress``.
+After a commit, a process sends the others a datagram with the ids of the changed tasks. Datagrams may be lost, so
+while a local caller is watching (``watch``) the process also polls every 20 ms. An idle process does not poll. The
+sockets are in ``wakeaddress``.
 """
 
 from __future__ import annotations
@@ -25,19 +22,21 @@ DATAGRAM_BYTES_MAX = 8192
 _GREETING, _URGENT = "+", "!"
 
 OnChange = Callable[[frozenset[str] | None, bool], None]
-"""Called in the event loop with the tasks that changed (None: any may have), and whether somebody has to act: a
-handoff was given up, or something waits in an inbox."""
+"""A listener, called in the event loop with the changed tasks (None: possibly any) and an urgent flag.
+
+The flag means that a handoff was released or that an inbox has a new item.
+"""
 
 
 class Wake:
-    """Sends and receives change notices.
+    """Sends and receives change notifications.
 
     Args:
-        directory: where all processes of the store are reached; made if missing.
+        directory: the directory for the sockets of all the store's processes; created if missing.
 
     Attributes:
-        address: where others reach this process.
-        look: asks the writer to look for commits of other processes; set once there is a writer.
+        address: this process's socket address.
+        look: asks the writer to check for other processes' commits. It is set once the writer exists.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -56,12 +55,12 @@ class Wake:
         self._loop.add_reader(self._mailbox.fileno(), self._receive)
 
     def on_change(self, listener: OnChange) -> None:
-        """Add a listener."""
+        """Adds a listener."""
         self._listeners.append(listener)
 
     @contextmanager
     def watch(self) -> Iterator[None]:
-        """Hold the poll that notices other processes' commits even where a datagram was lost."""
+        """Polls for other processes' commits during the block, in case a datagram is lost."""
         self._watchers += 1
         if self._poll is None:
             self._poll = self._loop.call_later(POLL_S, self._tick)
@@ -71,7 +70,7 @@ class Wake:
             self._watchers -= 1
 
     def set_peers(self, addresses: Iterable[str]) -> None:
-        """Who is to be told; greets the new ones, so that they know of this process at once."""
+        """Sets the processes to notify, and greets new ones so that they learn this address at once."""
         wanted = tuple(sorted({address for address in addresses if address and address != self.address}))
         for address in wanted:
             if address not in self._peers:
@@ -79,7 +78,7 @@ class Wake:
         self._peers = wanted
 
     def committed(self, changes: Changes) -> None:
-        """This process committed something, or found that others have."""
+        """Notifies listeners and other processes after a local commit, or after one by another process is seen."""
         if changes.foreign or changes.moved:
             moved = None if changes.foreign else frozenset(changes.moved)
             self._tell_listeners(moved, bool(changes.moved) and changes.urgent)
@@ -93,11 +92,11 @@ class Wake:
                 self._later = self._loop.call_later(wait, self._tell_peers)
 
     def told(self, tasks: frozenset[str], *, urgent: bool = False) -> None:
-        """Somebody else knows of a change, of tasks that this store does not keep."""
+        """Notifies listeners of a change that was reported from outside this store, such as by a peer."""
         self._tell_listeners(tasks, urgent)
 
     def close(self) -> None:
-        """Stop; nobody is told any more."""
+        """Closes the socket and stops all notifications."""
         self._loop.remove_reader(self._mailbox.fileno())
         self._mailbox.close()
         self._peers = ()

@@ -1,13 +1,10 @@
-"""Where a process of a store is reached by datagrams: a Unix socket in a directory beside the store.
+"""The Unix datagram sockets for change notifications, kept in a directory next to the store.
 
-Whoever shares the store reaches that directory, in whatever container and network namespace it runs; abstract
-sockets (unix(7)) end at the network namespace. Where the file system takes no sockets an abstract one is used
-instead, and the address says which kind it is. This file must not know what is told. The failures it prevents: two
-containers of one host that hear of each other's commits by polling only, and sockets of killed processes that pile
-up.
+Every process that shares the store can reach that directory, even from another container, whereas abstract sockets
+(unix(7)) are limited to one network namespace. An abstract socket is the fallback if the file system does not
+support sockets; the address shows which kind is in use.
 
-The directory is opened once and named by way of ``/proc/self/fd``: a socket's path has room for 107 bytes, a
-store's path has no such limit.
+Socket paths are limited to 107 bytes, so the directory is opened once and addressed through ``/proc/self/fd``.
 """
 
 from __future__ import annotations
@@ -23,13 +20,13 @@ _BESIDE = "beside:"
 
 
 class Mailbox:
-    """One process's socket, and the way to those of others.
+    """One process's socket for sending and receiving notifications.
 
     Args:
-        directory: the same for all processes of a store; made if missing.
+        directory: the directory shared by all processes of a store; created if missing.
 
     Attributes:
-        address: where others send to.
+        address: the address at which other processes reach this one.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -51,7 +48,7 @@ class Mailbox:
         return self._socket.fileno()
 
     def send(self, address: str, message: bytes) -> None:
-        """Send, without waiting and without promise: somebody who is gone or busy is not told."""
+        """Sends a datagram without blocking. It is dropped if the receiver is gone or its buffer is full."""
         name = address.removeprefix(_BESIDE)
         with suppress(OSError):
             if name == address:
@@ -60,14 +57,14 @@ class Mailbox:
                 self._socket.sendto(message, self._path(name))
 
     def take(self, bytes_max: int) -> bytes | None:
-        """The next message, None if there is none."""
+        """Returns the next message, or None if there is none."""
         try:
             return self._socket.recv(bytes_max + 1)
         except OSError:
             return None
 
     def close(self) -> None:
-        """Take no more messages."""
+        """Closes the socket and deletes its file."""
         if self._directory is not None:
             with suppress(OSError):
                 os.unlink(self._name, dir_fd=self._directory)
@@ -81,10 +78,10 @@ class Mailbox:
         return f"/proc/self/fd/{self._directory}/{name}"
 
     def _sweep(self) -> None:
-        """Delete what killed processes have left: a socket that refuses belongs to nobody, and never will."""
+        """Deletes the sockets of killed processes. A socket file that refuses connections is never used again."""
         if self._directory is None:
             return
-        for name in os.listdir(self._directory):  # noqa: PTH208 - of a descriptor
+        for name in os.listdir(self._directory):  # noqa: PTH208 - lists a descriptor, not a path
             with suppress(OSError), _datagrams() as asking:
                 try:
                     asking.connect(self._path(name))

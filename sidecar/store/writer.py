@@ -1,12 +1,8 @@
-"""The one writer of a process: everything queued becomes one transaction, one fsync, and answers in order.
+"""The writer thread, which commits queued operations in batches with one fsync each (group commit).
 
-Operations arrive from the event loop, gathered (``gather``). The writer thread waits for the store's turn,
-takes what has piled up meanwhile, runs it inside BEGIN IMMEDIATE … COMMIT, and resolves all futures with one
-wake-up of the loop. A commit that fails fails every operation of its batch and leaves nothing behind
-(``transactions``), and writing goes on by itself once the disk allows it.
-
-This file must not know what operations mean. The failures it prevents: an fsync per entry, an acknowledgement
-before the commit, a half-written batch.
+Operations arrive from the event loop (``gather``). The thread waits for the store's fair lock, runs the
+accumulated operations inside BEGIN IMMEDIATE … COMMIT, and then resolves their futures in order with one wake-up
+of the loop. A failed commit fails its whole batch (``transactions``), and writing resumes when the disk recovers.
 """
 
 from __future__ import annotations
@@ -30,24 +26,24 @@ from sidecar.store.transactions import Outcome, Transactions
 
 QUEUED_BYTES_MAX = 64 << 20
 BATCH_BYTES_MAX = 512 << 10
-"""A batch ends when it reaches this: with eight saturating processes a turn still comes within half a second."""
+"""A batch ends at this size, so that each of eight saturating processes gets the lock within half a second."""
 
 OPERATION_BYTES, CLOSE_LOOK_S = 512, 0.005
 
 
 class Operation(Protocol):
-    """Something that changes rows inside a transaction.
+    """A queued operation that changes rows inside a transaction.
 
     Attributes:
-        future: gets the result after the commit.
-        size: bytes it keeps in memory while queued.
+        future: receives the result after the commit.
+        size: the memory, in bytes, that it occupies while queued.
     """
 
     future: asyncio.Future[Any]
     size: int
 
     def run(self, rows: Rows) -> Any:
-        """Change ``rows`` and return the answer; an exception must have changed nothing."""
+        """Changes ``rows`` and returns the result. If it raises, it must not have changed anything."""
         ...
 
 
@@ -61,7 +57,7 @@ class Writer:
     Args:
         path: the database.
         boot: the host's boot id.
-        committed: told after every commit, and when a look finds another process's commit.
+        committed: called after every commit, and when a poll finds another process's commit.
         replaceable: see ``InPlace``.
     """
 
@@ -81,20 +77,20 @@ class Writer:
 
     @property
     def commits(self) -> int:
-        """Transactions since the start."""
+        """The number of commits so far."""
         return self._transactions.commits
 
     @property
     def longest_wait_s(self) -> float:
-        """The longest that a turn was waited for."""
+        """The longest wait for the fair lock so far."""
         return self._transactions.longest_wait_s
 
     def submit(self, operation: Operation, *, may_wait: bool = False) -> None:
-        """Queue an operation, behind all that were queued before. From the loop's thread.
+        """Queues an operation behind all earlier ones. Call it from the event loop's thread.
 
         Args:
-            operation: to be committed.
-            may_wait: nobody needs it at once; it may share a commit with what comes a little later.
+            operation: the operation to commit.
+            may_wait: allow a short delay, so that it can share a commit with later operations.
         """
         refusal = self._refusal()
         if refusal is not None:
@@ -105,17 +101,17 @@ class Writer:
         self._gathering.add(operation, may_wait=may_wait)
 
     def look(self) -> None:
-        """Ask the writer to look for other processes' commits, when it comes to it."""
+        """Asks the writer to check for other processes' commits when it is idle."""
         if not self._closed:
             self._queue.put([])
 
     async def close(self) -> None:
-        """Commit what is queued and stop the thread; one that hangs is left behind."""
+        """Commits the queued operations and stops the thread. A stuck thread is abandoned."""
         if not self._closed:
             self._closed = True
             self._gathering.pass_on()
             self._queue.put(None)
-        while self._thread.is_alive() and not self._patience.stuck:  # noqa: ASYNC110 - a thread
+        while self._thread.is_alive() and not self._patience.stuck:  # noqa: ASYNC110 - waits for a thread
             await asyncio.sleep(CLOSE_LOOK_S)
 
     def _refusal(self) -> BaseException | None:
@@ -150,7 +146,7 @@ class Writer:
                         open_for_more = self._collect(self._queue.get())
                     batch = self._next_batch()
                     outcomes = transactions.commit(batch)
-            except Exception as error:  # noqa: BLE001  (the thread must outlive any fault; the operations get it)
+            except Exception as error:  # noqa: BLE001 - the thread must survive; the operations receive the error
                 batch = batch or self._next_batch()
                 outcomes = transactions.failed(batch, error)
             self._answer(batch, outcomes)
@@ -173,7 +169,7 @@ class Writer:
 
     def _answer(self, batch: list[Operation], outcomes: list[Outcome]) -> None:
         changes, self._transactions.changes = self._transactions.changes, Changes()
-        with suppress(RuntimeError):  # the loop is closed: nobody waits any more
+        with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
             self._loop.call_soon_threadsafe(self._resolve, batch, outcomes, changes)
 
     def _resolve(self, batch: list[Operation], outcomes: list[Outcome], changes: Changes) -> None:

@@ -1,6 +1,6 @@
-"""``dhp-supervisor ROOT ID [SECONDS]``: what it is given, and how it tells people and programs.
+"""The command line of ``dhp-supervisor ROOT ID [SECONDS]``: arguments, main loop, and text or JSON output.
 
-Its help needs no database. The failure it prevents: a report that only one of the two can read.
+The store is imported lazily, so that ``--help`` does not load it.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ exit codes: 0 the time is over, or it was stopped; 2 usage; 3 the store cannot b
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Be a supervisor; the process's exit code."""
+    """Runs the supervisor and returns the process's exit code."""
     return ended(NAME, lambda: carry_out(build().parse_args(argv)))
 
 
 def build() -> Parser:
-    """What may be said to it."""
+    """Returns the argument parser."""
     parser = Parser(
         prog=NAME, description=_ABOUT, epilog=_EXAMPLES, allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -74,10 +74,10 @@ def build() -> Parser:
 
 
 def carry_out(given: argparse.Namespace) -> int:
-    """Look after the store until the time is over, or somebody stops it.
+    """Monitors the store until the time limit is reached or SIGTERM or SIGINT arrives.
 
     Raises:
-        ConfigError, StoreError: it cannot begin.
+        ConfigError, StoreError: the supervisor cannot start.
     """
     from sidecar.store.lookout import Lookout  # noqa: PLC0415 - SQLAlchemy: not for --help
     from sidecar.supervisor.starter import Starter  # noqa: PLC0415
@@ -109,7 +109,7 @@ def carry_out(given: argparse.Namespace) -> int:
 
 
 def _look(look: Callable[[], Iterator[Json]], say: Callable[[Json], None], trouble: str) -> str:
-    """One look; what was wrong with the store, which is told once."""
+    """Polls once and returns the store's error code, or "". An error is printed only if its code is new."""
     try:
         for told in look():
             say(told)

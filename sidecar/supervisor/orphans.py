@@ -1,9 +1,7 @@
-"""One handoff that nobody owns: written down as an orphan, or ended where nobody may go on with it.
+"""Settlement of one handoff without a live owner: it is recorded as an orphan, or ended if it may not continue.
 
-Each is a claim and a last word in one transaction on the journal as it was read. Whoever was faster has won, and
-there is no moment at which the death of a supervisor leaves anything half done. This file must not look for
-handoffs. The failures it prevents: a handoff that is called running for years after its worker died, and one past
-its deadline that nobody ever hears of, because nobody claims it.
+The claim and the final entry are written in one transaction, on condition that the journal has not changed since
+it was read. So a faster claimant wins, and a supervisor that dies leaves nothing half done.
 """
 
 from __future__ import annotations
@@ -31,15 +29,15 @@ _WAITING: Final = (State.DISPATCHED, State.ORPHANED, *OWNED)
 
 
 class Finding(NamedTuple):
-    """What there is to say of a handoff.
+    """The supervisor's report about one handoff.
 
     Attributes:
-        event: ``ORPHANED``, or ``DEAD_LETTER`` where it has ended.
-        handoff, kind: which.
-        worker: that had it last, "" before the first.
-        reason, detail: why.
-        seq: the end of its journal now.
-        deadline: as its contract has it.
+        event: ``ORPHANED``, or ``DEAD_LETTER`` if the handoff was ended.
+        handoff, kind: the handoff's id and its kind of work.
+        worker: the last owner, or "" if it never had one.
+        reason, detail: the cause, as a code and as text.
+        seq: the journal's last position after settlement.
+        deadline: the deadline from the handoff's contract.
     """
 
     event: str
@@ -53,19 +51,19 @@ class Finding(NamedTuple):
 
 
 def settle(store: Store, task: str, by: str) -> Finding | None:
-    """Have the journal say how a handoff stands that nobody owns.
+    """Records a handoff without a live owner as an orphan, or ends it if its deadline or budget is exhausted.
 
     Args:
-        store: where it is.
-        task: under which its journal is kept.
-        by: name of the supervisor.
+        store: the workers' store.
+        task: the task id that the journal is stored under.
+        by: the supervisor's name.
 
     Returns:
-        None where there is nothing to say: it has ended, it waits for a person or for its return, somebody living
-        owns it, or somebody was faster.
+        The finding, or None if the handoff has ended, is suspended or in review, has a live owner, is reserved for
+        the worker that asked for an approval, or was claimed by another process first.
 
     Raises:
-        StoreError: it could not be read or written.
+        StoreError: a read or write failed.
     """
     work = store.take(task)
     expire(store, work)
@@ -96,7 +94,7 @@ def _death(worker: str, evidence: str) -> Json:
 
 
 def _last_word(store: Store, work: Work) -> Json:
-    """Why its last owner gave it up, or who has sent it on."""
+    """Returns the last entry's body if it is ``orphaned``; otherwise that entry's kind, as the reason."""
     (last,) = store.voter.read(work.handoff.task_id, work.handoff.tip.seq - 1)[:1]
     said = parse_stored(last.body or b"{}")
     return said if last.kind is Kind.ORPHANED else {"reason": str(last.kind)}
@@ -112,7 +110,7 @@ def _finding(work: Work, event: str, said: Json) -> Finding:
 def _written(store: Store, work: Work, draft: Draft, reason: str, by: str) -> bool:
     folded = work.handoff
     fence = Fence(folded.fence.n + 1, store.voter.session)
-    # The owner that people ask for is the worker, not who found it dead.
+    # Keep the worker as the recorded owner, not the supervisor that found it dead.
     claimed = {"owner": folded.owner or by, "attempt": folded.attempts, "reason": reason}
     now_ms = time.time_ns() // 1_000_000
     entries = chain(folded.tip, fence, now_ms, [Draft(Kind.CLAIMED, write(claimed)), draft])

@@ -1,8 +1,6 @@
-"""Programs that are started for orphans: one for each, a few at a time, ever more seldom where it does not help.
+"""Starting of worker processes for orphans, with a concurrency limit and exponential back-off per handoff.
 
-What was started is a worker like any other: it claims the handoff itself, and goes on when this supervisor ends.
-This file must not know what an orphan is. The failure it prevents: a program that cannot start, started a hundred
-times a second.
+A started process is an ordinary worker: it claims the handoff itself and outlives the supervisor.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ STARTED, NOT_STARTED, ENDED_BADLY = "started", "not_started", "ended_badly"
 WAIT_S, WAIT_MAX_S = 1.0, 60.0
 _STDERR: Final = 2
 HANDOFF: Final = "{}"
-"""In the command: where the handoff's id goes."""
+"""The placeholder for the handoff id in the command."""
 
 
 class _Tries(NamedTuple):
@@ -30,8 +28,8 @@ class Starter:
     """Starts a command for handoffs.
 
     Args:
-        command: its words; ``{}`` stands for the handoff's id, which is added at the end if it stands nowhere.
-        most: how many may run at once; 0 starts nothing.
+        command: the argument list. ``{}`` is replaced by the handoff id; without it, the id is appended.
+        most: the maximum number of concurrent processes; 0 starts none.
     """
 
     def __init__(self, command: Sequence[str], most: int) -> None:
@@ -41,10 +39,10 @@ class Starter:
         self._tries: dict[str, _Tries] = {}
 
     def start(self, handoff: str) -> Json | None:
-        """Start it for a handoff; None where that has been done, or has to wait.
+        """Starts the command for a handoff.
 
         Returns:
-            What is to be told.
+            The event to report, or None if it is already running or must wait for a free slot or its back-off.
         """
         now, tries = time.monotonic(), self._tries.get(handoff, _Tries(0, 0.0))
         if handoff in self._running or len(self._running) >= self._most or now < tries.next_at:
@@ -52,7 +50,8 @@ class Starter:
         self._tries[handoff] = _Tries(tries.times + 1, now + min(WAIT_MAX_S, WAIT_S * 2**tries.times))
         words = [word.replace(HANDOFF, handoff) for word in self._command]
         try:
-            # In a session of its own: Ctrl-C is for the supervisor. Standard output is the supervisor's report.
+            # A new session keeps Ctrl-C away from the child. Standard output is reserved for the supervisor's
+            # report.
             process = subprocess.Popen(  # noqa: S603 - the operator's own command
                 words, stdin=subprocess.DEVNULL, stdout=_STDERR, start_new_session=True
             )
@@ -62,11 +61,11 @@ class Starter:
         return {"event": STARTED, "handoff": handoff, "pid": process.pid}
 
     def forget(self, handoff: str) -> None:
-        """Reset the back-off of a handoff whose last worker did not fail."""
+        """Resets the back-off of a handoff whose last worker did not fail."""
         self._tries.pop(handoff, None)
 
     def ended(self) -> list[Json]:
-        """What is to be told of those that have ended since the last time."""
+        """Reaps the processes that have exited and returns an event for each that failed."""
         now, told = time.monotonic(), list[Json]()
         for handoff, process in [*self._running.items()]:
             status = process.poll()
@@ -76,6 +75,6 @@ class Starter:
             if status:
                 detail = f"ended with {status}" if status > 0 else f"was ended by signal {-status}"
                 told.append({"event": ENDED_BADLY, "handoff": handoff, "pid": process.pid, "detail": detail})
-        # Whoever has had no trouble for a while begins anew.
+        # Reset the back-off of handoffs that have not needed a start for a while.
         self._tries = {each: tries for each, tries in self._tries.items() if now < tries.next_at + WAIT_MAX_S}
         return told

@@ -1,8 +1,7 @@
-"""A supervisor's look at a store, again and again: what is left by the dead, what is past its deadline.
+"""The supervisor's periodic poll for orphans, passed deadlines and expired approval requests.
 
-Only one supervisor of a store acts, the others stand by. An orphan gets the time of one look: a standby that waits
-for it is faster, and then there is nothing to say. This file must not know how anything is told or written. The
-failure it prevents: one broken journal that keeps all others from being looked after.
+Only one supervisor of a store acts; the others stand by. An orphan is settled only if it is unchanged after one
+poll interval, so that a waiting standby worker can claim it first. An unreadable journal is reported and skipped.
 """
 
 from __future__ import annotations
@@ -28,20 +27,20 @@ LOOK_S: Final = 0.5
 
 
 class Told(NamedTuple):
-    """What was said of an orphan whose journal ended there; without a finding it is left alone."""
+    """An orphan that was reported at journal position ``seq``. Without a finding, no worker is started for it."""
 
     seq: int
     finding: Finding | None = None
 
 
 class Watch:
-    """Looks after one store.
+    """Monitors one store.
 
     Args:
-        store: to write to.
-        lookout: at the same.
-        starter: of programs for orphans.
-        name: of the supervisor.
+        store: the store to write to.
+        lookout: the queries on the same store.
+        starter: starts workers for orphans.
+        name: the supervisor's name.
     """
 
     def __init__(self, store: Store, lookout: Lookout, starter: Starter, name: str) -> None:
@@ -53,10 +52,10 @@ class Watch:
         self._requests: dict[str, int] = {}
 
     def look(self) -> Iterator[Json]:
-        """One look: does what is to be done, and yields what is to be told.
+        """Polls once, settles the handoffs that need it and yields the events to report.
 
         Raises:
-            StoreError: the store cannot be used now; the next look makes up for it.
+            StoreError: the store is unavailable. The next poll catches up.
         """
         yield from self._starter.ended()
         acts = self._lookout.first()

@@ -1,1 +1,4 @@
-"""The schema's history, from the first version on (Alembic)."""
+"""The store's Alembic migrations.
+
+``engine`` runs them when it opens a new or older store. There are no downgrades.
+"""

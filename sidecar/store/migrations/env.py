@@ -1,4 +1,4 @@
-"""Alembic's entry point: migrations run in the transaction that opening the store began."""
+"""Alembic's entry point. Migrations run inside the transaction that ``engine`` has already begun."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""What a sweep looks for stands in the voter's row, folded from the kinds of a journal's entries.
+"""Migration that adds the journal summary for sweeps (``bridge.gist``) to the ``handoffs`` table.
 
-All sidecars of a store have to be stopped once for this: the release before does not keep these columns.
+Stop all sidecars of the store first: the previous release does not maintain these columns.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def _rows(connection: sa.Connection) -> Iterator[dict[str, object]]:
     telling = sorted(kind.value for kind in TELLING)
     for id_, terminal_seq in connection.exec_driver_sql(_HANDOFFS):
         base = id_ << _SEQ_BITS
-        # An end says it all; until now whatever was written was committed.
+        # A terminal entry alone determines the state. In the previous schema every stored entry is committed.
         first, last = (base + terminal_seq,) * 2 if terminal_seq else (base, base + (1 << _SEQ_BITS) - 1)
         found = connection.execute(_KINDS, {"first": first, "last": last, "telling": telling}).scalars()
         gist = folded(Gist(State.CLAIMED if terminal_seq else State.ABSENT), [Kind(kind) for kind in found])

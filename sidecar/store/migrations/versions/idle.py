@@ -1,6 +1,6 @@
-"""Tasks that wait for their clients are found by how long they have, and each is reported once.
+"""Migration that indexes idle tasks by waiting time and records which of them were reported.
 
-Sidecars of the release before may go on with the store; they cannot open it again.
+Running sidecars of the previous release can keep using the store, but cannot reopen it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The first schema: handoffs, their entries, the rows that reads use, message keys, the inbox."""
+"""The initial schema: handoffs, entries, task views, message keys and the inbox."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Handoffs that nobody owns are found without a look at those that run.
+"""Migration that indexes orphaned handoffs, so that finding them does not scan the running ones.
 
-Sidecars of the release before may go on with the store; they cannot open it again.
+Running sidecars of the previous release can keep using the store, but cannot reopen it.
 """
 
 from __future__ import annotations

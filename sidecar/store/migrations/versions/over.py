@@ -1,6 +1,6 @@
-"""What is over is marked in one column, so that an append need not write the index of what is not.
+"""Migration that marks finished handoffs with ``waits = 2``, so that appends need not update the open index.
 
-Sidecars of the release before may go on with the store; they cannot open it again.
+Running sidecars of the previous release can keep using the store, but cannot reopen it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A finished handoff is looked at for as long as somebody is owed news of it by push.
+"""Migration that keeps a finished handoff visible to sweeps while it has pending push notifications.
 
-All sidecars of a store have to be stopped once for this: the release before does not keep this column.
+Stop all sidecars of the store first: the previous release does not maintain this column.
 """
 
 from __future__ import annotations
