@@ -1,7 +1,5 @@
-"""``dhp-conform``: what workers are promised, as assertions that anybody can run against a store.
+"""``dhp-conform``: a conformance suite that checks the worker guarantees against any store.
 
-There are five guarantees and 24 kinds of fault that a library like this one can have; each is one small
-function in one table (``kinds``), written only with the calls that workers' authors have. So the same function
-says what another library does (``library``). The failure this prevents: a promise that stands in a document and
-nowhere else.
+It covers five guarantees and 24 kinds of fault, each checked by one small function listed in ``kinds``. The checks
+use only the public worker calls, so they can also be run against another library (see ``workers``).
 """

@@ -1,7 +1,6 @@
-"""What workers do in processes of their own, to be killed there.
+"""Worker routines that run in child processes, so that checks can really kill them.
 
-Each gets a pipe to who judges, the library and the store by name, as a process has to open them itself. This
-file must not know what is judged. The failure it prevents: a death that was only played.
+Each takes a pipe to the parent, the library's module name and the store's location, and opens the store itself.
 """
 
 from __future__ import annotations
@@ -17,19 +16,19 @@ from sidecar.conform.watched import Fatal
 
 
 def enter(play: Callable[..., None], *arguments: Any) -> None:
-    """The first thing that such a process does."""
+    """Runs a routine as the entry point of a child process."""
     quiet()
-    with suppress(EOFError):  # who judges has heard enough
+    with suppress(EOFError):  # the parent has closed the pipe
         play(*arguments)
 
 
 def quiet() -> None:
-    """Workers that hang and die log so. Here that is what they are for."""
+    """Silences the log messages about hung and dead workers, which the checks cause on purpose."""
     logging.getLogger("sidecar").setLevel(logging.CRITICAL)
 
 
 def sees(pipe: Any, library: str, where: str, handoff: str) -> None:
-    """Say whether a handoff that another process has dispatched is there."""
+    """Reports whether a handoff dispatched by another process is visible."""
     lib: Any = import_module(library)
     with suppress(*lib.REFUSED):
         pipe.send(bool(lib.status(lib.opened(where), handoff)))
@@ -38,7 +37,7 @@ def sees(pipe: Any, library: str, where: str, handoff: str) -> None:
 
 
 def owns(pipe: Any, library: str, where: str, handoffs: Sequence[str], state: Any) -> None:
-    """Claim some, leave a checkpoint in each, and wait for the end."""
+    """Claims the handoffs, checkpoints ``state`` in each unless it is None, and waits to be killed."""
     lib: Any = import_module(library)
     store = lib.opened(where)
     owned = [lib.claim(store, each, "killed") for each in handoffs]
@@ -50,7 +49,7 @@ def owns(pipe: Any, library: str, where: str, handoffs: Sequence[str], state: An
 
 
 def dies(pipe: Any, library: str, where: str, handoff: str, place: int) -> None:
-    """Take a handoff, and be killed before the n-th call to the store that this needs."""
+    """Claims a handoff, and kills this process before the claim's store call number ``place``."""
     lib: Any = import_module(library)
     watch = Fatal()
     store = lib.opened(where, watch)
@@ -60,7 +59,7 @@ def dies(pipe: Any, library: str, where: str, handoff: str, place: int) -> None:
 
 
 def counts(pipe: Any, library: str, where: str, handoff: str, target: int) -> None:
-    """Count to a number with a checkpoint for each, and say what is done."""
+    """Counts to ``target``, checkpointing and then reporting each number."""
     lib: Any = import_module(library)
     work = lib.claim(lib.opened(where), handoff, "counter")
     for number in range(1, target + 1):
@@ -70,13 +69,13 @@ def counts(pipe: Any, library: str, where: str, handoff: str, target: int) -> No
 
 
 def begins(pipe: Any, library: str, where: str) -> None:
-    """Open the store at the same moment as others, and say what came of it."""
+    """Opens the store on the parent's signal, and reports the error, or "" on success."""
     lib: Any = import_module(library)
     pipe.send("ready")
     pipe.recv()
     try:
         lib.opened(where)
-    except Exception as error:  # noqa: BLE001 - it is told to who judges
+    except Exception as error:  # noqa: BLE001 - reported to the parent
         pipe.send(f"{type(error).__name__}: {error}")
     else:
         pipe.send("")
@@ -84,7 +83,7 @@ def begins(pipe: Any, library: str, where: str) -> None:
 
 
 def supervises(pipe: Any, library: str, where: str, name: str) -> None:
-    """Look after the store whenever told to, and say whether it is this one that acts."""
+    """Runs one supervisor round per request, and reports whether this supervisor is the active one."""
     lib: Any = import_module(library)
     acts = lib.supervised(where, name)
     pipe.send("ready")
@@ -93,7 +92,7 @@ def supervises(pipe: Any, library: str, where: str, name: str) -> None:
 
 
 def jumped(pipe: Any, library: str, where: str, handoff: str, seconds: float) -> None:
-    """Try to take a handoff while the world's clock says something else, and say whether that was possible."""
+    """Tries to claim a handoff with the wall clock shifted by ``seconds``, and reports the outcome."""
     lib: Any = import_module(library)
     store, now, now_ns = lib.opened(where), time.time, time.time_ns
     time.time = lambda: now() + seconds

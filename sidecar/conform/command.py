@@ -1,7 +1,4 @@
-"""The console script ``dhp-conform``: arguments, a line for each kind, an exit status.
-
-This file must not know what is tried. The failure it prevents: a verdict that a script cannot read.
-"""
+"""The ``dhp-conform`` command: argument parsing, output and exit status."""
 
 from __future__ import annotations
 
@@ -44,14 +41,14 @@ _COLOURS: Final = {"passed": "32", "failed": "31;1", "not here": "33"}
 
 
 def carry_out(arguments: Sequence[str], env: Mapping[str, str]) -> int:
-    """Try what is asked for; the exit code.
+    """Runs the selected checks and returns the exit code.
 
     Args:
-        arguments: of the command.
-        env: the environment, of which only ``NO_COLOR`` counts.
+        arguments: the command-line arguments.
+        env: the environment; only ``NO_COLOR`` is read.
 
     Raises:
-        SidecarError: with what cannot be tried.
+        SidecarError: the arguments or the store are unusable.
     """
     given = _parser().parse_args(arguments)
     if given.list:
@@ -69,7 +66,7 @@ def carry_out(arguments: Sequence[str], env: Mapping[str, str]) -> int:
 
 
 def line(verdict: Verdict, *, colour: bool = False) -> str:
-    """One kind as a line, and another one that says why."""
+    """Formats a verdict as one line, plus a line with the reason if there is one."""
     result = f"{verdict.result:<8}"
     if colour:
         result = f"\x1b[{_COLOURS[verdict.result]}m{result}\x1b[0m"
@@ -78,7 +75,7 @@ def line(verdict: Verdict, *, colour: bool = False) -> str:
 
 
 def summary(where: str, verdicts: Sequence[Verdict]) -> dict[str, Any]:
-    """Everything as one JSON object."""
+    """Returns all verdicts and their counts as one JSON object."""
     counts = {
         name.replace(" ", "_"): sum(each.result == name for each in verdicts)
         for name in ("passed", "failed", "not here")

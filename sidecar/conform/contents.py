@@ -1,8 +1,4 @@
-"""Kinds 10, 11, 12, 16 and 23: what is wanted, what was written, and values that are no JSON.
-
-This file must not know how anything is hashed. The failure it prevents: work on something that nobody has asked
-for.
-"""
+"""Checks for kinds 10, 11, 12, 16 and 23: idempotent dispatch, tampered data and non-JSON values."""
 
 from __future__ import annotations
 
@@ -13,7 +9,7 @@ from sidecar.conform.stand import Broken, Stand
 
 
 def dispatched_twice(at: Stand) -> None:
-    """The same again, the same in another order, and another key."""
+    """Dispatches the same inputs twice in different key order, then with a different key."""
     first = at.fresh("conform", {"a": 1, "b": 2}, key="one")
     again = at.lib.dispatch(at.open(), "conform", {"b": 2, "a": 1}, key="one")
     if again != first:
@@ -23,14 +19,14 @@ def dispatched_twice(at: Stand) -> None:
 
 
 def inputs_changed(at: Stand) -> None:
-    """Somebody changes the inputs in the database."""
+    """Tampers with a handoff's inputs in the database."""
     handoff = at.fresh("conform", {"pay": "1111"})
     changed = at.lib.altered(at.store, b"1111", b"9999")
     at.refuses("a handoff whose inputs were changed", at.lib.claim, changed, handoff, "w")
 
 
 def checkpoint_changed(at: Stand) -> None:
-    """Somebody changes a checkpoint in the database."""
+    """Tampers with a checkpoint in the database."""
     handoff = at.fresh()
     work = at.lib.claim(at.store, handoff, "w")
     work.checkpoint({"page": "1111"})
@@ -41,7 +37,7 @@ def checkpoint_changed(at: Stand) -> None:
 
 
 def nan_beside_others(at: Stand) -> None:
-    """``NaN`` in the inputs of one handoff, and a dead worker that has it and another one."""
+    """Puts ``NaN`` in one handoff's inputs, and kills a worker that owns it and a second handoff."""
     fine, both = at.fresh(), list[str]()
     if at.does(lambda: both.append(at.fresh("conform", {"x": math.nan}))):
         at.killed([fine, *both])
@@ -55,7 +51,7 @@ def nan_beside_others(at: Stand) -> None:
 
 
 def odd_values(at: Stand) -> None:
-    """Lone surrogates, integer keys, deep nesting, numbers without an end: refused, or given back as they were."""
+    """Checkpoints lone surrogates, integer keys, deep nesting and infinity: each must fail or round-trip."""
     deep: Any = 1
     for _ in range(5000):
         deep = [deep]

@@ -1,8 +1,4 @@
-"""The five guarantees, each as what somebody does who relies on it.
-
-This file must not know what can go wrong in between: that are the kinds. The failure it prevents: a library
-that withstands everything and does not do its work.
-"""
+"""Checks for the five guarantees, G1 to G5, each as an ordinary use of the library."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ from sidecar.conform.stand import Broken, Stand
 
 
 def no_result_is_lost(at: Stand) -> None:
-    """A worker is killed in the middle; another one ends it, a third reads the result."""
+    """Kills a worker midway; a second worker finishes the handoff and a third reads the result."""
     handoff = at.fresh("conform.count", {"target": 20})
     first = at.start(actors.counts, handoff, 20)
     told = 0
@@ -34,7 +30,7 @@ def no_result_is_lost(at: Stand) -> None:
 
 
 def no_inputs_are_crossed(at: Stand) -> None:
-    """Two handoffs with different inputs, worked on by another process's store."""
+    """Dispatches two handoffs with different inputs and claims them from another session."""
     other, wanted = at.open(), {at.fresh("conform", {"n": number}): {"n": number} for number in (1, 2)}
     for handoff, inputs in wanted.items():
         work = at.lib.claim(other, handoff, "w")
@@ -44,7 +40,7 @@ def no_inputs_are_crossed(at: Stand) -> None:
 
 
 def no_result_is_untyped(at: Stand) -> None:
-    """Results that break the contract's schema."""
+    """Submits results that violate the contract's schema."""
     wrongs: tuple[Any, ...] = ({"n": "x"}, {}, [], None)
     for wrong in wrongs:
         work = at.lib.claim(at.store, at.fresh("conform", {}, WHOLE), "w")
@@ -54,7 +50,7 @@ def no_result_is_untyped(at: Stand) -> None:
 
 
 def no_budget_is_overrun(at: Stand) -> None:
-    """Steps and spend beyond their caps."""
+    """Reports steps and spend beyond their caps."""
     for cap in ("max_steps", "max_spend_usd"):
         work = at.lib.claim(at.store, at.fresh("conform", {}, None, {cap: 2}), "w")
         note = work.note_step if cap == "max_steps" else work.note_spend
@@ -67,7 +63,7 @@ def no_budget_is_overrun(at: Stand) -> None:
 
 
 def no_runner_is_needed(at: Stand) -> None:
-    """Suspended here, taken along as bytes, ended elsewhere."""
+    """Suspends a handoff, exports it and completes it in another store."""
     other, handoff = at.elsewhere(), at.fresh("conform", {"n": 1})
     work = at.lib.claim(at.store, handoff, "here")
     work.checkpoint({"n": 1})

@@ -1,7 +1,6 @@
-"""The one table: every guarantee and every kind of fault, and the function that tries to break the promise.
+"""The table of all guarantees and kinds of fault, with the check for each.
 
-``docs/guarantees.md`` is drawn from it. This file must not know how anything is tried. The failure it prevents:
-a kind that was forgotten.
+``docs/guarantees.md`` is generated from it.
 """
 
 from __future__ import annotations
@@ -17,12 +16,12 @@ _TCP: Final = "with exports, which is how handoffs travel today; over TCP once t
 
 
 class Kind(NamedTuple):
-    """Something that is promised.
+    """One promised property and its check.
 
     Attributes:
-        promise: in a line.
-        tried: tries to break it; what it does is its first line of documentation.
-        later: what of it will be asked once it exists, "" where all of it is asked.
+        promise: the property, in one line.
+        tried: the check. ``--list`` prints the first line of its docstring.
+        later: the part that can be checked only once a planned feature exists; "" if there is none.
     """
 
     promise: str

@@ -1,8 +1,4 @@
-"""Kinds 17, 18, 19, 21, 22 and 24: budgets, silence, clocks, contracts, approvals, and a store's first moment.
-
-This file must not know where a limit is kept. The failure it prevents: a cap that holds for one owner and
-begins anew with the next.
-"""
+"""Checks for kinds 17, 18, 19, 21, 22 and 24: budgets, idle workers, clocks, schemas, approvals and startup."""
 
 from __future__ import annotations
 
@@ -15,13 +11,13 @@ from sidecar.conform import actors
 from sidecar.conform.stand import PATIENCE_S, Broken, NotHere, Stand, pause
 
 SILENCE_S = 12.0
-"""Longer than any lease, so that only a sign of life can have kept it."""
+"""Longer than any lease, so that only renewals can keep the handoff."""
 
 WHOLE = {"type": "object", "properties": {"n": {"type": "integer"}}, "required": ["n"]}
 
 
 def caps(at: Stand) -> None:
-    """One attempt; spend that is no number; work after a cap; a second of working time over two owners."""
+    """Tries a second attempt beyond the cap, invalid spend, work after a cap, and a time cap over two owners."""
     once = at.fresh("conform", {}, None, {"max_attempts": 1})
     at.killed([once])
     if at.does(at.lib.recover, at.store, once, "w", wait_s=20):
@@ -39,13 +35,13 @@ def caps(at: Stand) -> None:
         work = at.takes(timed, worker=owner)
         pause(1.2)
         if owner == "first":
-            work.note_spend(0.01)  # what is noted of money must not erase the time
+            work.note_spend(0.01)  # recording spend must not lose the working time
             work.release()
     at.refuses("a result after 2.4 s of work, of 2 s", work.complete, {"late": True})
 
 
 def thinks(at: Stand) -> None:
-    """A worker that lives says nothing for longer than any lease."""
+    """Leaves a live worker silent for longer than any lease."""
     work = at.lib.claim(at.store, at.fresh(), "thinker")
     work.checkpoint({"n": 1})
     pause(SILENCE_S)
@@ -56,7 +52,7 @@ def thinks(at: Stand) -> None:
 
 
 def mended(at: Stand) -> None:
-    """A result that breaks its schema, then a right one; a dead letter that is done again."""
+    """Submits an invalid result and then a valid one; dispatches a dead letter's work again."""
     work = at.lib.claim(at.store, at.fresh("conform", {}, WHOLE), "w")
     at.refuses("a result that breaks the schema", work.complete, {"n": "x"})
     if not at.does(work.complete, {"n": 1}):
@@ -71,7 +67,7 @@ def mended(at: Stand) -> None:
 
 
 def clock_jumps(at: Stand) -> None:
-    """The world's clock is an hour ahead at a standby, then an hour behind."""
+    """Sets a standby's wall clock an hour ahead, then an hour behind."""
     work = at.lib.claim(at.store, at.fresh(), "w")
     if at.start(actors.jumped, work.handoff, 3600.0).hear() == "taken":
         raise Broken("a clock that was put forward took a handoff from a worker that lives")
@@ -83,7 +79,7 @@ def clock_jumps(at: Stand) -> None:
 
 
 def outside(at: Stand) -> None:
-    """A schema that refers to an address, and a worker that approves its own request."""
+    """Dispatches a schema that refers to a URL, and has a worker approve its own request."""
     asked = list[str]()
 
     class Stranger(BaseHTTPRequestHandler):
@@ -115,7 +111,7 @@ def outside(at: Stand) -> None:
 
 
 def opened_by_many(at: Stand) -> None:
-    """Twelve processes open what is not there yet at once; two supervisors of one name look after it."""
+    """Opens a new store from twelve processes at once, then runs two supervisors with the same name."""
     many = [at.start(actors.begins) for _ in range(12)]
     for each in many:
         each.hear()
@@ -127,7 +123,7 @@ def opened_by_many(at: Stand) -> None:
 
 
 def _one_supervisor_acts(at: Stand) -> None:
-    """Two of one name look in turn, then the one that acts is killed."""
+    """Checks that one of two same-named supervisors is active, and that the other takes over when it dies."""
     if not at.is_place:
         raise NotHere("twelve processes have opened it; dhp-supervisor looks after directories only")
     both = [at.start(actors.supervises, "supervisor") for _ in range(2)]

@@ -1,8 +1,6 @@
-"""Kinds 1 to 7: who owns a handoff, however calls fall between one another and whoever dies.
+"""Checks for kinds 1 to 7: a handoff has one owner, under any interleaving of calls and any crash.
 
-Two workers are crossed: one stands still before each of its calls to the store in turn while the other does all
-of its work, then goes on. This file must not know how a store decides. The failure it prevents: ownership that
-holds as long as nobody is slow.
+To interleave two workers, one is paused before each of its store calls in turn while the other runs to its end.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ OLD, NEW = {"by": "old"}, {"by": "new"}
 
 
 def wanted_by_many(at: Stand) -> None:
-    """One worker claims and completes while another does the same."""
+    """Races two workers that each claim and complete the same handoff."""
     slow = at.open(Halts())
 
     def work(handoff: str) -> None:
@@ -33,7 +31,7 @@ def wanted_by_many(at: Stand) -> None:
 
 
 def killed_while_claiming(at: Stand) -> None:
-    """SIGKILL before every call to the store that a claim makes, of a new handoff and of a dead worker's."""
+    """Sends SIGKILL before each store call of a claim, for a new handoff and for a dead worker's."""
     left, orphans = [], [at.fresh() for _ in range(PLACES_MAX)]
     at.killed(orphans)
     for begin in (at.fresh, orphans.pop):
@@ -47,7 +45,7 @@ def killed_while_claiming(at: Stand) -> None:
 
 
 def written_late(at: Stand) -> None:
-    """A worker hangs in the middle of a checkpoint or of its completion, is replaced, and goes on."""
+    """Pauses a worker during a checkpoint or a completion, replaces it, and lets it continue."""
     slow, standby = at.open(halts := Halts(), brief=True), at.open(brief=True)
 
     def begin() -> Any:
@@ -61,7 +59,7 @@ def written_late(at: Stand) -> None:
     for work, first in [*late[:-1], *ends[:-1]]:
         try:
             new = at.lib.recover(standby, work.handoff, "new", wait_s=PATIENCE_S)
-        except at.lib.REFUSED:  # its end was written before it stood still
+        except at.lib.REFUSED:  # the completion was written before the pause
             first.finish()
             _one_end(at, work.handoff, old=_done(at, first), new=False)
             continue
@@ -74,7 +72,7 @@ def written_late(at: Stand) -> None:
 
 
 def completed_while_taken_over(at: Stand) -> None:
-    """A hanging worker comes back and completes while a standby is in the middle of replacing it."""
+    """Lets a hung worker wake up and complete while a standby is in the middle of replacing it."""
     slow, standby = at.open(halts := Halts(), brief=True), at.open(Halts(), brief=True)
 
     def begin() -> Any:
@@ -100,7 +98,7 @@ def completed_while_taken_over(at: Stand) -> None:
 
 
 def polled_by_many(at: Stand) -> None:
-    """Two standbys take a dead worker's handoff, one in the middle of the other's call."""
+    """Races two standbys for a dead worker's handoff, one running in the middle of the other's claim."""
     slow, orphans = at.open(Halts()), [at.fresh() for _ in range(PLACES_MAX + 1)]
     at.killed(orphans)
     at.takes(orphans.pop()).complete(NEW)
@@ -118,7 +116,7 @@ def polled_by_many(at: Stand) -> None:
 
 
 def released_in_between(at: Stand) -> None:
-    """A worker gives a handoff up, claims it again under the same name, and uses what it had before."""
+    """Releases a handoff, claims it again under the same worker id, and writes through the old context."""
     handoff, other = at.fresh(), at.open()
     old = at.lib.claim(at.store, handoff, "w")
     old.checkpoint(OLD)
@@ -133,7 +131,7 @@ def released_in_between(at: Stand) -> None:
 
 
 def named_alike(at: Stand) -> None:
-    """A hanging session is replaced by one with the same worker id, and comes back."""
+    """Replaces a hung session by one with the same worker id, then wakes the old session."""
     slow, standby = at.open(halts := Halts(), brief=True), at.open(brief=True)
     handoff = at.fresh()
     old = at.lib.tools(at.lib.claim(slow, handoff, "w"))
@@ -152,14 +150,17 @@ def _finish(at: Stand, handoff: str) -> None:
 
 
 def _done(at: Stand, who: Halted) -> bool:
-    """Whether it was told that it has done it."""
+    """Returns whether the worker's call succeeded. Raises ``Broken`` if it failed with an untyped error."""
     if who.refused is not None and not isinstance(who.refused, at.lib.REFUSED):
         raise Broken(f"a worker was told a raw {type(who.refused).__name__}: {who.refused}"[:200])
     return who.refused is None
 
 
 def _one_end(at: Stand, handoff: str, *, old: bool, new: bool) -> None:
-    """One of the two was told that it has completed the handoff, and what he said is its result."""
+    """Checks that at most one worker completed the handoff and that its result is the stored one.
+
+    If neither did, a standby must be able to complete it.
+    """
     found = at.state(handoff)
     if old and new:
         raise Broken("two workers ran it and were both told that they have completed it")

@@ -1,8 +1,8 @@
-"""What a kind has in hand: stores, fresh handoffs, workers in processes of their own, and words for its verdict.
+"""``Stand``: the fixture that gives a check its stores, new handoffs, worker processes and assertions.
 
-A kind gets a ``Stand`` and either returns, or raises ``Broken`` with what happened, or ``NotHere`` with why it
-cannot be had. Whatever was opened or started for it ends with it. This file must not know any kind. The failure
-it prevents: an assertion that passes because the call it looks at failed for another reason.
+A check passes by returning, fails by raising ``Broken`` and is skipped by raising ``NotHere``. Its stores and
+processes are closed when it ends. Only the library's typed errors count as refusals, so a call that crashes for
+another reason cannot pass a check.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from sidecar.conform.watched import Halted, Halts, Watch
 from sidecar.conform.workers import is_factory
 
 PATIENCE_S: Final = 30.0
-"""So long anybody waits for a dead worker to be replaced."""
+"""How long a check waits for a dead worker to be replaced."""
 
 PLACES_MAX: Final = 24
 _ANSWER_S: Final = 120.0
@@ -31,21 +31,21 @@ _PROCESSES.set_forkserver_preload(["sidecar.conform.actors", "sidecar.conform.wo
 
 
 class Broken(Exception):
-    """A promise was broken; says how."""
+    """A check failed; the message says how."""
 
 
 class NotHere(Exception):
-    """It cannot be shown at this store; says why."""
+    """A check cannot run on this store; the message says why."""
 
 
 class Subject(NamedTuple):
-    """What is judged.
+    """The library and store under test.
 
     Attributes:
-        library: module with the calls of ``sidecar.conform.workers``.
-        where: its store.
-        elsewhere: directory for stores on other hosts.
-        run: makes the handoffs of this run different from those of others.
+        library: the name of a module with the functions of ``sidecar.conform.workers``.
+        where: the store's location.
+        elsewhere: a directory for stores that represent other hosts.
+        run: a prefix that makes this run's handoffs unique.
     """
 
     library: str
@@ -55,11 +55,11 @@ class Subject(NamedTuple):
 
 
 class Stand:
-    """What a kind works with.
+    """The fixture of one check.
 
     Attributes:
-        lib: the calls.
-        store: the store, opened.
+        lib: the library under test.
+        store: the opened store.
     """
 
     def __init__(self, subject: Subject) -> None:
@@ -80,37 +80,37 @@ class Stand:
             process.kill()
             process.join()
         for store in self._stores:
-            with suppress(Exception):  # its end is not what is judged
+            with suppress(Exception):  # closing is not under test
                 store.close()
 
     @property
     def is_place(self) -> bool:
-        """Whether the store is a directory or a file, and no ``Voter`` of somebody's own."""
+        """Whether the store is a directory or a file rather than a custom ``Voter``."""
         return not is_factory(self._subject.where)
 
     def open(self, watch: Watch | None = None, *, brief: bool = False) -> Any:
-        """The same store as one more process has it."""
+        """Opens the same store again, as another process would."""
         if isinstance(watch, Halts):
             self._halts.append(watch)
         self._stores.append(self.lib.opened(self._subject.where, watch, brief=brief))
         return self._stores[-1]
 
     def elsewhere(self) -> Any:
-        """The empty store of another host."""
+        """Opens an empty store that represents another host."""
         self._stores.append(self.lib.opened(str(self._subject.elsewhere / str(next(self._numbers)))))
         return self._stores[-1]
 
     def fresh(self, kind: str = "conform", *arguments: Any, **named: Any) -> str:
-        """A handoff that nobody has dispatched before."""
+        """Dispatches a new, unique handoff and returns its id."""
         key = f"{self._subject.run}-{next(self._numbers)}"
         handoff: str = self.lib.dispatch(self.store, kind, *arguments, **{"key": key, **named})
         return handoff
 
     def refuses(self, what: str, call: Callable[..., Any], *with_what: Any, **named: Any) -> None:
-        """Have something refused that must be.
+        """Asserts that the library refuses a call with one of its typed errors.
 
         Raises:
-            Broken: it was accepted, or the answer is an error of somebody who did not foresee it.
+            Broken: the call succeeded or raised another exception.
         """
         try:
             call(*with_what, **named)
@@ -121,7 +121,7 @@ class Stand:
         raise Broken(f"{what}: accepted")
 
     def does(self, call: Callable[..., Any], *with_what: Any, **named: Any) -> bool:
-        """Whether something that may be refused was done."""
+        """Makes a call and returns True if it succeeded, or False if the library refused it."""
         try:
             call(*with_what, **named)
         except self.lib.REFUSED:
@@ -129,10 +129,10 @@ class Stand:
         return True
 
     def takes(self, handoff: str, store: Any = None, worker: str = "standby") -> Any:
-        """Have a standby go on with what a dead or hanging worker has left.
+        """Claims a dead or hung worker's handoff as a standby, and returns the context.
 
         Raises:
-            Broken: it never can.
+            Broken: the claim is refused, or does not succeed within ``PATIENCE_S``.
         """
         try:
             return self.lib.recover(store or self.store, handoff, worker, wait_s=PATIENCE_S)
@@ -140,16 +140,16 @@ class Stand:
             raise Broken(f"a standby can never have it: {refused}"[:300]) from refused
 
     def state(self, handoff: str, store: Any = None) -> Any:
-        """How a handoff stands."""
+        """Returns a handoff's status."""
         return self.lib.status(store or self.store, handoff)
 
     def start(self, play: Callable[..., None], *arguments: Any) -> Actor:
-        """A worker in a process of its own; ``play`` is one of ``actors``.
+        """Starts a worker process that runs ``play``, a routine from ``actors``.
 
         Raises:
-            NotHere: other processes do not see this store.
+            NotHere: other processes cannot see this store.
         """
-        if play is not actors.sees and not self.is_place:  # a place that refuses the question has failed
+        if play is not actors.sees and not self.is_place:  # a directory or file must be visible to other processes
             self._need_processes()
         here, there = _PROCESSES.Pipe()
         process = _PROCESSES.Process(
@@ -163,7 +163,7 @@ class Stand:
         return Actor(process, here)
 
     def killed(self, handoffs: Sequence[str], state: Any = None) -> None:
-        """Have a worker claim these and be killed."""
+        """Starts a worker that claims the handoffs, and kills it."""
         actor = self.start(actors.owns, handoffs, state)
         actor.hear()
         actor.kill()
@@ -174,16 +174,16 @@ class Stand:
 
 
 class Actor:
-    """A worker in a process of its own."""
+    """A handle to a worker process."""
 
     def __init__(self, process: Any, pipe: Any) -> None:
         self._process, self._pipe = process, pipe
 
     def hear(self) -> Any:
-        """What it says next; None once it has ended.
+        """Returns the worker's next message, or None if it has exited.
 
         Raises:
-            Broken: it says nothing.
+            Broken: the worker did not answer in time.
         """
         if not self._pipe.poll(_ANSWER_S):
             raise Broken("a worker's process did not answer")
@@ -193,34 +193,34 @@ class Actor:
             return None
 
     def say(self, word: str) -> None:
-        """Let it go on, where it waits for that."""
+        """Sends a message to the worker."""
         self._pipe.send(word)
 
     def answers(self, word: str) -> Any:
-        """What it says to a word."""
+        """Sends a message to the worker and returns its reply."""
         self.say(word)
         return self.hear()
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Sends SIGKILL and waits for the exit."""
         self._process.kill()
         self._process.join()
 
     def survived(self) -> bool:
-        """Whether it came to its end by itself."""
+        """Waits for the process to end, and returns whether it exited normally."""
         self._process.join()
         return bool(self._process.exitcode == 0)
 
 
 def everywhere(begin: Callable[[], Any], do: Callable[[Any], Any]) -> list[tuple[Any, Halted]]:
-    """Have the same done again and again, each time halted before another call to the store.
+    """Runs an operation repeatedly, pausing the n-th run before its n-th store call.
 
     Args:
-        begin: makes what it is done with.
-        do: what is done.
+        begin: creates the argument for one run.
+        do: the operation.
 
     Returns:
-        What each was done with, and who stands still; the last one has come to its end.
+        Each run's argument and paused thread. The last thread has run to its end without pausing.
     """
     found = []
     for place in range(1, PLACES_MAX + 1):
@@ -233,5 +233,5 @@ def everywhere(begin: Callable[[], Any], do: Callable[[Any], Any]) -> list[tuple
 
 
 def pause(seconds: float) -> None:
-    """Let time pass where the passing of time is what is judged."""
+    """Sleeps; for checks in which elapsed time is the thing under test."""
     time.sleep(seconds)

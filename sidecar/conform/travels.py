@@ -1,8 +1,4 @@
-"""Kinds 8, 9, 13, 14, 15 and 20: handoffs that go to another host, and what may be done with a copy.
-
-This file must not know how a journal is written down. The failure it prevents: two hosts that both have
-finished it, with different results.
-"""
+"""Checks for kinds 8, 9, 13, 14, 15 and 20: exports, imports and suspension of handoffs."""
 
 from __future__ import annotations
 
@@ -10,7 +6,7 @@ from sidecar.conform.stand import Broken, Stand
 
 
 def finished_at_two_hosts(at: Stand) -> None:
-    """Somebody goes on with a copy of what its worker is still working on; then with one that was suspended."""
+    """Resumes a copy of a running handoff on another host, then resumes a suspended one on both hosts."""
     other, handoff = at.elsewhere(), at.fresh()
     work = at.lib.claim(at.store, handoff, "here")
     work.checkpoint({"n": 1})
@@ -27,7 +23,7 @@ def finished_at_two_hosts(at: Stand) -> None:
 
 
 def travels_whole(at: Stand) -> None:
-    """Spend, an effect with its receipt and a result go to another host, and back."""
+    """Moves spend and a receipt to another host, and the result back."""
     other, handoff, done = at.elsewhere(), at.fresh("conform", {}, None, {"max_spend_usd": 1.0}), list[str]()
 
     def pay(key: str) -> str:
@@ -49,7 +45,7 @@ def travels_whole(at: Stand) -> None:
 
 
 def told_to_who_was_away(at: Stand) -> None:
-    """Three checkpoints; the other host is away for the second."""
+    """Writes three checkpoints while the other host misses the export of the second."""
     other, handoff = at.elsewhere(), at.fresh()
     for number in (1, 2, 3):
         work = at.takes(handoff)
@@ -60,7 +56,7 @@ def told_to_who_was_away(at: Stand) -> None:
 
 
 def sent_together(at: Stand) -> None:
-    """Two handoffs in one file."""
+    """Imports two handoffs from one file."""
     other, both = at.elsewhere(), [at.fresh(), at.fresh()]
     for count, handoff in enumerate(both, 1):
         work = at.lib.claim(at.store, handoff, "w")
@@ -75,7 +71,7 @@ def sent_together(at: Stand) -> None:
 
 
 def arrives_whole(at: Stand) -> None:
-    """Files that were torn, changed, or put together wrongly; then the right one."""
+    """Imports truncated, modified and spliced exports, then the correct one."""
     handoff, foreign = at.fresh(), at.fresh()
     for each in (handoff, foreign):
         work = at.lib.claim(at.store, each, "w")
@@ -99,7 +95,7 @@ def arrives_whole(at: Stand) -> None:
 
 
 def put_to_rest_by_a_stranger(at: Stand) -> None:
-    """A stranger tries to suspend what another worker has; then its owner does."""
+    """Tries to suspend another worker's handoff; then lets the owner suspend it."""
     handoff = at.fresh()
     work = at.lib.claim(at.store, handoff, "w")
     work.checkpoint({"n": 1})

@@ -1,8 +1,7 @@
-"""Trying: each kind at a store of its own, several at once, and a verdict for each.
+"""The check runner: runs several checks at once, each on its own store, and returns a verdict for each.
 
-Where a directory or a file is named, everything happens in a new directory beside it, which is gone afterwards.
-The handoffs of a ``Voter`` of somebody's own stay there, all ended or given up. This file must not know what is
-tried. The failure it prevents: an examination that leaves its traces among somebody's work.
+For a directory or a file, the checks run in a temporary directory on the same disk, which is removed afterwards.
+With a custom ``Voter``, the test handoffs stay in that store, all ended or released.
 """
 
 from __future__ import annotations
@@ -23,19 +22,19 @@ from sidecar.errors import ConfigError
 
 OURS: Final = "sidecar.conform.workers"
 AT_ONCE: Final = 4
-"""Kinds mostly wait: for a lease to end, for a process to die."""
+"""The number of concurrent checks. They mostly wait for leases to expire and processes to die."""
 
 Result = Literal["passed", "failed", "not here"]
 
 
 class Verdict(NamedTuple):
-    """What came of one kind.
+    """The outcome of one check.
 
     Attributes:
-        number: key of ``KINDS``.
-        result: whether the promise was kept.
-        why: what happened instead, "" where it was kept.
-        seconds: it took.
+        number: the key in ``KINDS``.
+        result: whether the check passed.
+        why: why it failed or could not run; "" if it passed.
+        seconds: its duration.
     """
 
     number: str
@@ -45,16 +44,17 @@ class Verdict(NamedTuple):
 
 
 def tried(where: str, numbers: Sequence[str], library: str = OURS, at_once: int = AT_ONCE) -> Iterator[Verdict]:
-    """Try some kinds; their verdicts in this order, each as soon as it is there.
+    """Runs checks and yields their verdicts in the order of ``numbers``, each as soon as it is ready.
 
     Args:
-        where: see ``sidecar.conform.workers.opened``; "" is a place among temporary files.
+        where: see ``sidecar.conform.workers.opened``; "" means the system's temporary directory.
         numbers: keys of ``KINDS``.
-        library: module with the calls that are judged.
-        at_once: how many kinds.
+        library: the name of the module under test.
+        at_once: the number of concurrent checks.
 
     Raises:
-        ConfigError: there is no such place. StoreError: there can be no store.
+        ConfigError: the location does not exist or is not writable.
+        StoreError: the store cannot be opened.
     """
     with _place(where) as place, ThreadPoolExecutor(at_once) as pool:
 
@@ -76,14 +76,14 @@ def _judged(number: str, subject: Subject) -> Verdict:
         result, why = "failed", str(broken)
     except NotHere as reason:
         result, why = "not here", str(reason)
-    except Exception as error:  # noqa: BLE001 - a library that raises here has broken its promise
+    except Exception as error:  # noqa: BLE001 - an unexpected exception fails the check
         result, why = "failed", f"{type(error).__name__}: {error}"
     return Verdict(number, result, " ".join(why.split()), time.monotonic() - start)
 
 
 @contextmanager
 def _place(where: str) -> Iterator[Path]:
-    """A directory of our own on the same disk."""
+    """Provides a temporary directory on the same disk as the store."""
     beside = _beside(where) if where else None
     try:
         place = Path(tempfile.mkdtemp(prefix="conform-", dir=beside))
@@ -97,7 +97,7 @@ def _place(where: str) -> Iterator[Path]:
 
 def _beside(where: str) -> Path | None:
     if is_factory(where):
-        opened(where).close()  # what cannot be opened has not failed: it was not tried
+        opened(where).close()  # a store that cannot be opened is a setup error, not a failed check
         return None
     named = where.removeprefix("sqlite:///")
     if "://" in named or "\0" in named:
@@ -106,7 +106,7 @@ def _beside(where: str) -> Path | None:
     if Path(named).is_file():
         from sidecar.store.engine import check_format  # noqa: PLC0415 - SQLAlchemy: not for --help
 
-        check_format(Path(named))  # beside another program's file is no store that could be judged
+        check_format(Path(named))  # rejects another program's file
     beside = Path(named) if Path(named).is_dir() else Path(named).parent
     if not beside.is_dir():
         raise ConfigError(f"{beside} is no directory", "make it first; it will be left as it was")

@@ -1,8 +1,6 @@
-"""Standing between a library and its store: counting calls, stopping there, dying there, changing bytes.
+"""Fault injection between a library and its store: pausing or killing a worker before its n-th store call.
 
-What goes wrong between two workers goes wrong between two calls to the store. Whoever can stop a worker before
-any one of them need not wait for bad luck. This file must not know what the calls mean. The failure it
-prevents: a race that a test meets once in a thousand runs.
+Races between workers happen between store calls, so pausing before each call reproduces them deterministically.
 """
 
 from __future__ import annotations
@@ -14,15 +12,15 @@ from collections.abc import Callable
 from typing import Any
 
 Watch = Callable[[], None]
-"""Called before each call to a store, by the thread that makes it."""
+"""A hook that runs before each store call, in the calling thread."""
 
 
 class Watched:
-    """A store's door with somebody beside it.
+    """A proxy that runs a hook before each method call on a store.
 
     Args:
-        door: what does the work.
-        watch: called before each of its methods.
+        door: the wrapped store.
+        watch: the hook; it is not run for ``close``.
     """
 
     def __init__(self, door: Any, watch: Watch) -> None:
@@ -41,34 +39,34 @@ class Watched:
 
 
 class Fatal:
-    """Kills this process before the n-th call after it was armed, as nobody else could time it."""
+    """A hook that kills this process just before the n-th store call after it is armed."""
 
     def __init__(self) -> None:
         self._left = 0
 
     def arm(self, place: int) -> None:
-        """Begin to count."""
+        """Starts the countdown to store call number ``place``."""
         self._left = place
 
     def __call__(self) -> None:
-        """The store is about to be called."""
+        """Counts a store call, and sends SIGKILL to this process if it is the n-th."""
         self._left -= 1
         if self._left == 0:
             os.kill(os.getpid(), signal.SIGKILL)
 
 
 class Halted(threading.Thread):
-    """Somebody who does something and stands still before the n-th call to the store, until told to go on.
+    """A thread that runs a function and pauses before its n-th store call until ``finish`` is called.
 
     Args:
         place: n.
-        do: what is done.
-        with_what: handed to it.
+        do: the function.
+        with_what: its arguments.
 
     Attributes:
-        still: set once it stands still, or has ended.
-        reached: it came to the place.
-        refused: what it was told if it could not do it.
+        still: set once the thread has paused or ended.
+        reached: whether the thread reached the n-th call.
+        refused: the exception that the function raised, or None.
     """
 
     def __init__(self, place: int, do: Callable[..., Any], *with_what: Any) -> None:
@@ -80,15 +78,15 @@ class Halted(threading.Thread):
         self.still.wait()
 
     def run(self) -> None:
-        """Do it."""
+        """Calls the function and stores any exception."""
         try:
             self._do(*self._with_what)
-        except Exception as error:  # noqa: BLE001 - whoever waits for it judges
+        except Exception as error:  # noqa: BLE001 - the check inspects it
             self.refused = error
         self.still.set()
 
     def pass_by(self) -> None:
-        """It is about to call the store."""
+        """Counts a store call, and pauses if it is the n-th."""
         self._left -= 1
         if self._left == 0:
             self.reached = True
@@ -96,13 +94,13 @@ class Halted(threading.Thread):
             self._go.wait()
 
     def finish(self) -> None:
-        """Let it go on, and wait for its end."""
+        """Resumes the thread and waits for it to end."""
         self._go.set()
         self.join()
 
 
 class Halts:
-    """A watch for a store whose ``Halted`` threads stand still, and which can hang as a whole."""
+    """A hook that pauses ``Halted`` threads at their n-th call and can block all other calls to a store."""
 
     def __init__(self) -> None:
         self._flowing = threading.Event()
@@ -110,7 +108,7 @@ class Halts:
         self._passed = set[Halted]()
 
     def __call__(self) -> None:
-        """The store is about to be called."""
+        """Blocks the calling thread if it is due to pause or the store is hung."""
         me = threading.current_thread()
         if isinstance(me, Halted):
             self._passed.add(me)
@@ -119,11 +117,11 @@ class Halts:
             self._flowing.wait()
 
     def hang(self) -> None:
-        """Nothing else of the process reaches the store any more: nobody hears that it lives."""
+        """Blocks the store calls of all threads except ``Halted`` ones, so that lease renewals stop."""
         self._flowing.clear()
 
     def wake(self) -> None:
-        """Everything goes on, and knows nothing of it."""
+        """Unblocks all calls and runs the paused threads to their end."""
         self._flowing.set()
         for each in self._passed:
             each.finish()

@@ -1,8 +1,6 @@
-"""The library of this package as the kinds see it: the calls of ``sidecar.worker``, and a way to watch them.
+"""The adapter through which the checks call ``sidecar.worker``, with hooks for fault injection.
 
-Another library is judged by a module with the same names (``benchmarks.predecessor`` is one). This file must
-not know what is judged. The failure it prevents: assertions that only the library they were written for can
-answer.
+To test another library, write a module with the same names; ``benchmarks.predecessor`` is an example.
 """
 
 from __future__ import annotations
@@ -42,10 +40,10 @@ __all__ = [
 ]  # fmt: skip
 
 REFUSED: Final = (WorkError, StoreError, Fenced, UnknownOutcome)
-"""What a call raises that has understood what it refuses."""
+"""The typed errors that count as a deliberate refusal."""
 
 BRIEF_S: Final = 1.5
-"""So long a worker that hangs keeps its handoffs in a store that was opened ``brief``."""
+"""The lease duration of a store opened with ``brief``."""
 
 _FACTORY: Final = re.compile(r"([\w.]+):(\w+)")
 _FACTORIES: Final = "name a function that returns a sidecar.worker.Voter, as module:function"
@@ -53,61 +51,62 @@ _OF_VOTERS: Final = ("session", "ttl_ms", *(each for each in vars(Voter) if not 
 
 
 def opened(where: str, watch: Watch | None = None, *, brief: bool = False) -> Store:
-    """A store as one more process has it.
+    """Opens a store with a new session, as another process would.
 
     Args:
-        where: a directory, ``sqlite:///FILE``, or ``module:factory`` of a ``Voter``.
-        watch: called before each call to it.
-        brief: a hanging worker is to be replaced soon; a ``Voter`` of your own has its own time.
+        where: a directory, ``sqlite:///FILE``, or the ``module:factory`` of a ``Voter``.
+        watch: a hook that runs before each store call.
+        brief: use a short lease, so that a hung worker is replaced soon. Ignored for a custom ``Voter``.
 
     Raises:
-        ConfigError: there is no such factory. StoreError: see it.
+        ConfigError: the factory is missing or unusable.
+        StoreError: the store cannot be opened.
     """
     voter = _voter(where, brief=brief)
     return Store(voter if watch is None else _watched(voter, watch))
 
 
 def approve(store: Store, handoff: str, approver: str) -> None:
-    """Allow whatever a handoff asks for at this moment."""
+    """Approves the handoff's pending request."""
     approve_request(store, handoff, approver, status(store, handoff)["request"])
 
 
 def is_factory(where: str) -> bool:
-    """Whether this names a maker of ``Voter``, and no place."""
+    """Returns whether ``where`` names a ``Voter`` factory rather than a path."""
     return _FACTORY.fullmatch(where) is not None and not Path(where).exists()
 
 
 def altered(store: Store, old: bytes, new: bytes) -> Store:
-    """The same store after somebody has changed a few bytes in its database."""
+    """Returns a view of the store in which ``old`` is replaced by ``new`` in entry bodies, as if tampered with."""
     return Store(_Altered(store.voter, old, new))
 
 
 def tools(work: TaskContext) -> TaskContext:
-    """What an MCP session has in hand: this very object, once there are such sessions."""
+    """Returns the object that an MCP session would use, which for this library is the context itself."""
     return work
 
 
 def supervised(where: str, name: str) -> Callable[[], bool]:
-    """Look after a store as ``dhp-supervisor`` does: each call is a look, and says whether this one is to act."""
+    """Returns a function that runs one ``dhp-supervisor`` round and says whether this supervisor is active."""
     lookout = importlib.import_module("sidecar.store.lookout").Lookout(file_of(where), name)
     first: Callable[[], bool] = lookout.first
     return first
 
 
 def seize(store: Store, handoff: str) -> None:
-    """What a stranger may try with a handoff that somebody else is working on."""
+    """Tries to resume and suspend a handoff that another worker owns."""
     resume(store, handoff, "stranger").suspend()
 
 
 def send(store: Store, handoff: str, other: Store, *, away: bool = False) -> None:
-    """Bring another host up to date, which may be away."""
+    """Exports a handoff and imports it into another host's store, unless that host is ``away``."""
     exported = export(store, handoff)
     if not away:
         receive(other, exported)
 
 
 def together(store: Store, handoffs: list[str]) -> bytes:
-    """Several handoffs in one file."""
+    """Returns the exports of several handoffs, concatenated."""
     return b"".join(export(store, each) for each in handoffs)
 
 
@@ -138,14 +137,14 @@ def _watched(voter: Voter, watch: Watch) -> Voter:
 
 
 class _Altered(Watched):
-    """A door behind which something else stands than was written."""
+    """A voter proxy that tampers with the entries that it reads."""
 
     def __init__(self, voter: Voter, old: bytes, new: bytes) -> None:
         super().__init__(voter, lambda: None)
         self._old, self._new = old, new
 
     def read(self, task: str, after: int = 0) -> list[Entry]:
-        """The entries, those with the old bytes changed."""
+        """Returns the entries with the old bytes replaced by the new ones."""
         entries = self._door.read(task, after)
         return [
             each if each.body is None else each._replace(body=each.body.replace(self._old, self._new))

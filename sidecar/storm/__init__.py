@@ -1,19 +1,19 @@
-"""A storm: stock clients stream while agents, sidecars and hosts are killed by a seed, and all of it is judged.
+"""The chaos test (``dhp-sidecar chaos``). One run of it is called a storm.
 
-    command     what ``dhp-sidecar chaos`` is given, and its rounds
-    topology    which hosts there are, and which processes on them
-    plan        everything that decides a storm
-    faults      what happens when: from a seed, before anything starts; links: the same for the network
-    world       the processes, hit as the schedule says and started again; hosts, switch: their network; clocks
-    clients     who wants what; wire, wiretap: one stock client and what went over its wire
-    script      what agents say; actor: the agent; bank: where it pays
-    history     everything that was done and seen, one line each
-    checker     judges a history, promise by promise; record, fold, sights, errors: what it judges by
-    files       judges the hosts' files; harms: what was lost, repeated or forked; growth: what grows
-    report      the figures
+Stock A2A clients run tasks while agents, sidecars and hosts are killed on a seeded schedule, and the recorded
+history is checked afterwards. The tool sees sidecars only from outside and has its own checking code: it imports
+none of the product's rules, stores or servers. Heavy imports wait until a storm begins.
 
-    workers     the same for workers' stores: ``dhp-chaos``
-
-It sees sidecars as their users do, from outside, and judges with code of its own: nothing in here may import a
-rule, a store or a server of the product. Nothing heavy is imported before a storm begins.
+    command     the command and its rounds; arguments: its options
+    topology    the hosts and their processes
+    plan        the parameters of a storm
+    faults      the seeded fault schedule; links: the same for the network
+    world       fault injection and restarts; hosts, switch: the simulated network; clocks: clock jumps
+    clients     the client workload; wire, wiretap: one SDK client and the capture of its responses
+    script      the agents' deterministic output; actor: the agent; bank: its payment service
+    history     the log of all operations, events and faults
+    checker     the invariants of a history; record, fold, sights, errors: its helpers
+    files       checks of the hosts' databases; harms: lost, repeated and forked tasks; growth: leaks
+    report      the statistics
+    workers     the same test for workers' stores: ``dhp-chaos``
 """

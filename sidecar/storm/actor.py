@@ -1,8 +1,8 @@
-"""The agent of a storm: one process that plays every kind of ``script``, on the A2A SDK's own server.
+"""The chaos test's agent: plays every kind of ``script`` on the A2A SDK's server.
 
     python -m sidecar.storm.actor --port P --bank DIRECTORY [--undeclared]
 
-How it cuts its text into pieces and which artifact ids it takes differ from run to run; what it says does not.
+Chunk boundaries and artifact ids vary between runs; the text does not.
 """
 
 from __future__ import annotations
@@ -39,21 +39,21 @@ from sidecar.worker import NOT_DONE, declare_durable, durable_run
 
 
 class Actor(AgentExecutor):
-    """Plays whatever the message's text says.
+    """An executor that plays the script in the message's text.
 
     Args:
-        bank: where it pays.
+        bank: the directory in which payments are recorded.
     """
 
     def __init__(self, bank: Path) -> None:
         self._bank = bank
 
     async def cancel(self, context: RequestContext, event_queue: EventQueue) -> None:
-        """Stop at once."""
+        """Cancels the task at once."""
         await TaskUpdater(event_queue, context.task_id or "", context.context_id or "").cancel()
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
-        """Play the script of the task's first message, from where it stands."""
+        """Plays the script in the task's first message, continuing from the last checkpoint or answer."""
         messages = _said_by_user(context)
         script = parse(messages[0])
         if script.kind == "echo":
@@ -146,7 +146,7 @@ async def _say(run: TaskUpdater, text: str) -> None:
 
 
 def _said_by_user(context: RequestContext) -> list[str]:
-    """Every message of the client's on this task, the present one last."""
+    """Returns the texts of the client's messages on this task, ending with the current one."""
     past = list(context.current_task.history) if context.current_task else []
     now = context.message
     messages = [each for each in past if each.role == Role.ROLE_USER and now and each.message_id != now.message_id]
@@ -154,7 +154,7 @@ def _said_by_user(context: RequestContext) -> list[str]:
 
 
 def card_of(url: str) -> AgentCard:
-    """The card of every agent of a storm."""
+    """Returns the card that all agents of a storm use."""
     interfaces = [
         AgentInterface(url=url + path, protocol_binding=binding, protocol_version="1.0")
         for path, binding in ((RPC_PATH, "JSONRPC"), (REST_PATH, "HTTP+JSON"))
@@ -168,7 +168,7 @@ def card_of(url: str) -> AgentCard:
 
 
 async def main() -> None:
-    """Serve until killed."""
+    """Serves the agent until the process is killed."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--host", default="127.0.0.1")

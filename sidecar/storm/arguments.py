@@ -1,7 +1,4 @@
-"""What ``dhp-sidecar chaos`` may be told, and its ``--help``. Text only: help needs no library.
-
-The failure it prevents: a storm of which nobody can say what it was.
-"""
+"""The options and ``--help`` text of ``dhp-sidecar chaos``, kept separate so that help needs no heavy imports."""
 
 from __future__ import annotations
 
@@ -41,7 +38,7 @@ KILL_EVERY_S = 4.0
 
 
 def add(commands: argparse._SubParsersAction[Any]) -> None:
-    """Add the command."""
+    """Adds the ``chaos`` subcommand."""
     parser = commands.add_parser(
         "chaos", help="kill agents, sidecars and hosts under load, and judge what clients saw", description=ABOUT,
         epilog=EXAMPLES, allow_abbrev=False, formatter_class=argparse.RawDescriptionHelpFormatter,

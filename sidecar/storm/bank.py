@@ -1,9 +1,7 @@
-"""Where agents of a storm pay: a directory, with a link for every key under which something was paid.
+"""A fake payment service for the storm's agents: a directory with one symlink per idempotency key.
 
-What was paid for is where the link leads, so that a payment is made whole or not at all: payers are killed.
-
-A bank that honours keys: paying again under one changes nothing. What it cannot notice is a payment that is made
-again under another key; that is for the checker. This file must not know sidecars.
+The link's target names the paid step, so a payment is atomic even if the agent is killed. Paying again under the
+same key has no effect. The checker detects a step that was paid under two keys.
 """
 
 from __future__ import annotations
@@ -16,19 +14,19 @@ from sidecar.storm.script import Script, receipt_of
 
 
 def pay(directory: Path, key: str, script: Script, step: int) -> str:
-    """Pay for a step, once for a key; the receipt."""
+    """Pays for a step, at most once per key, and returns the receipt."""
     with suppress(FileExistsError):
         (directory / key.replace("/", "-")).symlink_to(f"{script.nonce} {step}")
     return receipt_of(script, step)
 
 
 def was_paid(directory: Path, key: str) -> bool:
-    """Whether something was paid under a key."""
+    """Returns whether a payment exists under a key."""
     return (directory / key.replace("/", "-")).is_symlink()
 
 
 def payments(directory: Path) -> Iterator[tuple[str, str, int]]:
-    """(key, nonce, step) of all that was paid."""
+    """Yields (key, nonce, step) for every payment."""
     for link in sorted(directory.iterdir()):
         nonce, step = str(link.readlink()).split()
         yield link.name, nonce, int(step)

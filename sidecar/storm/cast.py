@@ -1,7 +1,6 @@
-"""Who plays in a storm: its agents, sidecars and gateways, started where the topology has them.
+"""Startup of a storm's agents, sidecars and gateways according to its topology.
 
-Agents are forked, as they are started often; sidecars are started as their users start them. This file must not
-know what happens to them.
+Agents are forked, because they restart often. Sidecars are started from the command line, as users start them.
 """
 
 from __future__ import annotations
@@ -31,15 +30,15 @@ class Sidecar(SidecarProcess):
 
 
 class Stage(NamedTuple):
-    """What a cast plays on.
+    """The environment in which a storm's processes run.
 
     Attributes:
-        directory: holds stores and logs.
-        topology: who is where.
-        declared: the agents' card declares the durability extension.
-        drain_s: how long a sidecar that is told to stop lets its tasks end.
-        hosts: where each runs, an agent beside its sidecar; None is on this one.
-        env: more variables of a sidecar's process, by its name.
+        directory: holds the stores and logs.
+        topology: the processes and their hosts.
+        declared: whether the agents' card declares the durability extension.
+        drain_s: how long a sidecar lets its tasks finish after SIGTERM.
+        hosts: the network namespaces, each agent sharing its sidecar's; None runs everything on loopback.
+        env: additional environment variables, by sidecar name.
     """
 
     directory: Path
@@ -51,14 +50,14 @@ class Stage(NamedTuple):
 
 
 class Cast:
-    """Everybody, started.
+    """All processes of a storm, started on construction.
 
     Args:
-        stage: where.
+        stage: their environment.
 
     Attributes:
-        processes: by name.
-        stores: the files that journals are kept in.
+        processes: the processes, by name.
+        stores: the database files.
     """
 
     def __init__(self, stage: Stage) -> None:
@@ -80,14 +79,14 @@ class Cast:
             self.processes[gate] = self._sidecar(gate, agent="", gateway=True, drain_s=stage.drain_s / 2)
 
     def close(self) -> None:
-        """Kill whatever is left."""
+        """Kills all remaining processes."""
         for process in self.processes.values():
             process.kill()
         self._nursery.close()
 
     def _agent(self, name: str) -> Actor:
         stage, hosts = self._stage, self._stage.hosts
-        # Of hosts the agents have one address, as they are reached over loopback: of each another one's.
+        # In namespaces all agents have the same loopback URL, which reaches a different agent on each host.
         port = AGENT_PORT if hosts else free_port()
         bank = stage.directory / BANK
         bank.mkdir(exist_ok=True)

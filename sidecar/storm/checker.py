@@ -1,9 +1,9 @@
-"""Judges a history: what every client of a storm was promised, one function a promise.
+"""The history checker: one function for each invariant that clients are promised.
 
     python -m sidecar.storm.checker FILE
 
-Shares no code with the product: its own fold, its own comparison of texts. Each promise returns sentences about
-what broke it; none means that it held.
+It shares no code with the product and has its own fold and text comparison. Each function returns a description of
+every violation; an empty list means that the invariant held.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from sidecar.storm.sights import folded, looks_at, terminals
 
 Json = dict[str, Any]
 BOUND_S = 60.0
-"""From the moment when everything is at work again to the end of the last task."""
+"""The time within which all tasks must end once every process has recovered."""
 
 FINAL = "final"
 
 
 def every_task_ends(record: Record) -> list[str]:
-    """Every accepted task has ended, within a bound of the last fault."""
+    """Checks that every accepted task ended within ``BOUND_S`` of the recovery from the last fault."""
     wrong = []
     ended = terminals(record)
     for task in record.scripts:
@@ -44,7 +44,7 @@ def every_task_ends(record: Record) -> list[str]:
 
 
 def ids_grow(record: Record) -> list[str]:
-    """Every frame has an id, and the ids of a stream strictly increase."""
+    """Checks that every frame has an id and that the ids of a stream strictly increase."""
     wrong = []
     for op in _streams(record):
         ids = [number for _, number, event in op.frames if "message" not in event]
@@ -64,7 +64,7 @@ def ids_grow(record: Record) -> list[str]:
 
 
 def streams_agree(record: Record) -> list[str]:
-    """All streams of a task show the same events under the same ids, and none of them leaves one out."""
+    """Checks that all streams of a task have the same event under each id, and that no stream skips an event."""
     wrong = []
     for task, ops in record.streams.items():
         events: dict[int, Json] = {}
@@ -87,7 +87,7 @@ def streams_agree(record: Record) -> list[str]:
 
 
 def one_terminal(record: Record) -> list[str]:
-    """A task ends once, nothing follows, and a stream that closed well closed there or at a question."""
+    """Checks that a task's one terminal event is its last, and that clean streams end there or at a question."""
     wrong = []
     for task, ops in record.streams.items():
         ends = {number: terminal(event) for op in ops for _, number, event in op.events if terminal(event)}
@@ -106,7 +106,7 @@ def one_terminal(record: Record) -> list[str]:
 
 
 def reads_agree(record: Record) -> list[str]:
-    """What a stream folded to up to the end is what GetTask says, on every gateway."""
+    """Checks that a complete stream folds to the final GetTask result, and that all gateways agree on it."""
     wrong = []
     for task in record.scripts:
         finals = [folded(op.end["answer"]) for op in record.gets.get(task, []) if op.client == FINAL]
@@ -124,7 +124,10 @@ def reads_agree(record: Record) -> list[str]:
 
 
 def reads_never_go_back(record: Record) -> list[str]:
-    """Whoever asks after somebody saw something sees it too: same store, same host, one clock."""
+    """Checks that a read includes everything that any client had seen before the read began.
+
+    All clients run in one process, so their timestamps are comparable.
+    """
     wrong = []
     for task in record.scripts:
         looks = looks_at(record, task)
@@ -140,7 +143,7 @@ def reads_never_go_back(record: Record) -> list[str]:
 
 
 def texts_are_the_agents(record: Record) -> list[str]:
-    """Nothing is missing and nothing is there twice: texts and statuses are the deterministic agent's own."""
+    """Checks that artifacts and statuses match the agent's script, with nothing missing or duplicated."""
     wrong = []
     for task, script in record.scripts.items():
         final = final_task(record, task)
@@ -172,7 +175,7 @@ def texts_are_the_agents(record: Record) -> list[str]:
 
 
 def echoes_are_right(record: Record) -> list[str]:
-    """A Message says what the agent says."""
+    """Checks that each Message reply has the text that the agent sent."""
     wrong = []
     for op in record.ops:
         if op.method == "SendMessage" and "kind=echo" in op.note["text"] and not op.error:
@@ -184,7 +187,7 @@ def echoes_are_right(record: Record) -> list[str]:
 
 
 def effects_count_once(record: Record) -> list[str]:
-    """What a task paid for is paid once, under one key, whoever ran it; all of it where the task completed."""
+    """Checks that no step was paid under two keys, and that every step of a completed task was paid."""
     wrong = []
     for task, script in record.scripts.items():
         final = final_task(record, task)
@@ -198,7 +201,7 @@ def effects_count_once(record: Record) -> list[str]:
 
 
 def cancels_hold(record: Record) -> list[str]:
-    """What was said to be canceled is, nothing else is, and nothing fails."""
+    """Checks that acknowledged cancels took effect, that no task was canceled unasked, and that none failed."""
     wrong = []
     cancels = [op for op in record.ops if op.method == "CancelTask"]
     for task, script in record.scripts.items():
@@ -215,7 +218,7 @@ def cancels_hold(record: Record) -> list[str]:
 
 
 def messages_count_once(record: Record) -> list[str]:
-    """One message, one task: however often it was sent, and nothing is listed that nobody sent."""
+    """Checks that a message creates one task however often it is sent, and that every gateway lists that task."""
     wrong = []
     begun: dict[str, set[str]] = {}
     for op in record.ops:
@@ -228,7 +231,7 @@ def messages_count_once(record: Record) -> list[str]:
             said = [
                 each["messageId"] for each in op.end["answer"].get("history", []) if each["role"] == "ROLE_USER"
             ]
-            # A message that was answered with an error and sent again is a new one.
+            # A message that is resent after an error response counts as a new one.
             twice = [each for each, n in Counter(said).items() if n > 1 + sent[each]]
             wrong += [f"{_name(op)}: has the message {each} twice" for each in twice]
     for gate in {op.gate for op in record.ops if op.client == FINAL}:
@@ -243,7 +246,7 @@ def messages_count_once(record: Record) -> list[str]:
 
 
 def errors_are_foreseen(record: Record) -> list[str]:
-    """No client sees an error that the design does not foresee at that moment."""
+    """Checks that every error that a client saw is explained by the conditions at the time (see ``errors``)."""
     return [
         f"{_name(op)}: {op.error}: {op.end.get('said')} (from {op.begun:.2f} to {op.ended:.2f})"
         for op in record.ops
@@ -258,14 +261,14 @@ PROMISES: list[Callable[[Record], list[str]]] = [
 
 
 def judge(lines: list[Json]) -> dict[str, list[str]]:
-    """Promise to what broke it; empty if all held."""
+    """Returns the violations by invariant name; empty if all invariants held."""
     record = Record(lines)
     found = {promise.__name__: promise(record) for promise in PROMISES}
     return {name: wrong for name, wrong in found.items() if wrong}
 
 
 def final_task(record: Record, task: str) -> Folded | None:
-    """What GetTask says after the storm."""
+    """Returns a task as GetTask reported it after the storm, or None."""
     answers = [op.end["answer"] for op in record.gets.get(task, []) if op.client == FINAL]
     return folded(answers[-1]) if answers else None
 

@@ -1,7 +1,7 @@
-"""Twenty clients who want things: send and follow, wait, poll, answer, cancel, watch others, look through lists.
+"""The client workload: clients stream, block, poll, answer, cancel, watch other clients' tasks and list tasks.
 
-Each does one thing after the other, chosen by its own seeded dice, and does it to the end: a client whose gateway
-went away goes on at any gateway that answers. What it sees is written down by ``wire``; nothing is judged here.
+Each client picks one action after another with its own seeded generator and carries it through, retrying at any
+gateway if its own fails. ``wire`` records the responses; nothing is checked here.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from sidecar.storm.wire import ASKS, Seen, Wire
 Json = dict[str, Any]
 AGAIN_S = 0.3
 REST_EVERY = 3
-"""Every third client speaks HTTP+JSON."""
+"""Every third client uses the HTTP+JSON binding."""
 
 WANTS = {
     "stream": 6, "block": 3, "poll": 2, "watch": 5, "browse": 2, "ask": 3, "cancel": 2, "late_cancel": 1,
@@ -29,20 +29,20 @@ WANTS = {
 }  # fmt: skip
 KINDS = {"steady": 3, "long": 3, "prose": 2, "twins": 2}
 PAID = 2
-"""So often beside the others, where agents keep receipts."""
+"""The weight of the ``paid`` kind among ``KINDS``; used only if the agents keep receipts."""
 
 
 @dataclass(slots=True)
 class Board:
-    """What all clients of a storm share.
+    """The state shared by all clients of a storm.
 
     Attributes:
-        gates: name to URL.
-        alive: tasks that somebody follows.
-        known: every task that a client has heard of.
-        until: when nobody begins anything new (a clock like the history's).
-        steps: how many steps a task may have.
-        receipts: agents keep them.
+        gates: gateway URLs, by name.
+        alive: unfinished tasks that a client is following.
+        known: all tasks whose id a client has learned.
+        until: the history time after which clients start no new action.
+        steps: the possible numbers of steps in a task.
+        receipts: whether the agents keep receipts.
     """
 
     gates: dict[str, str]
@@ -56,7 +56,7 @@ class Board:
 
 
 class StormClient:
-    """One client."""
+    """One simulated client."""
 
     def __init__(self, number: int, board: Board) -> None:
         self.name = f"client-{number:02d}"
@@ -69,7 +69,7 @@ class StormClient:
         self.doing = "nothing"
 
     async def run(self) -> None:
-        """Want one thing after the other until the storm is over."""
+        """Performs random actions until the storm is over."""
         try:
             while self._board.history.now() < self._board.until:
                 want = self._dice.choices(list(WANTS), list(WANTS.values()))[0]
@@ -81,11 +81,11 @@ class StormClient:
             await self.close()
 
     async def close(self) -> None:
-        """Hang up."""
+        """Closes all connections."""
         for wire in self._wires.values():
             await wire.close()
 
-    # --- wants --------------------------------------------------------------------------------------------------
+    # --- actions ---
 
     async def _stream(self) -> None:
         await self._follow(self._message(self._script(self._kind())))
@@ -164,10 +164,10 @@ class StormClient:
             following.cancel()
             await asyncio.gather(following, return_exceptions=True)
 
-    # --- how a client goes on -----------------------------------------------------------------------------------
+    # --- retries and reconnection ---
 
     async def _follow(self, message: Json, leave: Callable[[Seen], bool] = lambda _: False) -> Seen:
-        """Send, and follow to a question or the end, wherever that has to be done."""
+        """Sends a message and follows its task, across reconnects, until it asks for input or ends."""
         seen = await self._insist(lambda wire: wire.send, message, leave)
         self._heard(seen)
         if seen.over or seen.error == "-32004" or (seen.state == ASKS and seen.error is None):
@@ -176,7 +176,7 @@ class StormClient:
         return await self._go_on(seen, leave)
 
     async def _go_on(self, seen: Seen, leave: Callable[[Seen], bool], *, fresh: bool = False) -> Seen:
-        """Subscribe, again and again, until the task asks or ends."""
+        """Subscribes, reconnecting as needed, until the task asks for input or ends."""
         task, last = seen.task, seen.last
         asked = seen.state == ASKS
 
@@ -187,7 +187,7 @@ class StormClient:
             after = last if last is not None and self._dice.random() < 0.5 else None
             seen = await self._wire(self._gate()).subscribe(task, after, done)
             last = seen.last if seen.last is not None else last
-            if seen.error == "-32004":  # it has ended while nobody listened
+            if seen.error == "-32004":  # the task ended while this client was disconnected
                 seen = await self._retried(lambda wire: wire.get(task))
                 seen.task = task
                 break
@@ -202,7 +202,7 @@ class StormClient:
         self, way: Callable[[Wire], Any], message: Json, leave: Callable[[Seen], bool] = lambda _: False,
         *, again: bool = False, **configuration: Any,
     ) -> Seen:  # fmt: skip
-        """Send a message, the same one, until it is known what became of it."""
+        """Resends the same message until its outcome is known."""
         while True:
             seen: Seen = await way(self._wire(self._gate(), streaming=not again))(message, leave, **configuration)
             if seen.error is None or seen.error == "-32004" or (seen.last is not None and seen.task):
@@ -226,7 +226,7 @@ class StormClient:
                 self._board.alive.add(seen.task)
 
     def _gate(self) -> str:
-        """Mostly the same one."""
+        """Picks a gateway, usually this client's home gateway."""
         return self._home if self._dice.random() < 0.7 else self._dice.choice(list(self._board.gates))
 
     def _wire(self, gate: str, *, streaming: bool = True) -> Wire:

@@ -1,7 +1,7 @@
-"""The wall clock of one host, moved while its sidecar works: libfaketime, loaded before it, reads a file.
+"""Wall-clock jumps for a running sidecar, through a preloaded libfaketime that reads its offset from a file.
 
-Only the wall clock: what never jumps on a real host (CLOCK_MONOTONIC, CLOCK_BOOTTIME) is left alone; a host that
-was suspended is one whose processes were all stopped. This file must not know who looks at the clock.
+CLOCK_MONOTONIC and CLOCK_BOOTTIME never jump on a real host and are left alone. A suspended host is simulated by
+stopping its processes instead.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from pathlib import Path
 LIBRARY = "libfaketime.so.1"
 AS_A_TRY_S = 7200
 LOOKS_EVERY_S = 1
-"""So often a process looks how far its clock was moved."""
+"""How often a process rereads its clock offset."""
 
 
 def library() -> str:
-    """Where libfaketime is, from its Python package or the system's; "" where none works."""
+    """Returns the path of a working libfaketime, from its Python package or the system; "" if there is none."""
     found = importlib.util.find_spec("libfaketime")
     places = [
         Path(each) / "vendor" / "libfaketime" / "src"
@@ -34,7 +34,7 @@ def library() -> str:
 
 
 def variables(library: str, directory: Path, names: Sequence[str]) -> dict[str, dict[str, str]]:
-    """What each of these processes needs in its environment; their clocks are right until they are moved."""
+    """Returns the libfaketime environment for each named process, and sets its offset to zero."""
     for name in names:
         move(directory, name, 0.0)
     return {
@@ -42,7 +42,7 @@ def variables(library: str, directory: Path, names: Sequence[str]) -> dict[str, 
             "LD_PRELOAD": library, "FAKETIME_TIMESTAMP_FILE": str(_file(directory, name)),
             "FAKETIME_CACHE_DURATION": str(LOOKS_EVERY_S), "FAKETIME_DONT_FAKE_MONOTONIC": "1",
             "NO_FAKE_STAT": "1",
-            # Its mend for old C libraries has every wait for the interpreter end at once: three times the load.
+            # Its workaround for old libcs makes every wait for the GIL return at once, which triples the load.
             "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         }
         for name in names
@@ -50,7 +50,7 @@ def variables(library: str, directory: Path, names: Sequence[str]) -> dict[str, 
 
 
 def move(directory: Path, name: str, by_s: float) -> None:
-    """From now on this host's clock is so far off."""
+    """Sets a host's clock offset, in seconds."""
     file = _file(directory, name)
     new = file.with_suffix(".new")
     new.write_text(f"{by_s:+.0f}\n", "ascii")
@@ -62,7 +62,7 @@ def _file(directory: Path, name: str) -> Path:
 
 
 def _works(library: Path) -> bool:
-    """Whether it can be loaded here and moves the wall clock alone."""
+    """Returns whether the library loads here and shifts only the wall clock."""
     code = "import time; print(time.time(), time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME))"
     variables = {"LD_PRELOAD": str(library), "FAKETIME": f"+{AS_A_TRY_S}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
     began = [time.time() + AS_A_TRY_S, time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME)]

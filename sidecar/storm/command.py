@@ -1,7 +1,6 @@
-"""``dhp-sidecar chaos``: its rounds, each a storm of its own in a directory of its own.
+"""The ``dhp-sidecar chaos`` command: runs each round as a storm in its own directory.
 
-Prints the seed first: whatever happens then can be had again. The failure it prevents: a broken promise whose logs
-were thrown away.
+The seed is printed first, so that the fault schedule can be reproduced. A failed round's directory is kept.
 """
 
 from __future__ import annotations
@@ -28,15 +27,15 @@ Json = dict[str, Any]
 
 
 def carry_out(given: argparse.Namespace, arguments: Sequence[str], *, colour: bool) -> int:
-    """Let it blow; the exit status.
+    """Runs the requested storms and returns the exit status.
 
     Args:
-        given: what ``arguments.add`` reads.
-        arguments: the same as it was written, without the command's name.
-        colour: the report may be painted.
+        given: the parsed options that ``arguments.add`` defines.
+        arguments: the raw arguments, without the command's name.
+        colour: whether the report may use colour.
 
     Raises:
-        ConfigError: what was asked for does not go together.
+        ConfigError: the options conflict.
     """
     topology = topology_of(given)
     networked = given.net and _networked(given, arguments)
@@ -59,10 +58,10 @@ def carry_out(given: argparse.Namespace, arguments: Sequence[str], *, colour: bo
 
 
 def topology_of(given: argparse.Namespace) -> Topology:
-    """Which hosts were asked for.
+    """Returns the topology that the options select.
 
     Raises:
-        ConfigError: they cannot be had.
+        ConfigError: the options conflict.
     """
     if given.shared and given.net:
         raise ConfigError("--shared and --net do not go together", "one store is on one host")
@@ -78,7 +77,7 @@ def topology_of(given: argparse.Namespace) -> Topology:
 
 
 def plan_of(given: argparse.Namespace, topology: Topology, seed: int, *, networked: bool) -> Plan:
-    """What one round will be."""
+    """Returns the plan for one round."""
     seconds = given.seconds or 60 * (given.minutes or 0)
     seconds = seconds or max(SECONDS, KILL_EVERY_S * given.host_kills)
     return Plan(
@@ -88,7 +87,7 @@ def plan_of(given: argparse.Namespace, topology: Topology, seed: int, *, network
 
 
 def _networked(given: argparse.Namespace, arguments: Sequence[str]) -> bool:
-    """Be where hosts can be; False where that is not permitted."""
+    """Enters private namespaces by re-executing the command. Returns False if that is not permitted."""
     if given.entered:
         hosts.entered()
     elif why := hosts.permitted():

@@ -1,16 +1,16 @@
-"""Which errors a client may see, each with the moment at which the design foresees it; all others are faults.
+"""Classification of client errors. Each kind is expected only under its condition; any other is a violation.
 
-gateway          the connection to a gateway that was in trouble itself: clients reconnect, by design
-ended            the task had ended: too late to cancel, to subscribe, to answer
-cancel_waits     a cancel that its owner could not carry out within 5 s, while something was in trouble: ask again
-behind           who knew more of a task than those that answer was away: ask again
-no_agent         nobody had an agent for longer than a new message waits: send it again
-draining         a gateway that was told to stop takes nothing new: send it elsewhere
-no_majority      too few voters were there, where each has a store of its own: send it again
-store_held       a stopped process held the store's write lock: SQLite has one, and nobody can take it away
-disk_full        the disk of a host was: send it again, or elsewhere
-too_old          for a minute nobody could begin what was accepted, and nobody was told of it: send a new one
-left             the client itself hung up
+gateway          the connection to a gateway that was itself under a fault was lost; clients reconnect
+ended            the task had ended, so it was too late to cancel, subscribe or answer
+cancel_waits     during a fault, the owner could not carry out a cancel within 5 s; retry
+behind           the replica with the newest state of the task was unavailable; retry
+no_agent         no agent was available for longer than a new message waits; resend
+draining         a gateway that is shutting down accepts nothing new; send to another
+no_majority      too few voters were reachable (with one store per host); resend
+store_held       a stopped process held SQLite's only write lock, which cannot be revoked
+disk_full        a host's disk was full; resend, or send to another host
+too_old          an accepted task that no client knew of could not start for a minute; send a new message
+left             the client disconnected
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ from sidecar.storm.record import Op, Record
 
 UNFORESEEN = "unforeseen"
 ABSENT_S = 1.5
-"""A new message waits 4 s for an agent; what is in trouble is noticed earlier than it is ready again."""
+"""The minimum agent outage that explains ``no_agent``.
+
+A new message waits 4 s for an agent, but the outages in the history are only approximate.
+"""
 
 RECENT_S = 10.0
 TOO_OLD_S = 60.0
@@ -35,11 +38,11 @@ FULL = re.compile("disk I/O error|disk is full|store_full")
 
 
 def kind(record: Record, op: Op) -> str:
-    """The name of an operation's error."""
+    """Returns the kind of an operation's error, or ``UNFORESEEN``."""
     said = str(op.end.get("said", ""))
     first_sent = record.first_sent.get(op.note.get("message", ""), op.begun)
     gate = record.trouble(op.gate, op.begun, op.ended)
-    # A message that is sent again before the answer to it is on record is told the same once more.
+    # Look back: a message that is resent before its response is journaled gets the same error again.
     absent = (
         record.total_trouble(record.topology.pairs, op.begun - RECENT_S, op.ended)
         if NO_AGENT.search(said)

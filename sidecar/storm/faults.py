@@ -1,10 +1,10 @@
-"""The schedule of faults: from a seed, before anything starts, so that a seed always means the same faults.
+"""The fault schedule, computed from the seed before the storm, so that a seed always gives the same faults.
 
-    kill  SIGKILL; an agent with its sidecar is a host that dies       full   a host's disk takes no byte more
-    stop  SIGSTOP, and SIGCONT later: a host that was suspended        clock  a host's wall clock jumps
-    term  SIGTERM: it hands over what it has
-
-Pure. It must not know processes. What it prevents: a storm that cannot be had again.
+kill   SIGKILL; killing an agent together with its sidecar simulates a host crash
+stop   SIGSTOP and later SIGCONT, which simulates a suspended host
+term   SIGTERM; a sidecar hands over its tasks
+full   a host's disk is full
+clock  a host's wall clock jumps
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ DRAIN_S = 5.0
 FIRST_S = 2.0
 AGENTS_EVERY_S = 45.0
 SHORT_STOP_S = 1.5
-"""A gateway that is stopped no longer keeps its clients: they wait 5 s, and the last comment is 2 s old."""
+"""The longest gateway pause that clients survive: they time out at 5 s, and keep-alives may be 2 s old."""
 
 GENTLE, NEAR_S = 0.8, 0.5
-"""So often no second voter goes while one is away: without a majority nothing happens that could be broken."""
+"""``GENTLE`` is the probability of sparing other voters while one is down: without a quorum little is tested."""
 
 JUMPS_S = (-3600.0, -61.0, -2.0, 2.0, 61.0, 3600.0)
-"""How far a wall clock jumps."""
+"""The possible wall-clock offsets, in seconds."""
 
 Choice = tuple[float, str, tuple[str, ...]]
 
@@ -38,12 +38,12 @@ class Fault:
     """One fault.
 
     Attributes:
-        at: seconds from the beginning.
-        action: ``kill``, ``stop``, ``term``, ``full``, ``clock``, or one of the network's (``links``).
-        targets: who is hit, at the same moment.
-        hold: how long a stopped one stays stopped, an ended one ended, a disk full, a network spoilt.
-        by: how far a clock jumps, in seconds.
-        must: whoever is on the way back from another fault is waited for.
+        at: seconds from the start of the storm.
+        action: ``kill``, ``stop``, ``term``, ``full``, ``clock``, or a network fault (``links``).
+        targets: the processes that are hit simultaneously.
+        hold: how long the process stays stopped or dead, the disk full or the network faulty.
+        by: the clock offset, in seconds.
+        must: wait for processes that are recovering from another fault instead of skipping them.
     """
 
     at: float
@@ -55,20 +55,20 @@ class Fault:
 
     @property
     def kind(self) -> str:
-        """For counting."""
+        """The action and targets as one string, for counting."""
         return f"{self.action} {' '.join(self.targets)}"
 
     @property
     def over(self) -> float:
-        """When its targets are at work again, roughly."""
+        """The approximate time at which the targets have recovered."""
         drain = DRAIN_S if self.action == "term" else 0.0
         return self.at + drain + self.hold + (BOOT_S if self.action in ("kill", "term") else 0.5)
 
 
 def choices_of(topology: Topology) -> list[Choice]:
-    """What may happen, and how often beside the others: (weight, action, targets)."""
+    """Returns the possible faults as (weight, action, targets)."""
     agents, sidecars, pairs = topology.agents, topology.sidecars, topology.pairs
-    share = 2 / topology.size  # as many faults, whatever the number of hosts
+    share = 2 / topology.size  # keeps the total weight independent of the number of hosts
     found: list[Choice] = [
         *((2.5 * share, "kill", (each,)) for each in (*agents, *sidecars)),
         *((1.5 * share, "stop", (each,)) for each in (*agents, *sidecars)),
@@ -94,15 +94,15 @@ def schedule(
     seed: int, seconds: float, pace: float = 1.5, hold: float = 1.0, topology: Topology | None = None,
     besides: Sequence[Fault] = (),
 ) -> list[Fault]:  # fmt: skip
-    """All faults of a storm.
+    """Returns the process and disk faults of a storm.
 
     Args:
-        seed: decides everything.
-        seconds: how long it blows.
-        pace: mean seconds between two faults, where there is a target free.
-        hold: stretches or shortens how long targets are kept away.
-        topology: whom they hit.
-        besides: what happens anyhow.
+        seed: the random seed.
+        seconds: the storm's duration.
+        pace: the mean time between faults in seconds, provided that a target is available.
+        hold: a factor for the duration of each fault.
+        topology: the processes to hit.
+        besides: faults that are already scheduled.
     """
     topology = topology or Topology()
     possible, agents = choices_of(topology), topology.agents
@@ -113,7 +113,7 @@ def schedule(
     while True:
         at += rng.expovariate(1 / pace)
         choices = [each for each in possible if all(free[target] <= at for target in each[2])]
-        if at >= all_due:  # all agents down, sooner or later in any case
+        if at >= all_due:  # periodically kill all agents at once
             at = max(at, *(free[target] for target in agents))
             choices, all_due = [(1.0, "kill", agents)], at + AGENTS_EVERY_S
         if at >= seconds:
@@ -134,13 +134,13 @@ def _voter_is_away(topology: Topology, free: Mapping[str, float], besides: Seque
 
 
 def host_kills(seed: int, seconds: float, count: int, topology: Topology) -> list[Fault]:
-    """So many hosts killed, agent and sidecar at one moment, spread evenly and each as it comes."""
+    """Returns ``count`` evenly spread faults that each kill a random host's agent and sidecar together."""
     rng = random.Random(f"hosts {seed}")
     step = (seconds - FIRST_S) / max(1, count)
     faults = []
     last: tuple[str, str] | None = None
     for number in range(count):
-        # Not the same one twice: it would be waited for.
+        # Never the same host twice in a row: the second kill would have to wait for its restart.
         last = rng.choice([pair for pair in topology.pairs if pair != last])
         at = FIRST_S + step * (number + rng.uniform(0, 0.5))
         faults.append(Fault(round(at, 3), "kill", last, round(rng.uniform(0, 1.0), 3), must=True))
@@ -148,7 +148,7 @@ def host_kills(seed: int, seconds: float, count: int, topology: Topology) -> lis
 
 
 def clock_jumps(seed: int, seconds: float, pace: float, topology: Topology) -> list[Fault]:
-    """Wall clocks that jump, one host's at a time, whatever else happens to it: all that counts is the others."""
+    """Returns wall-clock jumps, each on one host, scheduled independently of all other faults."""
     rng = random.Random(f"clocks {seed}")
     faults: list[Fault] = []
     at = FIRST_S

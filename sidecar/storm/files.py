@@ -1,8 +1,8 @@
-"""What the hosts' files say after a storm, read with SQL alone: nothing of the product's code judges it.
+"""Checks of the hosts' databases after a storm, using plain SQL and none of the product's code.
 
-Within a file: positions without a gap, a chain of hashes, fences that grow, each begun by a claim, one terminal
-and nothing but seals behind it. Between files: what two hosts have committed is the same. In the end every voter
-of a task has it, to its end.
+Within a journal: positions have no gaps, hashes form a chain, fences increase and each starts with a claim, and
+only bookkeeping entries follow the single terminal entry. Between hosts: committed entries agree, and every voter
+of a task has its terminal entry.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ MEMBERS = "members"
 
 
 class Line(NamedTuple):
-    """One entry as a file has it."""
+    """One journal entry as stored in a database."""
 
     seq: int
     n: int
@@ -30,11 +30,11 @@ class Line(NamedTuple):
 
 
 def disagreements(stores: Sequence[Path], voters: int) -> list[str]:
-    """Whatever is wrong within the files or between them, for people; nothing where all is well.
+    """Returns a description of every inconsistency within or between the databases.
 
     Args:
-        stores: the hosts' files.
-        voters: how many of them keep a task.
+        stores: the hosts' database files.
+        voters: how many of them must hold each task.
     """
     found: list[str] = []
     journals = [_journals(store) for store in stores]

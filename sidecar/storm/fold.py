@@ -1,6 +1,6 @@
-"""A Task put together from events, as A2A's specification says and as plainly as it can be written.
+"""A minimal fold of events into a Task, following the A2A specification.
 
-The checker's own: nothing of the product is used, so that a fault there cannot hide itself here.
+It is independent of the product's fold, so that a bug there cannot hide from the checker.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ TERMINAL = frozenset({"COMPLETED", "FAILED", "CANCELED", "REJECTED"})
 
 
 class Folded:
-    """What a client has after some events.
+    """A client's view of a task after a sequence of events.
 
     Attributes:
-        texts: artifact id to its whole text.
-        names: artifact id to its name.
-        said: (message id, text) of every status message of the agent's, in order.
-        state: without its prefix.
-        letters: of all artifacts.
-        replaced: artifacts that were replaced although they were there.
-        loose: chunks that were appended to nothing.
+        texts: each artifact's full text, by artifact id.
+        names: each artifact's name, by artifact id.
+        said: (message id, text) of each of the agent's status messages, in order.
+        state: the task state without its prefix.
+        letters: the total length of all artifacts.
+        replaced: how often an existing artifact was replaced.
+        loose: how many chunks were appended to an unknown artifact.
     """
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Folded:
         self.letters = 0
 
     def apply(self, event: Json) -> None:
-        """Take one StreamResponse."""
+        """Applies one StreamResponse."""
         if task := event.get("task"):
             history = [each for each in task.get("history", []) if each["role"] == "ROLE_AGENT"]
             self.said = [(each["messageId"], text_of(each)) for each in history]
@@ -62,12 +62,12 @@ class Folded:
 
     @property
     def by_name(self) -> list[tuple[str, str]]:
-        """(name, text) of the artifacts."""
+        """The artifacts as sorted (name, text) pairs."""
         return sorted((self.names[each], text) for each, text in self.texts.items())
 
     @property
     def size(self) -> tuple[int, int, bool]:
-        """How far the task is: statuses said, letters written, whether it has ended."""
+        """The task's progress: the number of status messages, the artifacts' length and whether it has ended."""
         return len(self.said), self.letters, self.state in TERMINAL
 
     @property
@@ -77,17 +77,17 @@ class Folded:
 
 
 def text_of(content: Json) -> str:
-    """The text of a message or an artifact."""
+    """Returns the text of a message or an artifact."""
     return "".join(part.get("text", "") for part in content.get("parts", []))
 
 
 def state_of(status: Json) -> str:
-    """A state without its prefix."""
+    """Returns a status's state without its prefix."""
     return str(status["state"]).removeprefix("TASK_STATE_")
 
 
 def terminal(event: Json) -> str:
-    """The terminal state that an event brings, "" for others."""
+    """Returns an event's terminal state, or "" if the event is not terminal."""
     status = (event.get("statusUpdate") or event.get("task") or {}).get("status")
     state = state_of(status) if status else ""
     return state if state in TERMINAL else ""

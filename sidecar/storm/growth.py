@@ -1,9 +1,8 @@
-"""Whether anything grows: memory, open files and threads of each process, the hosts' files and write-ahead logs.
+"""Leak detection: memory, open files and threads of each process, and the sizes of databases and WAL files.
 
-A life that is long enough is cut into quarters; the first is for warming up, the last is compared with the second.
-Where hosts are killed all the time no life is long: then all lives of a name in the first third of the storm are
-compared with those in its last, without the seconds in which they begin. The storm's own agents are measured and
-not judged. This file must not know what the processes do.
+A long-lived process's samples are split into quarters; the first is warm-up, and the last is compared with the
+second. Because frequent kills leave no long lives, each process name is also compared between the first and last
+third of the storm, excluding the seconds after each start. Agents are measured but not checked.
 """
 
 from __future__ import annotations
@@ -23,14 +22,14 @@ WAL_BYTES_MAX = 64 << 20
 YOUNG_S = 10.0
 AGENTS = "agent-"
 THIRD_S = 60.0
-"""Thirds of a shorter storm are not compared."""
+"""The minimum length of a third; shorter storms are not compared by thirds."""
 
 TASKS_COMPARED, DISK_MORE = 100, 1.5
-"""So many tasks a third say how many bytes one needs; tasks differ."""
+"""The minimum number of tasks per third for a stable mean, and the allowed growth factor of bytes per task."""
 
 
 class Sample(NamedTuple):
-    """One look at one process: when, private memory, open files, threads."""
+    """One measurement of a process: time, private memory, open files and threads."""
 
     t: float
     memory_kb: int
@@ -39,7 +38,7 @@ class Sample(NamedTuple):
 
 
 class Samples:
-    """All looks of a storm."""
+    """All measurements of a storm."""
 
     def __init__(self) -> None:
         self.lives: dict[tuple[str, int], list[Sample]] = {}
@@ -47,7 +46,7 @@ class Samples:
         self.disk: list[tuple[float, int]] = []
 
     def take(self, t: float, name: str, pid: int) -> None:
-        """Look at a process."""
+        """Measures a process."""
         with suppress(OSError, KeyError):
             lines = Path(f"/proc/{pid}/status").read_text("utf-8").splitlines()
             told = {
@@ -60,7 +59,7 @@ class Samples:
             self.lives.setdefault((name, pid), []).append(sample)
 
     def stored(self, t: float, stores: Sequence[Path]) -> None:
-        """Look at the hosts' files and their logs."""
+        """Measures the hosts' database and WAL files."""
         with suppress(OSError):
             self.disk.append((t, sum(store.stat().st_size for store in stores)))
         for store in stores:
@@ -68,7 +67,7 @@ class Samples:
                 self.log.append((t, store.with_name(store.name + "-wal").stat().st_size))
 
     def figures(self) -> dict[str, Any]:
-        """The quarters of each long life, and of the log; the thirds of the storm."""
+        """Returns medians by quarter for long-lived processes and the WAL, and by third for each process name."""
         lives = {
             f"{name}/{pid}": {
                 "seconds": round(samples[-1].t - samples[0].t),
@@ -86,7 +85,7 @@ class Samples:
         }  # fmt: skip
 
     def _thirds(self) -> dict[str, dict[str, list[int]]]:
-        """First and last third of the storm, over all lives of a name."""
+        """Returns each process name's medians in the first and last third of the storm, across restarts."""
         by_name: dict[str, list[Sample]] = {}
         for (name, _), samples in self.lives.items():
             grown = [each for each in samples if each.t >= samples[0].t + YOUNG_S]
@@ -112,13 +111,13 @@ class Samples:
         }
 
     def bytes_a_task(self, begun: Sequence[float]) -> list[int]:
-        """What a task added to the hosts' files in the first third of the storm, and in the last.
+        """Returns the database growth per task in the first and in the last third of the storm.
 
         Args:
-            begun: when each task was.
+            begun: the start time of each task.
 
         Returns:
-            Nothing where too few were begun in one of the two.
+            Two byte counts, or an empty list if either third has too few tasks.
         """
         end = max((t for t, _ in self.disk), default=0.0)
         found = []
@@ -131,19 +130,19 @@ class Samples:
         return found
 
     def swollen(self, begun: Sequence[float]) -> list[str]:
-        """Whether a task needs more of the hosts' disks in the end than in the beginning."""
+        """Returns a violation if tasks need much more disk space at the end of the storm than at its start."""
         two = self.bytes_a_task(begun)
         more = bool(two) and two[1] > two[0] * DISK_MORE
         return [f"the hosts' files grow: {two} bytes a task in the first and last third"] if more else []
 
     def wrong(self) -> list[str]:
-        """What has grown."""
+        """Returns a description of every resource that grew beyond its limit."""
         found: list[str] = []
         figures = self.figures()
         compared = [(name, life, 1, 3, "by quarters of its life") for name, life in figures["lives"].items()]
         compared += [(name, two, 0, 1, "in the first and last third") for name, two in figures["thirds"].items()]
         for name, life, a, b, how in compared:
-            if name.startswith(AGENTS) or 0 in life["memory_kb"]:  # of one part there is nothing
+            if name.startswith(AGENTS) or 0 in life["memory_kb"]:  # a zero means that a period has no samples
                 continue
             memory, files, threads = life["memory_kb"], life["files"], life["threads"]
             if memory[b] > memory[a] * MEMORY_MORE + MEMORY_MORE_KB:
@@ -158,6 +157,6 @@ class Samples:
 
 
 def quarters(values: list[int]) -> list[int]:
-    """The median of each quarter."""
+    """Returns the median of each quarter of the values."""
     cuts = [len(values) * part // 4 for part in range(5)]
     return [round(median(values[a:b])) if b > a else 0 for a, b in pairwise(cuts)]

@@ -1,7 +1,7 @@
-"""What was lost, what repeated, what forked: the tasks to which one of the three has happened.
+"""Classification of damaged tasks as lost, repeated or forked.
 
-The promises (``checker``) say in words what broke them; this counts again, by task and by what it would mean to a
-client. Shares nothing with the product.
+``checker`` reports violations by invariant; this module counts them by task and by their effect on a client. It
+shares no code with the product.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ _IN_FILES = re.compile(r"task (\S+): (?:committed otherwise|it has \d+ ends|fenc
 
 
 def harms(record: Record, wrong: Sequence[str]) -> dict[str, list[str]]:
-    """The tasks that were lost, repeated and forked.
+    """Returns the ids of the lost, repeated and forked tasks.
 
     Args:
-        record: of the storm.
-        wrong: what was said of the hosts' files (``files.disagreements``).
+        record: the storm's history.
+        wrong: the findings of ``files.disagreements``.
     """
     found: dict[str, set[str]] = {LOST: set(), REPEATED: set(), FORKED: set()}
     found[FORKED].update(match[1] for match in map(_IN_FILES.search, wrong) if match)

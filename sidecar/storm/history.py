@@ -1,6 +1,6 @@
-"""The history of a storm: one JSON line for everything that a client did or saw and every fault, with its time.
+"""The history of a storm: one timestamped JSON line for each client operation, received event and fault.
 
-Written while it happens, read by the checker afterwards. This file must not know what any of it means.
+It is written during the storm and read by the checker afterwards.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ Json = dict[str, Any]
 
 
 class History:
-    """Writes a history. All times are seconds since it was opened."""
+    """Writes a history. Times are seconds since it was opened or restarted."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -25,31 +25,31 @@ class History:
         self._ops = itertools.count(1)
 
     def restart(self) -> None:
-        """Count the seconds from now."""
+        """Resets the history's clock to zero."""
         self.began = time.monotonic()
 
     def now(self) -> float:
-        """The time."""
+        """Returns the history's current time."""
         return time.monotonic() - self.began
 
     def note(self, what: str, **more: Any) -> None:
-        """Add a line; nothing counts any more once it is closed, as after an interruption."""
+        """Appends a line. Does nothing once the file is closed, as after an interruption."""
         if self._file.closed:
             return
         self._file.write(orjson.dumps({"t": round(self.now(), 4), "what": what, **more}) + b"\n")
 
     def begin(self, client: str, gate: str, method: str, **more: Any) -> int:
-        """A client begins an operation; returns its number."""
+        """Records the start of a client operation and returns its number."""
         op = next(self._ops)
         self.note("begin", op=op, client=client, gate=gate, method=method, **more)
         return op
 
     def close(self) -> None:
-        """Everything is in the file."""
+        """Flushes and closes the file."""
         self._file.close()
 
 
 def read(path: Path) -> list[Json]:
-    """All lines of a history."""
+    """Returns all lines of a history, parsed."""
     with path.open("rb") as file:
         return [orjson.loads(line) for line in file]

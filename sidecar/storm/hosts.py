@@ -1,7 +1,7 @@
-"""Hosts on one machine: a network namespace each, one address, and a switch between them.
+"""Simulated hosts on one machine: a network namespace and an address for each, joined by a switch.
 
-Whoever uses this is in a namespace of its own already (``enter``): nothing of the machine's network is touched.
-Root is not needed where users may have namespaces. This file must not know what runs on the hosts.
+The calling process must first move into its own namespaces (``enter``), so the machine's network is never touched.
+Root is not needed where user namespaces are allowed.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from typing import Any
 from sidecar.storm.switch import Switch
 
 HERE = "here"
-"""The place that starts everything, on the same switch: its clients reach the hosts from there."""
+"""The switch port of the test process itself, from which clients reach the hosts."""
 
 TRY = "ip tuntap add dev try0 mode tap && mount --make-rprivate / && mount -t tmpfs tmpfs /run && mkdir /run/netns"
 
 
 def permitted() -> str:
-    """Why this machine cannot have hosts, "" if it can."""
+    """Returns why this machine cannot simulate hosts, or "" if it can."""
     if shutil.which("ip") is None or shutil.which("unshare") is None:
         return "ip and unshare (iproute2, util-linux) are not installed"
     if not Path("/dev/net/tun").exists():
@@ -35,13 +35,13 @@ def permitted() -> str:
 
 
 def enter(module: str, arguments: Sequence[str]) -> None:
-    """Be in namespaces of one's own: this process is replaced by ``python -m module …`` there."""
+    """Replaces this process with ``python -m module …`` in new network and mount namespaces."""
     command = [*_unshare(), sys.executable, "-m", module, *arguments]
     os.execvp("unshare", command)  # noqa: S606 - a shell would have nothing to do
 
 
 def entered() -> None:
-    """Make oneself at home in them: a loopback, and a place for the names of the hosts."""
+    """Prepares the new namespaces: brings up loopback and creates a private ``/run/netns``."""
     for command in (
         ["ip", "link", "set", "lo", "up"], ["mount", "--make-rprivate", "/"],
         ["mount", "-t", "tmpfs", "tmpfs", "/run"], ["mkdir", "/run/netns"],
@@ -54,16 +54,16 @@ def _unshare() -> list[str]:
 
 
 class Hosts:
-    """Hosts and the switch between them.
+    """The simulated hosts and the switch between them.
 
     Args:
-        names: theirs.
+        names: the hosts' names.
         seed: see ``Switch``.
 
     Attributes:
-        switch: between them.
-        addresses: by name.
-        namespaces: by name.
+        switch: the switch that connects them.
+        addresses: IP addresses, by host name.
+        namespaces: namespace names, by host name.
     """
 
     def __init__(self, names: Sequence[str], seed: int) -> None:
@@ -83,12 +83,12 @@ class Hosts:
         _ip("link", "set", HERE, "up")
 
     def popen(self, command: list[str], *, stdout: Any, **how: Any) -> subprocess.Popen[bytes]:
-        """``subprocess.Popen`` on the host that the log is named after; its process id is the program's own."""
+        """Runs ``subprocess.Popen`` on the host that the log file is named after. The pid is the program's own."""
         namespace = self.namespaces[Path(stdout.name).stem]
         return subprocess.Popen(["ip", "netns", "exec", namespace, *command], stdout=stdout, **how)
 
     def close(self) -> None:
-        """Nothing is left of them; processes there must have ended."""
+        """Removes the switch and the namespaces. Their processes must have ended."""
         self.switch.close()
         for namespace in self.namespaces.values():
             with suppress(subprocess.CalledProcessError):

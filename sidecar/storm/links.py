@@ -1,10 +1,12 @@
-"""Faults of the network between hosts: their schedule, from a seed, and what each does to a switch.
+"""Network faults between hosts: their seeded schedule and their effect on the switch.
 
-    cut    no frame between a host and its peers passes        mute   none from it
-    slow   200 ms and 5 % of loss, both ways                   deaf   none to it
-    torn   none between two hosts, which both reach the others
+    cut    drops all frames between a host and its peers
+    mute   drops the frames from a host
+    deaf   drops the frames to a host
+    torn   drops the frames between two hosts, which both still reach the others
+    slow   adds 100 ms of delay and 5 % of loss in each direction
 
-Clients reach their gateway all the time. This file must not know processes.
+Clients can always reach their gateway.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ ACTIONS = {"cut": 2.0, "deaf": 1.5, "mute": 1.5, "slow": 1.0, "torn": 1.5}
 
 
 def schedule(seed: int, seconds: float, pace: float, hosts: Sequence[str]) -> list[Fault]:
-    """All faults of the network; one at a time."""
+    """Returns a storm's network faults, which never overlap."""
     rng = random.Random(f"links {seed}")
     faults: list[Fault] = []
     at = FIRST_S
@@ -33,7 +35,7 @@ def schedule(seed: int, seconds: float, pace: float, hosts: Sequence[str]) -> li
 
 
 def strike(switch: Switch, action: str, targets: Sequence[str], hosts: Sequence[str]) -> None:
-    """Have a fault begin; ``clear`` ends it."""
+    """Applies a network fault to the switch; the action ``clear`` removes it."""
     host, others = targets[0], [each for each in hosts if each != targets[0]]
     others = [targets[1]] if action == "torn" else others
     way = {"clear": CLEAR, "slow": SLOW}.get(action, CUT)

@@ -1,4 +1,4 @@
-"""What is to blow: everything that decides a storm, before it begins. Data only."""
+"""The parameters of a storm, fixed before it starts."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from sidecar.storm.topology import Topology
 
 STEPS = (3, 10, 20, 40)
 CLOCKS_EVERY = 4
-"""Mean time between two jumps, in paces."""
+"""The mean time between clock jumps, as a multiple of ``pace``."""
 
 NET_SLOWER, KILLS_SLOWER = 2, 2
-"""With a network that fails as well, or hosts that are killed besides, all else happens half as often."""
+"""Network faults and extra host kills each halve the rate of the other faults."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One storm.
+    """The parameters of one storm.
 
     Attributes:
-        seed: of the faults and of the clients' choices.
-        seconds: how long.
-        clients: how many.
-        topology: on which hosts.
-        declared: the agents declare the durability extension.
-        networked: each host is in a network namespace, and the network between them has faults as well.
-        host_kills: so many hosts are killed besides.
-        clocks: the library that moves wall clocks, "" to leave them alone.
-        pace: mean seconds between faults.
-        hold: stretches or shortens how long what is hit stays away.
-        steps: how many steps the tasks have.
+        seed: seeds the faults and the clients' choices.
+        seconds: the duration.
+        clients: the number of clients.
+        topology: the hosts and processes.
+        declared: whether the agents declare the durability extension.
+        networked: whether each host has a network namespace, with network faults between them.
+        host_kills: the number of additional host kills.
+        clocks: the path of libfaketime, or "" for no clock jumps.
+        pace: the mean time between faults, in seconds.
+        hold: a factor for the duration of each fault.
+        steps: the possible numbers of steps in a task.
     """
 
     seed: int
@@ -47,7 +47,7 @@ class Plan:
     steps: tuple[int, ...] = STEPS
 
     def faults(self) -> list[Fault]:
-        """The schedule."""
+        """Returns the complete fault schedule, in time order."""
         slower = (NET_SLOWER if self.networked else 1) * (KILLS_SLOWER if self.host_kills else 1)
         found = faults.host_kills(self.seed, self.seconds, self.host_kills, self.topology)
         if self.networked:

@@ -1,6 +1,6 @@
-"""A history, put in order for the promises: operations with their frames, tasks, and who was in trouble when.
+"""A history indexed for the checker: operations with their frames, tasks, and each process's outages.
 
-Shares nothing with the product. It must not judge.
+It shares no code with the product.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ STREAMS = frozenset({"SendStreamingMessage", "SubscribeToTask"})
 
 @dataclass(slots=True)
 class Op:
-    """One operation of a client.
+    """One client operation.
 
     Attributes:
-        number, client, gate, method, begun: as written.
-        note: its other parameters.
-        frames: (time, SSE id, event).
-        end: the line that ended it; empty if it never did.
+        number, client, gate, method, begun: from the operation's ``begin`` line.
+        note: the other fields of that line.
+        frames: the received events as (time, SSE id, event).
+        end: the ``end`` line; empty if the operation never ended.
     """
 
     number: int
@@ -40,28 +40,28 @@ class Op:
 
     @property
     def ended(self) -> float:
-        """When."""
+        """The time at which the operation ended; infinity if it never did."""
         return float(self.end.get("t", FOREVER))
 
     @property
     def error(self) -> str:
-        """Its error's name, empty where it went well."""
+        """The error's name, or "" on success."""
         return str(self.end.get("error") or ("" if self.end else "never ended"))
 
     @property
     def first(self) -> bool:
-        """It sends the first message of a task."""
+        """Whether the operation sends the first message of a task."""
         return self.method.startswith("Send") and not self.note["to"]
 
     @property
     def events(self) -> list[tuple[float, int | None, Json]]:
-        """The journalled events of a stream: a subscription's first Task is a snapshot, not an event."""
+        """The journaled events of a stream. A subscription's initial Task is a snapshot and is left out."""
         skip = self.method == "SubscribeToTask" and bool(self.frames) and "task" in self.frames[0][2]
         return self.frames[skip:] if self.method in STREAMS else []
 
     @property
     def task(self) -> str:
-        """Which task it is about, "" if it never became known."""
+        """The id of the operation's task, or "" if the client never learned it."""
         known = self.note.get("task") or self.note.get("to")
         if known:
             return str(known)
@@ -73,18 +73,18 @@ class Op:
 
 
 class Record:
-    """Everything that happened.
+    """A parsed history.
 
     Attributes:
-        ops: in the order in which they began.
-        streams: of each task, those with frames.
-        gets: of each task, the answers of GetTask.
-        scripts: task to what its agent must say.
-        first_sent: when each message was sent for the first time, by its id.
-        paid: under which keys was paid, by a script's nonce and step.
-        answers: task to the answers that its client gave, in order.
-        calm: when everything was at work again after the last fault.
-        topology: who was there.
+        ops: all operations, in start order.
+        streams: the operations that received frames, by task.
+        gets: the successful GetTask operations, by task.
+        scripts: the agent's script, by task.
+        first_sent: the time of each message's first send, by message id.
+        paid: the payment keys, by script nonce and step.
+        answers: the client's follow-up messages in order, by task.
+        calm: the time at which all processes had recovered from the last fault.
+        topology: the hosts and processes.
     """
 
     def __init__(self, lines: list[Json]) -> None:
@@ -128,13 +128,13 @@ class Record:
         self._sort()
 
     def trouble(self, target: str, begin: float, end: float, slack: float = 1.0) -> bool:
-        """Whether a process was in trouble at some time between."""
+        """Returns whether a process was under a fault, or within ``slack`` after one, during the interval."""
         return any(a <= end and begin <= b + slack for a, b in self._trouble.get(target, []))
 
     def total_trouble(
         self, groups: Sequence[tuple[str, ...]], begin: float, end: float, enough: int = 1
     ) -> float:  # fmt: skip
-        """The longest time in between in which fewer groups than enough were whole."""
+        """Returns the longest span of the interval in which fewer than ``enough`` groups were fully healthy."""
         cuts = sorted(
             {
                 begin,
@@ -150,11 +150,11 @@ class Record:
         return longest
 
     def fault_within(self, begin: float, end: float) -> bool:
-        """Whether anything was in trouble between."""
+        """Returns whether any process was under a fault during the interval."""
         return any(self.trouble(target, begin, end) for target in self._trouble)
 
     def struck(self, action: str, begin: float, end: float) -> bool:
-        """Whether such a fault was on at some time between."""
+        """Returns whether a fault with this action was active during the interval."""
         return any(a <= end and begin <= b for a, b in self._struck.get(action, []))
 
     def _sort(self) -> None:

@@ -1,4 +1,4 @@
-"""The figures of a storm: tasks, errors by kind, takeovers, the longest gaps. Counts only; nothing is judged."""
+"""The statistics of a storm and their text report: tasks, errors by kind, takeovers and the longest gaps."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _CLAIMED = re.compile(r"claimed under fence \d+ \((\w+)\)")
 
 
 def figures(lines: Sequence[Json], directory: Path) -> Json:
-    """What a history and the logs amount to."""
+    """Returns the statistics of a history and of the sidecars' logs."""
     record = Record(list(lines))
     states = Counter(
         f"{script.kind} {final.state}" if (final := final_task(record, task)) else f"{script.kind} ?"
@@ -65,7 +65,7 @@ def figures(lines: Sequence[Json], directory: Path) -> Json:
 
 
 def text(told: Json, *, colour: bool = False) -> str:
-    """For people."""
+    """Formats a storm's result as a text report."""
     plan, faults = told["plan"], told["faults"]
     where = {"peers": "{} hosts and {} gateway(s)", "pair": "a pair", "shared": "one store, {1} gateway(s)"}
     place = where[plan["topology"]["kind"]].format(plan["topology"]["size"], plan["topology"]["gateways"])
@@ -99,7 +99,7 @@ def text(told: Json, *, colour: bool = False) -> str:
 
 
 def host_kills(faults: Json) -> int:
-    """How many hosts were killed, agent and sidecar at one moment."""
+    """Returns how many times a host's agent and sidecar were killed together."""
     count = 0
     for kind, times in faults.items():
         action, *targets = kind.split()
@@ -132,7 +132,7 @@ def _clocks(plan: Json) -> str:
 
 
 def _by_action(faults: Json) -> Json:
-    """Hosts are alike: what was done to which sort of process."""
+    """Counts faults by action and process type, regardless of the host."""
     found: Counter[str] = Counter()
     for kind, times in faults.items():
         action, *targets = kind.split()
@@ -151,5 +151,5 @@ def _longest(found: Sequence[Sequence[Any]]) -> str:
 
 
 def clean(told: Json) -> bool:
-    """Every promise was kept."""
+    """Returns whether the storm found no violation."""
     return not told["wrong"] and not told["broken"] and not any(told["harms"].values())

@@ -1,7 +1,7 @@
-"""One storm from beginning to end: clients and faults, then calm, then everything has to come to its end.
+"""The course of one storm: clients and faults, then recovery, then the checks.
 
-First anything may happen and only safety is asked for; then the faults stop, everything is started again, and
-progress is demanded. Afterwards the history is judged, the store verified, and nothing may be left.
+While faults are injected, only safety is required. Once they stop and every process has restarted, all tasks must
+finish. Finally the history is checked, the stores are verified, and no process may be left running.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ TOLD_EVERY_S = 30.0
 TOLD_ON_A_TERMINAL_S = 1.0
 PAGE_SIZE = 100
 VOTERS = 3
-"""So many hosts keep a task, where there are as many."""
+"""The number of hosts that store each task, if the cluster has that many."""
 
 
 async def storm(plan: Plan, directory: Path, *, loud: bool = False) -> Json:
-    """Let it blow, and judge.
+    """Runs one storm and checks it.
 
     Args:
-        plan: what.
-        directory: empty; keeps logs, store and history.
-        loud: say now and then how it goes.
+        plan: the storm's parameters.
+        directory: an empty directory for the logs, stores and history.
+        loud: whether to print progress.
 
     Returns:
-        Everything that there is to report; ``wrong`` is empty if every promise was kept.
+        The storm's result; ``report.clean`` says whether it passed.
     """
     logging.getLogger("httpx").setLevel(logging.WARNING)
     history = History(directory / "history.jsonl")
@@ -81,7 +81,7 @@ async def storm(plan: Plan, directory: Path, *, loud: bool = False) -> Json:
         for key, nonce, step in payments(directory / BANK):
             history.note("paid", key=key, nonce=nonce, step=step)
     finally:
-        # Not left to the event loop's end: a connection that has just been begun would then warn of itself.
+        # Cancel before the event loop closes, or a connection that is just being opened emits a warning.
         await _ended([*running, *helping])
         await world.close()
         history.close()
@@ -96,14 +96,14 @@ async def storm(plan: Plan, directory: Path, *, loud: bool = False) -> Json:
 
 
 async def _ended(tasks: Iterable[asyncio.Task[None]]) -> None:
-    """End tasks, and wait until they have."""
+    """Cancels asyncio tasks and waits for them to end."""
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _where(task: asyncio.Task[Any]) -> list[str]:
-    """Where a task waits, outermost call first."""
+    """Returns the stack at which an asyncio task is waiting, outermost call first."""
     found: list[str] = []
     at: Any = task.get_coro()
     while at is not None:
@@ -130,7 +130,7 @@ def _judged(plan: Plan, world: World, found: tuple[list[str], list[str]]) -> Jso
 
 
 async def _look_at_everything(board: Board) -> None:
-    """GetTask of every task and the whole list, at every gateway."""
+    """Reads every task with GetTask, and all pages of ListTasks, at every gateway."""
     for gate, url in board.gates.items():
         wire = Wire(FINAL, gate, url, board.history, streaming=False)
         for task in sorted(board.known):
@@ -154,7 +154,7 @@ async def _verified(store: Path) -> list[str]:
 
 
 async def _tell(board: Board, world: World) -> None:
-    """A line that is written over on a terminal, one now and then elsewhere."""
+    """Prints progress: one updated line on a terminal, otherwise a new line every 30 s."""
     terminal = sys.stdout.isatty()
     with suppress(asyncio.CancelledError):
         while True:

@@ -1,7 +1,7 @@
-"""What the agents of a storm say: the agent reads it to work, the checker to know what must have come out.
+"""Task scripts, from which the agent produces its output and the checker derives the expected output.
 
-A message's text is the whole script: ``kind=long steps=12 pace=0.05 nonce=k3f``. From it follows every word that
-the agent says, whichever process says it, however often it is killed. This file must not know who reads it.
+The message's text is the whole script, such as ``kind=long steps=12 pace=0.05 nonce=k3f``. It determines the
+agent's output completely, whichever process runs the task and however often it is killed.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 RPC_PATH, REST_PATH = "/a2a/jsonrpc", "/a2a/rest"
-"""Where every agent of a storm serves."""
+"""The endpoint paths of every agent in a storm."""
 
 KINDS = ("steady", "paid", "long", "prose", "twins", "ask", "endless", "echo")
 
@@ -19,15 +19,15 @@ class Script:
     """One task's script.
 
     Attributes:
-        kind: ``steady`` keeps checkpoints, ``paid`` pays for each of its steps besides, ``long`` does neither,
-            ``prose`` streams text in pieces of any size under random artifact ids, ``twins`` does so in two
-            artifacts in turn, ``ask`` asks and goes on, ``endless`` has to be canceled, ``echo`` answers with a
+        kind: ``steady`` writes checkpoints; ``paid`` also pays for each step; ``long`` does neither; ``prose``
+            streams chunks of random size under random artifact ids; ``twins`` alternates between two such
+            artifacts; ``ask`` asks for input; ``endless`` runs until it is canceled; ``echo`` replies with a
             Message.
-        nonce: makes its words unlike those of every other task.
-        steps: how many.
-        pace: seconds before each.
-        every: steps between two checkpoints.
-        questions: how often ``ask`` asks.
+        nonce: makes the task's output unique.
+        steps: the number of steps.
+        pace: the delay before each step, in seconds.
+        every: the number of steps between checkpoints.
+        questions: how many times ``ask`` asks for input.
     """
 
     kind: str
@@ -39,14 +39,14 @@ class Script:
 
     @property
     def text(self) -> str:
-        """The message."""
+        """The script as message text."""
         return (
             f"kind={self.kind} nonce={self.nonce} steps={self.steps} pace={self.pace:.3f} every={self.every} "
             f"questions={self.questions}"
         )
 
     def chunk(self, step: int, name: str = "result") -> str:
-        """What a step adds to an artifact."""
+        """Returns the text that a step appends to an artifact."""
         if self.kind == "paid":
             return f"[paid {step} {receipt_of(self, step)}]"
         if self.kind == "prose":
@@ -56,11 +56,11 @@ class Script:
 
 @dataclass(slots=True)
 class Outcome:
-    """What a complete task shows.
+    """The expected output of a completed task.
 
     Attributes:
-        artifacts: name to text.
-        said: the texts of its statuses, in order.
+        artifacts: each artifact's text, by name.
+        said: the status texts, in order.
     """
 
     artifacts: dict[str, str] = field(default_factory=dict)
@@ -68,7 +68,7 @@ class Outcome:
 
 
 def parse(text: str) -> Script:
-    """A script from a message's text."""
+    """Parses a script from a message's text."""
     words = dict(word.partition("=")[::2] for word in text.split())
     return Script(
         words["kind"], words["nonce"], int(words["steps"]), float(words["pace"]), int(words["every"]),
@@ -77,27 +77,27 @@ def parse(text: str) -> Script:
 
 
 def receipt_of(script: Script, step: int) -> str:
-    """What a bank says of the payment for a step, however often it is asked."""
+    """Returns the deterministic receipt for a step's payment."""
     return f"{script.nonce}-{step}"
 
 
 def question(number: int) -> str:
-    """What ``ask`` asks."""
+    """Returns the text of an ``ask`` script's n-th question."""
     return f"question {number}?"
 
 
 def said_at(step: int) -> str:
-    """The status of a step."""
+    """Returns the status text of a step."""
     return f"step {step}"
 
 
 def part_of(script: Script, step: int) -> str:
-    """Which of the twins a step goes to."""
+    """Returns the name of the artifact to which a step writes."""
     return ("left", "right")[step % 2] if script.kind == "twins" else "result"
 
 
 def outcome(script: Script, answers: list[str]) -> Outcome:
-    """What must have come out in the end (for ``endless``: what would have, had it reached its last step)."""
+    """Returns a script's expected output; for ``endless``, the output if it had reached its last step."""
     whole = Outcome()
     for part in range(script.questions + 1):
         if part:

@@ -1,4 +1,4 @@
-"""When who saw how much of a task: what the promises about time and order are judged by."""
+"""Clients' observations of task progress over time, for the invariants about timing and order."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ Json = dict[str, Any]
 
 
 def folded(task: Json) -> Folded:
-    """A Task object, as a fold has it."""
+    """Returns the fold of a single Task object."""
     fold = Folded()
     fold.apply({"task": task})
     return fold
 
 
 def terminals(record: Record) -> dict[str, float]:
-    """When the end of each task was first seen."""
+    """Returns the time at which a stream first showed each task's terminal event."""
     return {
         task: min(t for op in ops for t, _, event in op.frames if terminal(event))
         for task, ops in record.streams.items()
@@ -27,7 +27,7 @@ def terminals(record: Record) -> dict[str, float]:
 
 
 def looks_at(record: Record, task: str) -> list[tuple[float, float, tuple[int, int, bool], Op]]:
-    """(asked, seen, how far, who) for every sight of a task."""
+    """Returns (request time, response time, progress, operation) for every observation of a task."""
     found = []
     for op in record.streams.get(task, []):
         if "task" not in op.frames[0][2]:
@@ -35,7 +35,7 @@ def looks_at(record: Record, task: str) -> list[tuple[float, float, tuple[int, i
         fold = Folded()
         for index, (t, _, event) in enumerate(op.frames):
             fold.apply(event)
-            # Only a snapshot is a read; a send begins at its task's beginning, later frames come when they come.
+            # Only a snapshot is a read: a send starts at the task's beginning, and later frames may lag.
             read = index == 0 and op.method == "SubscribeToTask"
             found.append((op.begun if read else float("inf"), t, fold.size, op))
     gets = record.gets.get(task, [])

@@ -1,8 +1,7 @@
-"""A switch between hosts of its own making, which loses and delays frames as it is told: one way, both, or some.
+"""A userspace Ethernet switch between simulated hosts, with configurable loss and delay in each direction.
 
-Each host has a network namespace with one interface, and the other end of that is here. What the kernel of a test
-machine may not offer (netem) is not needed, and what is lost is lost for good: no connection is reset, as with a
-cable that was pulled. This file must not know what runs on the hosts.
+Each host's namespace has one TAP interface, whose file descriptor this process holds, so the kernel's netem is not
+needed. Frames are dropped silently, as with an unplugged cable: no connection is reset.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ ALL = b"\xff\xff\xff\xff\xff\xff"
 
 
 class Way(NamedTuple):
-    """What becomes of frames from one host to another.
+    """The quality of the link from one host to another.
 
     Attributes:
-        loss: the part of them that is lost, 0 to 1.
-        delay_s: how long each takes.
+        loss: the fraction of frames dropped, from 0 to 1.
+        delay_s: the delay of each frame.
     """
 
     loss: float = 0.0
@@ -35,18 +34,18 @@ class Way(NamedTuple):
 
 
 CLEAR, CUT, SLOW = Way(), Way(loss=1.0), Way(loss=0.05, delay_s=0.1)
-"""``SLOW`` both ways is 200 ms and 5 % of loss."""
+"""``SLOW`` in both directions adds 200 ms to a round trip and drops 5 % of the frames."""
 
 
 class Switch:
-    """All frames between the hosts pass here.
+    """Forwards all frames between the hosts.
 
     Args:
-        seed: of which frames are lost.
+        seed: seeds the choice of dropped frames.
 
     Attributes:
-        lost: how many frames were.
-        passed: how many were not.
+        lost: the number of dropped frames.
+        passed: the number of forwarded frames.
     """
 
     def __init__(self, seed: int) -> None:
@@ -57,27 +56,27 @@ class Switch:
         self._ways: dict[tuple[str, str], Way] = {}
 
     def plug_in(self, host: str, interface: str) -> None:
-        """Make an interface, whose other end is here; the host still has to take it into its namespace."""
+        """Creates a TAP interface on this switch. The caller must move it into the host's namespace."""
         file = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         fcntl.ioctl(file, TUNSETIFF, struct.pack("16sH", interface.encode(), IFF_TAP | IFF_NO_PI))
         self._files[host] = file
         asyncio.get_running_loop().add_reader(file, partial(self._readable, host, file))
 
     def set(self, sources: Iterable[str], targets: Iterable[str], way: Way) -> None:
-        """What becomes of frames from each of these to each of those, from now on."""
+        """Sets the link quality from each source to each target."""
         targets = list(targets)
         for source in sources:
             self._ways.update(((source, target), way) for target in targets if target != source)
 
     def close(self) -> None:
-        """Pull everything."""
+        """Closes all interfaces."""
         for file in self._files.values():
             asyncio.get_running_loop().remove_reader(file)
             os.close(file)
         self._files.clear()
 
     def _readable(self, host: str, file: int) -> None:
-        for _ in range(64):  # others have a turn in between
+        for _ in range(64):  # bounded, so that other hosts get a turn
             try:
                 frame = os.read(file, FRAME_BYTES)
             except OSError:
@@ -101,5 +100,5 @@ class Switch:
     def _write(self, target: str, frame: bytes) -> None:
         file = self._files.get(target)
         if file is not None:
-            with suppress(OSError):  # its interface is down, or full: lost, as on any network
+            with suppress(OSError):  # the interface is down or full: drop the frame
                 os.write(file, frame)

@@ -1,8 +1,8 @@
-"""Which hosts a storm has, and which processes are on them. Names only: this file must not know processes.
+"""The hosts of a storm and the names of their processes.
 
-peers   3 or 5 hosts with a store each, an agent and a sidecar on every one, and gateways without a vote
-pair    two such hosts, each the only voter of what the other one takes in; they are gateways as well
-shared  one host: two agents, two sidecars, and gateways, on one store
+peers   3 or 5 hosts, each with a store, an agent and a sidecar, plus non-voting gateways
+pair    two such hosts, each the only voter for the other's tasks; clients connect to both
+shared  one host: two agents, two sidecars and gateways, on one store
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ class Topology:
 
     Attributes:
         kind: ``peers``, ``pair`` or ``shared``.
-        size: how many agents there are, each with its sidecar.
-        gateways: how many; the first is only stopped for moments, the second is killed as well.
+        size: the number of agents, each with its sidecar.
+        gateways: the number of gateways. The first is only paused briefly; the second is also killed.
     """
 
     kind: str = SHARED
@@ -30,44 +30,44 @@ class Topology:
 
     @property
     def apart(self) -> bool:
-        """Each sidecar is a host of its own, with a store of its own."""
+        """Whether each sidecar is a separate host with its own store."""
         return self.kind != SHARED
 
     @property
     def agents(self) -> tuple[str, ...]:
-        """All agents."""
+        """The agents' names."""
         return tuple(f"agent-{letter}" for letter in LETTERS[: self.size])
 
     @property
     def sidecars(self) -> tuple[str, ...]:
-        """The sidecars beside them, in the same order; where stores are apart, these are who votes."""
+        """The sidecars' names, in the order of their agents. With separate stores, these are the voters."""
         return tuple(f"sidecar-{letter}" for letter in LETTERS[: self.size])
 
     @property
     def pairs(self) -> tuple[tuple[str, str], ...]:
-        """Each agent with its sidecar: a host, where hosts are apart."""
+        """Each agent with its sidecar. With separate stores, each pair is one host."""
         return tuple(zip(self.agents, self.sidecars, strict=True))
 
     @property
     def gates(self) -> tuple[str, ...]:
-        """The gateways, where clients are."""
+        """The gateways' names."""
         return (STEADY_GATE, FRAIL_GATE)[: self.gateways]
 
     @property
     def hosts(self) -> tuple[str, ...]:
-        """Who would have an address of its own: the sidecars and the gateways."""
+        """The processes that get their own network address: the sidecars and the gateways."""
         return (*self.sidecars, *self.gates)
 
     @property
     def everybody(self) -> tuple[str, ...]:
-        """All processes."""
+        """The names of all processes."""
         return (*self.agents, *self.sidecars, *self.gates)
 
     @property
     def enough(self) -> int:
-        """How many voters must be well for every task to go on: a majority of any three, both of a pair."""
+        """The number of healthy sidecars that every task needs: a majority of any three, or both of a pair."""
         return 1 if not self.apart else self.size if self.kind == PAIR else self.size - 1
 
     def host_of(self, name: str) -> str:
-        """Where a process runs: an agent beside its sidecar, everybody else alone."""
+        """Returns a process's host: its sidecar's name for an agent, otherwise its own name."""
         return dict(self.pairs).get(name, name)

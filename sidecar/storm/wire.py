@@ -1,7 +1,6 @@
-"""One stock SDK client at one gateway, every operation of it written to the history.
+"""A stock SDK client for one gateway that records every operation in the history.
 
-An operation returns what came of it and never raises for what a server or the network did. This file must not know
-what a client wants, or what is right.
+Operations return their outcome and never raise for server or network errors.
 """
 
 from __future__ import annotations
@@ -33,15 +32,15 @@ ASKS = "INPUT_REQUIRED"
 
 @dataclass(slots=True)
 class Seen:
-    """What came of one operation.
+    """The outcome of one operation.
 
     Attributes:
-        task: id of the task, "" while no frame named it.
-        state: the last one seen, without its prefix.
-        last: the newest SSE id.
-        message: it was answered with a Message.
-        answer: ``result`` of a plain answer.
-        error: None, "transport", or the JSON-RPC error's code as text.
+        task: the task's id; "" until a frame names it.
+        state: the latest task state, without its prefix.
+        last: the latest SSE id.
+        message: whether the agent replied with a Message.
+        answer: the ``result`` of a non-streaming response.
+        error: None, "transport", or the JSON-RPC error code as text.
     """
 
     task: str = ""
@@ -53,11 +52,11 @@ class Seen:
 
     @property
     def over(self) -> bool:
-        """Nothing more will come of the task."""
+        """Whether the task has ended or the agent replied with a Message."""
         return self.message or self.state in ENDS
 
     def take(self, event: Json) -> None:
-        """Note what an event says about ids and state."""
+        """Updates the task id and state from an event."""
         if "message" in event:
             self.message = True
         elif task := event.get("task"):
@@ -69,14 +68,14 @@ class Seen:
 
 
 class Wire:
-    """A client of one gateway, connected anew after each failure.
+    """A client of one gateway, which reconnects after each failure.
 
     Args:
-        client: whose it is.
-        gate: name of the gateway.
-        url: of the gateway.
-        history: where everything is written.
-        streaming: whether messages are sent by ``SendStreamingMessage``.
+        client: the client's name.
+        gate: the gateway's name.
+        url: the gateway's URL.
+        history: records the operations.
+        streaming: whether messages are sent with ``SendStreamingMessage``.
         binding: "JSONRPC" or "HTTP+JSON".
     """
 
@@ -89,7 +88,7 @@ class Wire:
         self._sdk: Client | None = None
 
     async def send(self, message: Json, leave: Callable[[Seen], bool], **configuration: Any) -> Seen:
-        """Send a message; follow what it leads to until the stream ends or ``leave`` says so."""
+        """Sends a message and follows the response until it ends or ``leave`` returns True."""
         params: Json = {"message": message}
         if configuration:
             params["configuration"] = configuration
@@ -103,7 +102,7 @@ class Wire:
         return await self._follow(method, lambda sdk: sdk.send_message(request), leave, **note)
 
     async def subscribe(self, task: str, last: int | None, leave: Callable[[Seen], bool]) -> Seen:
-        """Subscribe to a task, after an SSE id if one is given."""
+        """Subscribes to a task, resuming after the SSE id ``last`` if it is given."""
         context = None if last is None else ClientCallContext(service_parameters={"Last-Event-ID": str(last)})
         request = SubscribeToTaskRequest(id=task)
         return await self._follow(
@@ -111,20 +110,20 @@ class Wire:
         )
 
     async def get(self, task: str) -> Seen:
-        """GetTask."""
+        """Calls GetTask."""
         return await self._ask("GetTask", lambda sdk: sdk.get_task(GetTaskRequest(id=task)), task=task)
 
     async def cancel(self, task: str) -> Seen:
-        """CancelTask."""
+        """Calls CancelTask."""
         return await self._ask("CancelTask", lambda sdk: sdk.cancel_task(CancelTaskRequest(id=task)), task=task)
 
     async def page(self, token: str, size: int) -> Seen:
-        """One page of ListTasks."""
+        """Fetches one page of ListTasks."""
         request = ListTasksRequest(page_size=size, page_token=token)
         return await self._ask("ListTasks", lambda sdk: sdk.list_tasks(request))
 
     async def close(self) -> None:
-        """Hang up."""
+        """Closes the connection."""
         if self._sdk is not None:
             await self._sdk.close()
         if self._web is not None:
@@ -133,7 +132,7 @@ class Wire:
 
     async def _connected(self) -> Client:
         if self._sdk is None:
-            # The library's own patience, but for connections: all clients are one process, which may be late.
+            # httpx's default timeout, but longer for connecting: all clients share one process, which may lag.
             patience = httpx.Timeout(5.0, connect=30.0)
             self._web = httpx.AsyncClient(transport=TappedTransport(), timeout=patience)
             config = ClientConfig(

@@ -1,7 +1,6 @@
-"""What goes over a stock SDK client's wire, seen from below it: the SDK drops SSE ids, a history needs them.
+"""An httpx transport that captures an SDK client's responses, because the SDK drops the SSE ids.
 
-The client is not changed: only its httpx client is given, with this transport and httpx's own defaults. This file
-must not know what the frames mean.
+The SDK client is unmodified; it is only given an httpx client with this transport.
 """
 
 from __future__ import annotations
@@ -18,21 +17,21 @@ Json = dict[str, Any]
 
 
 CODES = {"TASK_NOT_FOUND": -32001, "TASK_NOT_CANCELABLE": -32002, "UNSUPPORTED_OPERATION": -32004}
-"""HTTP+JSON names errors by reasons; histories by JSON-RPC's codes. Others count as internal."""
+"""JSON-RPC codes, which histories use, by HTTP+JSON error reason. Any other reason counts as an internal error."""
 
 
 class Tap:
-    """Takes down the response of one operation.
+    """Parses the response of one operation.
 
     Args:
         frame: called with (SSE id or None, StreamResponse) for each event.
-        wrapped: results and errors stand in JSON-RPC's envelopes.
+        wrapped: whether results and errors are in JSON-RPC envelopes.
 
     Attributes:
-        answer: the result of a plain response.
-        error: {code, message}, if there was one.
+        answer: the result of a non-streaming response.
+        error: the error as {code, message}, or None.
         silence: the longest time without a byte while the response was open.
-        frames: how many events came.
+        frames: the number of events received.
     """
 
     def __init__(self, frame: Callable[[int | None, Json], None], *, wrapped: bool) -> None:
@@ -46,13 +45,13 @@ class Tap:
         self._id: int | None = None
 
     def hear(self) -> None:
-        """Bytes have come."""
+        """Records that bytes have arrived."""
         now = time.monotonic()
         self.silence = max(self.silence, now - self._heard_at)
         self._heard_at = now
 
     def sse(self, data: bytes) -> None:
-        """More bytes of an event stream."""
+        """Parses more bytes of an event stream."""
         self.hear()
         *lines, self._buffer = (self._buffer + data).split(b"\n")
         for line in lines:
@@ -64,12 +63,12 @@ class Tap:
                 self._id = None
 
     def plain(self, data: bytes) -> None:
-        """More bytes of a plain response."""
+        """Buffers more bytes of a non-streaming response."""
         self.hear()
         self._buffer += data
 
     def end(self) -> None:
-        """A plain response is complete, or will never be: an error that comes late is a body cut short."""
+        """Parses the buffered response once it is complete or has broken off; a late error truncates the body."""
         try:
             body: Any = orjson.loads(self._buffer)
         except orjson.JSONDecodeError:
@@ -77,7 +76,7 @@ class Tap:
         if "error" in body:
             self.error = _error(body["error"])
         else:
-            # What is no A2A at all (a gateway that has not seen its group yet answers 503) is the SDK's to judge.
+            # Non-A2A bodies, such as the 503 of a gateway that has not found its group, are left to the SDK.
             self.answer = body.get("result") if self._wrapped else body
 
     def _take(self, body: Json) -> None:
@@ -95,17 +94,17 @@ def _error(error: Json) -> Json:
 
 
 TAP: ContextVar[Tap | None] = ContextVar("TAP", default=None)
-"""Of the operation that this coroutine carries out."""
+"""The tap of the operation that the current coroutine is running."""
 
 
 class TappedTransport(httpx.AsyncBaseTransport):
-    """httpx's own transport, overheard."""
+    """The default httpx transport, with responses copied to the current tap."""
 
     def __init__(self) -> None:
         self._inner = httpx.AsyncHTTPTransport()
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        """Send a request, and overhear the response."""
+        """Sends a request and attaches the current tap to its response."""
         tap = TAP.get()
         response = await self._inner.handle_async_request(request)
         if tap is not None and not request.url.path.endswith("agent-card.json"):
@@ -116,7 +115,7 @@ class TappedTransport(httpx.AsyncBaseTransport):
         return response
 
     async def aclose(self) -> None:
-        """Close what is underneath."""
+        """Closes the wrapped transport."""
         await self._inner.aclose()
 
 

@@ -1,7 +1,7 @@
-"""The processes of a storm: hit as the schedule says, and started again.
+"""Fault injection: applies the schedule to a storm's processes and restarts them.
 
-Every signal and every end goes into the history, so that the checker knows who was in trouble when. Only what was
-started here is ever signalled. This file must not know what clients see.
+Every fault and recovery is written to the history, so the checker knows each process's outages. Only processes
+started by the storm are ever signalled.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ READY_S = 60.0
 SAMPLE_S = 1.0
 FREE_S = 30.0
 FULL_BYTES = 4096
-"""Of a full disk: no file can grow beyond this, nor be written behind it."""
+"""The file size limit (RLIMIT_FSIZE) that simulates a full disk: writes beyond this offset fail."""
 
 
 class World:
     """All processes of one storm.
 
     Args:
-        stage: where they play; its directory is empty.
-        history: what happens is written there.
+        stage: their environment; its directory must be empty.
+        history: records faults and recoveries.
 
     Attributes:
-        faults: how many there were, by kind.
-        skipped: how many found nobody.
-        wrong: what no history shows, for people.
+        faults: the number of injected faults, by kind.
+        skipped: the number of faults skipped because their targets were unavailable.
+        wrong: descriptions of process failures that the history does not show.
     """
 
     def __init__(self, stage: Stage, history: History) -> None:
@@ -59,28 +59,28 @@ class World:
 
     @property
     def frames(self) -> dict[str, int]:
-        """What became of the frames between the hosts, where there are any."""
+        """The switch's counts of passed and lost frames; empty without simulated hosts."""
         hosts = self._stage.hosts
         return {"passed": hosts.switch.passed, "lost": hosts.switch.lost} if hosts else {}
 
     @property
     def gates(self) -> dict[str, str]:
-        """Where clients are: the gateways, or both of a pair, with their addresses."""
+        """The URLs for clients, by name: the gateways, or both sidecars of a pair."""
         topology = self._stage.topology
         names = topology.sidecars if topology.kind == PAIR else topology.gates
         found = {name: self.processes[name] for name in names}
         return {name: process.url for name, process in found.items() if isinstance(process, SidecarProcess)}
 
     async def ready(self) -> None:
-        """Wait until all say that they are ready."""
+        """Waits until all processes report that they are ready."""
         await asyncio.gather(*(self._ready(process, wholly=True) for process in self.processes.values()))
 
     async def blow(self, faults: list[Fault]) -> None:
-        """Carry out a schedule; returns when everything that it hit is at work again."""
+        """Injects the scheduled faults, and returns once all their targets have recovered."""
         await asyncio.gather(*(self._carry_out(fault) for fault in faults))
 
     async def sample(self) -> None:
-        """Measure every process now and then, until cancelled."""
+        """Measures every process periodically, until cancelled."""
         while True:
             await asyncio.sleep(SAMPLE_S)
             for name, process in self.processes.items():
@@ -89,7 +89,7 @@ class World:
             self.samples.stored(self.history.now(), self.stores)
 
     async def stop(self) -> None:
-        """SIGTERM everything at the end, sidecars first; whatever does not go is named in ``wrong``."""
+        """Stops all processes with SIGTERM, sidecars first, and lists those that fail to exit in ``wrong``."""
         named = sorted(self.processes.items(), key=lambda item: item[0], reverse=True)
         for name, process in named:
             process.signal(signal.SIGTERM)
@@ -104,25 +104,25 @@ class World:
             self.wrong.append(f"left running: {left}")
 
     async def close(self) -> None:
-        """Kill whatever is left."""
+        """Kills all remaining processes."""
         self._cast.close()
         await self._web.aclose()
 
     async def _carry_out(self, fault: Fault) -> None:
         await asyncio.sleep(max(0.0, fault.at - self.history.now()))
-        if fault.action == "clock":  # nobody is in trouble because of it
+        if fault.action == "clock":  # a clock jump does not count as an outage
             self._strike(fault, fault.action)
             self.faults["clock"] = self.faults.get("clock", 0) + 1
             self.history.note("clock", targets=fault.targets, by=fault.by)
             return
         if fault.must:
-            # Where starting takes long, hosts would die faster than they come back: without a majority nothing
-            # happens that could be broken.
+            # Wait for recoveries. With slow starts, hosts would otherwise die faster than they return, and
+            # without a quorum little is tested.
             with suppress(AssertionError):
                 await wait_for(lambda: not self._recovering, FREE_S)
-            with suppress(AssertionError):  # where others are never all back, it is not let off for that
+            with suppress(AssertionError):  # after that timeout, wait only for this fault's targets
                 await wait_for(lambda: self._recovering.isdisjoint(fault.targets), READY_S)
-        # On a busy machine a target may still be on its way back from the fault before.
+        # On a busy machine a target may still be recovering from the previous fault.
         free = [name for name in fault.targets if name not in self._recovering]
         hit = [name for name in free if self.processes[name].alive]
         if not hit or (len(hit) < len(fault.targets) and (fault.must or fault.action not in SIGNALS)):
@@ -140,7 +140,7 @@ class World:
         self._recovering.difference_update(hit)
 
     async def _spoil(self, fault: Fault) -> None:
-        """What leaves the processes alone: the network, a disk."""
+        """Applies a network or disk fault for its duration, and waits for the targets to recover."""
         self._strike(fault, fault.action)
         await asyncio.sleep(fault.hold)
         self._strike(fault, "clear")
@@ -170,7 +170,7 @@ class World:
             await self._is_back(name, process)
             return
         if fault.action == "term" and isinstance(process, Actor):
-            with suppress(AssertionError):  # an agent that waits for its streams to end
+            with suppress(AssertionError):  # the agent may be waiting for its streams to end
                 await process.exited(AGENT_GRACE_S)
             process.kill()
         elif fault.action == "term":
@@ -207,7 +207,7 @@ class World:
             answer = await self._web.get(process.probe)
             if wholly or answer.status_code != httpx.codes.SERVICE_UNAVAILABLE:
                 return answer.status_code == httpx.codes.OK
-            # A sidecar that is up without an agent works as far as it can; waiting for its agent is not its fault.
+            # A sidecar that lacks only its agent has recovered; the agent's outage is recorded separately.
             reasons = answer.json().get("reasons", [])
             return bool(reasons) and all("no agent" in each for each in reasons)
 
@@ -215,7 +215,7 @@ class World:
 
 
 def _life(pid: int) -> tuple[int, str]:
-    """A process, and when it began: what another one with the same number has not in common with it."""
+    """Returns a pid with its process's start time, which distinguishes it from a later process with that pid."""
     with suppress(OSError):
         return pid, Path(f"/proc/{pid}/stat").read_text("ascii", "replace").rpartition(") ")[2].split()[19]
     return pid, ""

@@ -1,14 +1,14 @@
-"""For tests that kill: agents and sidecars as real processes, what a client saw of it, and what the journals say.
+"""Helpers for crash tests: agents and sidecars as real processes, client recordings and journal checks.
 
-    Stage              all processes of one test, on one store; what a client does and what the store holds
+    Stage              all processes of one test on one store, with client calls and store queries
     AgentProcess       an agent, started by any command
     SidecarProcess     a sidecar or a gateway
-    Recording          what one client saw of one task
-    message, wait_for  the params of a send; waiting for a condition instead of sleeping
+    Recording          the events that one client received for one task
+    message, wait_for  the params of a send; polling for a condition instead of sleeping
 
-``docs/testing.md`` shows how; the pytest plugin ``dhp_sidecar`` has a fixture, ``dhp_stage``. Nothing heavy is
-imported until one of these names is used: pytest loads the plugin in every run of everybody who has this package
-installed. Nothing of the product may import what is in here, but the storm (``dhp-sidecar chaos``), which is one.
+``docs/testing.md`` has examples; the pytest plugin ``dhp_sidecar`` provides the fixture ``dhp_stage``. Names are
+imported lazily, because pytest loads the plugin in every run wherever this package is installed. In the product,
+only the chaos tool (``dhp-sidecar chaos``) uses this package.
 """
 
 from __future__ import annotations

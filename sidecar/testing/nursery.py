@@ -1,11 +1,9 @@
-"""Processes that start quickly: forked from one that has imported everything, instead of importing it again.
+"""A fork server that starts test processes quickly, saving about half a second of imports for each.
 
     python -m sidecar.testing.nursery MODULE …
 
-One JSON line on stdin ({argv, env, log, namespace}) starts one process and is answered with its id; what it is
-given runs as ``python -m argv[0] argv[1:]`` would. Real processes that are really killed: whoever needs dozens of
-lives and deaths only saves the half second of imports in each. When stdin ends, everything that was started is
-killed.
+The server imports the modules once. For each JSON line on stdin ({argv, env, log, namespace}) it forks a process
+that runs like ``python -m argv[0] argv[1:]``, and replies with the pid. At the end of stdin it kills all of them.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ from typing import Any, NoReturn
 
 
 class Forked:
-    """As much of ``subprocess.Popen`` as ``sidecar.testing.processes`` uses."""
+    """A forked process, with the part of the ``subprocess.Popen`` API that ``sidecar.testing.processes`` uses."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
@@ -36,11 +34,11 @@ class Forked:
         self._end = os.pidfd_open(pid)
 
     def poll(self) -> int | None:
-        """The exit status, None while it runs."""
+        """Returns the exit status, or None while the process runs."""
         return self._look(0)
 
     def wait(self) -> int:
-        """Block until it has ended."""
+        """Blocks until the process has ended."""
         self._look(None)
         return self.returncode or 0
 
@@ -50,17 +48,17 @@ class Forked:
             poll.register(self._end, select.POLLIN)
             if poll.poll(timeout_ms):
                 os.close(self._end)
-                self.returncode = -signal.SIGKILL  # nobody but its parent knows
+                self.returncode = -signal.SIGKILL  # only the parent could read the real status
         return self.returncode
 
 
 class Nursery:
-    """A running nursery; ``popen`` stands in for ``subprocess.Popen``.
+    """A running fork server; its ``popen`` replaces ``subprocess.Popen``.
 
     Args:
-        imported: modules that it has imported before it forks.
-        namespaces: in which network namespace a process runs, by the name of its log; the others run in this one.
-        cwd: where it runs, and everything that it starts.
+        imported: the modules to import before forking.
+        namespaces: network namespaces by log name. Other processes run in the current namespace.
+        cwd: the working directory of the server and its children.
     """
 
     def __init__(
@@ -74,7 +72,7 @@ class Nursery:
         self._asking = threading.Lock()
 
     def popen(self, command: list[str], *, env: dict[str, str], stdout: Any, **_: Any) -> Forked:
-        """Start ``[python, "-m", MODULE, …]`` with its output appended to a log, which is an open file."""
+        """Starts ``[python, "-m", MODULE, …]`` and appends its output to ``stdout``, an open log file."""
         assert command[1] == "-m"
         assert self._process.stdin is not None
         assert self._process.stdout is not None
@@ -86,21 +84,21 @@ class Nursery:
             return Forked(int(self._process.stdout.readline()))
 
     def close(self) -> None:
-        """End it, and everything that it has started."""
+        """Stops the server and kills every process that it started."""
         self._process.communicate()
 
 
 def main() -> None:
-    """Be a nursery."""
+    """Runs the fork server."""
     for name in sys.argv[1:]:
         importlib.import_module(name)
     gc.freeze()
     started: list[int] = []
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody here waits for them
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for whoever started it, who ends it
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # children are reaped automatically
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C and stops this server
     for line in sys.stdin:
         wanted = json.loads(line)
-        started = [*filter(_runs, started)]  # each is an open file, here and in whoever is forked
+        started = [*filter(_runs, started)]  # each pidfd is an open file, here and in every fork
         pid = os.fork()
         if pid == 0:
             _become(wanted)
@@ -113,7 +111,7 @@ def main() -> None:
 
 
 def _runs(process: int) -> bool:
-    """Whether a process goes on; its descriptor is closed if not."""
+    """Returns whether the process behind a pidfd is running, and closes the pidfd if not."""
     poll = select.poll()
     poll.register(process, select.POLLIN)
     if poll.poll(0):
@@ -123,7 +121,7 @@ def _runs(process: int) -> bool:
 
 
 def _enter(namespace: str) -> None:
-    """Be in a network namespace from now on (``ip netns``)."""
+    """Moves this process into a named network namespace (``ip netns``)."""
     file = os.open(f"/run/netns/{namespace}", os.O_RDONLY)
     if ctypes.CDLL(None, use_errno=True).setns(file, 0):
         raise OSError(ctypes.get_errno(), f"network namespace {namespace} cannot be entered")
@@ -142,13 +140,13 @@ def _become(wanted: dict[str, Any]) -> NoReturn:
         os.dup2(log, 2)
         os.environ.clear()
         os.environ.update(wanted["env"])
-        sys.modules.pop(wanted["argv"][0], None)  # it runs under another name
+        sys.modules.pop(wanted["argv"][0], None)  # it is run as __main__
         sys.argv = wanted["argv"]
         runpy.run_module(wanted["argv"][0], run_name="__main__", alter_sys=True)
         status = 0
     except SystemExit as end:
         status = end.code if isinstance(end.code, int) else 1
-    except BaseException:  # noqa: BLE001 - its log is the only one that can be told
+    except BaseException:  # noqa: BLE001 - the child can report errors only to its log
         sys.excepthook(*sys.exc_info())
     finally:
         sys.stdout.flush()

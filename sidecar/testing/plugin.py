@@ -1,7 +1,7 @@
-"""The pytest plugin ``dhp_sidecar``: one fixture, and nothing that a run without it could notice.
+"""The pytest plugin ``dhp_sidecar``, which provides one fixture.
 
-It adds no option, no marker, no hook that changes anything, and imports pytest alone. The failure it prevents: a
-test suite that breaks, or gets slower, because somebody installed a sidecar.
+It adds no options, markers or hooks and imports only pytest, so installing the package cannot break or slow down
+an unrelated test suite.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ import pytest
 if TYPE_CHECKING:
     from sidecar.testing.stage import Stage
 
-# What these modules assert about a test's processes is told as pytest tells it.
+# Give the assertions in these modules pytest's detailed failure messages.
 pytest.register_assert_rewrite(*(f"sidecar.testing.{each}" for each in ("processes", "recording", "stage")))
 
 
 @pytest.fixture
 def dhp_stage(tmp_path: Path) -> Iterator[Stage]:
-    """Agents and sidecars on one store (``sidecar.testing.Stage``). Enter it in your event loop: ``async with``.
+    """Provides a ``sidecar.testing.Stage``: agents and sidecars on one store. Enter it with ``async with``.
 
-    Whatever was started on it is killed at the end of the test, however the test ends.
+    Every process started on it is killed when the test ends, whatever the outcome.
     """
-    from sidecar.testing.stage import Stage  # noqa: PLC0415 - only for those who use it
+    from sidecar.testing.stage import Stage  # noqa: PLC0415 - only for tests that use the fixture
 
     directory = tmp_path / "dhp-stage"
     directory.mkdir()

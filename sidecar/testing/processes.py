@@ -1,6 +1,6 @@
-"""Processes of a test, each with one log for all its lives: started, signalled, started again on the same ports.
+"""Test processes that can be signalled and restarted on the same ports, each with one log across restarts.
 
-Only what was started here is ever signalled. This file must not know what the processes are for.
+Only processes started by this module are ever signalled.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from typing import Any, ClassVar, Protocol
 import httpx
 
 DEADLINE_S = 30.0
-"""When something is taken for a hang: how fast it has to be is for the test to say."""
+"""The default timeout, meant to detect hangs. Tests assert their own latency bounds."""
 CARD_PATH = "/.well-known/agent-card.json"
 PORTS = range(12_000, 32_000)
 PORTS_KEPT = 64
@@ -36,12 +36,12 @@ _kept: deque[socket.socket] = deque()
 async def wait_for(
     condition: Callable[[], object | Awaitable[object]], deadline_s: float = DEADLINE_S, what: str = ""
 ) -> Any:
-    """Look until the condition holds, and return what it said.
+    """Polls a condition until it is truthy, and returns its value.
 
     Args:
-        condition: may be a coroutine function; an ``httpx.TransportError`` means "not yet".
-        deadline_s: when to give up, with an AssertionError.
-        what: names the condition in that error.
+        condition: may be a coroutine function; an ``httpx.TransportError`` counts as "not yet".
+        deadline_s: the timeout, after which an AssertionError is raised.
+        what: a description of the condition for that error.
     """
     deadline = time.monotonic() + deadline_s
     while True:
@@ -58,12 +58,11 @@ async def wait_for(
 
 
 def free_port() -> int:
-    """A port that nobody listens on, below those that the kernel gives to clients.
+    """Returns an unused port below the kernel's ephemeral range, so that it is still free after a restart.
 
-    Whoever is started again on it finds it as it was left. Until its user listens, its number is kept from every
-    other process that asks here, by a UDP socket of the same number. This process gets a number again only after
-    all others: gRPC's channels to one address share their connection, so a new channel would be told at once that
-    an old one was refused there.
+    A UDP socket with the same number reserves the port against other processes that call this function. This
+    process reuses a port only after all others: gRPC channels to one address share a connection, so a new channel
+    would inherit an old one's "connection refused".
     """
     while True:
         port = next(_ports())
@@ -80,7 +79,7 @@ def free_port() -> int:
 
 @functools.cache
 def _ports() -> Iterator[int]:
-    # Not by the module's generator: tests seed that, and processes would try the same numbers in step.
+    # Use a private generator: tests seed the global one, so parallel processes would try the same ports.
     return itertools.cycle(random.Random().sample(PORTS, len(PORTS)))  # noqa: S311 - not a secret
 
 
@@ -91,34 +90,34 @@ class Running(Protocol):
 
     @property
     def returncode(self) -> int | Any:
-        """The exit status; minus the signal's number where one ended it."""
+        """The exit status, or the negated number of the signal that ended the process."""
         ...
 
     def poll(self) -> int | None:
-        """The exit status, None while it runs."""
+        """Returns the exit status, or None while the process runs."""
         ...
 
     def wait(self) -> int:
-        """Block until it has ended."""
+        """Blocks until the process has ended."""
         ...
 
 
 class Process:
-    """One process that can be started again with the same command line, on the same ports.
+    """A process that can be restarted with the same command line and ports.
 
     Args:
-        name: also of its log file, which all its lives share.
+        name: the name of the process and of its log file, which is kept across restarts.
         command: the command line.
-        env: variables beside this process's own; of those, none that configures a sidecar is handed on.
-        directory: where the log stands.
-        probe: URL that answers 200 once the process is ready.
-        failpoints: for its first life (``sidecar.failpoints``).
+        env: additional environment variables. ``DHP_*`` variables are not inherited from this process.
+        directory: the directory of the log file.
+        probe: a URL that returns 200 once the process is ready.
+        failpoints: failpoints for the first start only (``sidecar.failpoints``).
 
     Attributes:
-        log: its log file.
-        ended_at: monotonic time of the last ``kill``.
-        popen: makes the process.
-        cwd: where it runs; None is where the tests do.
+        log: the log file.
+        ended_at: the monotonic time of the last ``kill``.
+        popen: the function that spawns the process.
+        cwd: the working directory; None means that of the tests.
     """
 
     popen: ClassVar[Callable[..., Running]] = subprocess.Popen
@@ -136,19 +135,19 @@ class Process:
 
     @property
     def pid(self) -> int:
-        """Its process id."""
+        """The process id."""
         assert self._process is not None
         return self._process.pid
 
     @property
     def alive(self) -> bool:
-        """Whether it runs (or is stopped)."""
+        """Whether the process has not exited; a stopped process counts as alive."""
         return self._process is not None and self._process.poll() is None
 
     def start(self, failpoints: str = "") -> None:
-        """Start it (again), with failpoints (``sidecar.failpoints``) armed for this life only."""
+        """Starts or restarts the process, with failpoints (``sidecar.failpoints``) for this start only."""
         assert not self.alive, f"{self.name} runs already"
-        # What the developer's shell says about sidecars must not change what a test sees.
+        # Sidecar settings in the developer's shell must not affect a test.
         env = {name: value for name, value in os.environ.items() if not name.startswith("DHP_")}
         if failpoints:
             env |= {"DHP_FAILPOINTS": failpoints, "DHP_FAILPOINTS_OK": "1"}
@@ -158,13 +157,13 @@ class Process:
             )
 
     def signal(self, number: int) -> None:
-        """Send it a signal (SIGSTOP, SIGCONT, SIGTERM …), unless it has ended."""
+        """Sends a signal (SIGSTOP, SIGCONT, SIGTERM …), unless the process has ended."""
         if self.alive:
-            with suppress(ProcessLookupError):  # it has ended just now: whoever waits for it hears so next
+            with suppress(ProcessLookupError):  # it has just exited; the next poll will show that
                 os.kill(self.pid, number)
 
     def kill(self) -> float:
-        """SIGKILL, and wait for the end. Returns the monotonic time of the signal."""
+        """Sends SIGKILL and waits for the exit. Returns the monotonic time of the signal."""
         self.ended_at = time.monotonic()
         self.signal(signal.SIGKILL)
         if self._process is not None:
@@ -172,30 +171,30 @@ class Process:
         return self.ended_at
 
     async def exited(self, deadline_s: float = DEADLINE_S) -> int:
-        """Wait for its end by itself, and return its exit status."""
+        """Waits for the process to exit by itself, and returns its exit status."""
         await wait_for(lambda: not self.alive, deadline_s, f"{self.name} ends")
         assert self._process is not None
         return self._process.returncode
 
     def lines(self) -> list[str]:
-        """What it has logged in all its lives; a line that is being written is none yet."""
+        """Returns the complete lines of the log, across all restarts."""
         whole, _, _ = self.log.read_text("utf-8", "replace").rpartition("\n")
         return whole.splitlines()
 
 
 class AgentProcess(Process):
-    """An agent.
+    """An agent process.
 
     Args:
         name: see ``Process``.
-        port: where it listens.
-        command: that starts it there.
-        directory: for its log.
-        rpc_path: of its JSON-RPC endpoint; "" has a sidecar's card say it.
+        port: the port on which the agent listens.
+        command: the command that starts the agent on that port.
+        directory: the directory of the log file.
+        rpc_path: the path of the JSON-RPC endpoint; with "", it is read from the sidecar's card.
         env: see ``Process``.
 
     Attributes:
-        url: what a sidecar is told.
+        url: the URL to give to a sidecar.
     """
 
     def __init__(
@@ -208,19 +207,19 @@ class AgentProcess(Process):
 
 
 class SidecarProcess(Process):
-    """A sidecar or a gateway.
+    """A sidecar or gateway process.
 
     Args:
-        name: of its log.
-        options: by name; ``__`` where the name has a dot.
-        directory: for its log.
-        rpc_path: of the JSON-RPC endpoint; "" until it is ready and its card was read.
+        name: see ``Process``.
+        options: sidecar options by name, with ``__`` in place of a dot.
+        directory: the directory of the log file.
+        rpc_path: the path of the JSON-RPC endpoint; with "", it is read from the card once the process is ready.
         failpoints: see ``Process``.
         env: see ``Process``.
 
     Attributes:
-        url: what clients are told.
-        control: where ``/readyz`` and ``/metrics`` are.
+        url: the URL for clients.
+        control: the base URL of ``/readyz`` and ``/metrics``.
     """
 
     def __init__(

@@ -1,6 +1,6 @@
-"""What one client saw of one task: each frame as it came and when, put together as the specification says.
+"""Recordings of a client's event stream: each frame with its arrival time, assembled as the specification says.
 
-A repetition, a gap or a chunk for an artifact that nobody created would show here: nothing is repaired.
+Nothing is repaired, so duplicates, gaps and chunks for an unknown artifact remain visible.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Json = dict[str, Any]
 
 
 class Frame(NamedTuple):
-    """One event: when it came (monotonic), its SSE id (raw recordings only), the StreamResponse."""
+    """One event: its monotonic arrival time, its SSE id (raw recordings only) and the StreamResponse."""
 
     at: float
     id: int | None
@@ -32,17 +32,17 @@ class Frame(NamedTuple):
 
 
 class Recording:
-    """Follows a stream in the background until it ends.
+    """Records a stream in the background until it ends.
 
     Attributes:
-        frames: everything that came.
-        task_id: "" until the first frame that names it.
-        state: the last one seen.
-        statuses: every status as (state, text of its message), those in the first Task included.
-        texts: artifact id to its text.
-        replaced: frames that replaced an artifact which was there.
-        error: how the stream ended, None where it ended well.
-        rpc_error: a JSON-RPC error object in place of an event (raw recordings).
+        frames: all frames received.
+        task_id: the task's id; "" until a frame names it.
+        state: the latest task state.
+        statuses: every status as (state, message text), including those in the initial Task.
+        texts: each artifact's text, by artifact id.
+        replaced: the number of frames that replaced an existing artifact.
+        error: the exception that ended the stream, or None.
+        rpc_error: a JSON-RPC error object received in place of an event (raw recordings only).
     """
 
     def __init__(self, source: AsyncIterator[tuple[int | None, Json]]) -> None:
@@ -66,7 +66,7 @@ class Recording:
 
     @property
     def said(self) -> list[str]:
-        """The texts of the statuses that had one."""
+        """The non-empty status texts."""
         return [text for _, text in self.statuses if text]
 
     @property
@@ -76,47 +76,47 @@ class Recording:
 
     @property
     def done(self) -> bool:
-        """The stream has ended."""
+        """Whether the stream has ended."""
         return self._following.done()
 
     @property
     def completed(self) -> bool:
-        """It ended well, and so did the task."""
+        """Whether the stream ended without an error and the task completed."""
         return self.done and self.error is None and self.state == "TASK_STATE_COMPLETED"
 
     def silence(self) -> float:
-        """Seconds between the two neighbouring frames that lie farthest apart."""
+        """Returns the longest gap between consecutive frames, in seconds."""
         times = [frame.at for frame in self.frames]
         return max((b - a for a, b in itertools.pairwise(times)), default=0.0)
 
     async def at_least(self, count: int, deadline_s: float = 2 * DEADLINE_S) -> None:
-        """Wait until so many statuses with a text have come."""
+        """Waits until ``count`` statuses with a text have arrived."""
         async with asyncio.timeout(deadline_s):
             while len(self.said) < count:
                 assert not self.done, self
                 await asyncio.sleep(0.01)
 
     async def reaches(self, state: str, deadline_s: float = 2 * DEADLINE_S) -> None:
-        """Wait until the task is in a state."""
+        """Waits until the task is in the given state."""
         async with asyncio.timeout(deadline_s):
             while self.state != state:
                 assert not self.done, self
                 await asyncio.sleep(0.01)
 
     async def answered(self, deadline_s: float = DEADLINE_S) -> None:
-        """Wait for the end, good or not."""
+        """Waits for the stream to end, with or without an error."""
         async with asyncio.timeout(deadline_s):
             await asyncio.wait([self._following])
 
     async def ended(self, deadline_s: float = 2 * DEADLINE_S) -> None:
-        """Wait for the end of the stream, which must have been a good one."""
+        """Waits for the stream to end, and asserts that there was no error."""
         async with asyncio.timeout(deadline_s):
             await asyncio.wait([self._following])
         assert self.error is None, repr(self.error)
         assert self.rpc_error is None, self.rpc_error
 
     async def close(self) -> None:
-        """Hang up."""
+        """Disconnects from the stream."""
         self._following.cancel()
         with suppress(asyncio.CancelledError):
             await self._following
@@ -150,7 +150,7 @@ class Recording:
             self.task_id = update["taskId"]
             artifact = update["artifact"]
             known = artifact["artifactId"] in self.texts
-            # A stream that goes on where another one ended takes the artifacts of that one for granted.
+            # A resumed stream has no initial Task and may append to artifacts from the earlier stream.
             whole = "task" in self.frames[0].event
             assert known or not update.get("append") or not whole, f"a chunk for no artifact: {event}"
             self.replaced += known and not update.get("append")
@@ -167,12 +167,12 @@ def _text(content: Json) -> str:
 
 
 def from_sdk(url: str, params: Json, binding: str = "JSONRPC") -> Recording:
-    """Record a send (params with a message) or a subscription (params with an id) of a stock client."""
+    """Records a send (``params`` has a message) or a subscription (it has an id) made with the SDK client."""
 
     async def source() -> AsyncIterator[tuple[int | None, Json]]:
         config = ClientConfig(supported_protocol_bindings=[binding])
         if binding == "GRPC":
-            import grpc.aio  # noqa: PLC0415 - only who records over it needs it
+            import grpc.aio  # noqa: PLC0415 - needed only for the gRPC binding
 
             config.grpc_channel_factory = grpc.aio.insecure_channel
         client = await create_client(url, config)
@@ -190,7 +190,7 @@ def from_sdk(url: str, params: Json, binding: str = "JSONRPC") -> Recording:
 
 
 def from_raw(url: str, method: str, params: Json, headers: dict[str, str]) -> Recording:
-    """Record the SSE frames of one JSON-RPC request, read timeout off."""
+    """Records the SSE frames of one JSON-RPC request, without a read timeout."""
 
     async def source() -> AsyncIterator[tuple[int | None, Json]]:
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}

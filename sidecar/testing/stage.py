@@ -1,6 +1,6 @@
-"""A stage: all processes of one test on one store, what clients do there, and what the store holds at the end.
+"""``Stage``: the processes of one test on a shared store, with client calls and store queries.
 
-A test says what stands on it and what happens::
+Example::
 
     async with dhp_stage as stage:
         agents = [stage.start_agent(COMMAND) for _ in range(2)]
@@ -13,8 +13,8 @@ A test says what stands on it and what happens::
         assert seen.completed
         await stage.verify()
 
-Everything shares one store and one directory of logs. Nothing survives the stage, and only what was started here
-is ever signalled. This file must not know what a test wants to see.
+All processes share one store and one log directory. The stage kills them when it closes, and never signals a
+process that it did not start.
 """
 
 from __future__ import annotations
@@ -43,25 +43,25 @@ V1 = {"A2A-Version": "1.0"}
 LOG_LINES_SHOWN = 40
 
 Served = SidecarProcess | AgentProcess
-"""Where clients can be: at a sidecar, or at an agent as if there were none."""
+"""A process that clients can connect to: a sidecar, or an agent directly."""
 
 
 def message(text: str, **fields: Any) -> Json:
-    """The params of a send. ``fields`` go into the message (``taskId``, ``messageId`` …)."""
+    """Returns the params of a send. ``fields`` are added to the message (``taskId``, ``messageId`` …)."""
     base = {"messageId": str(uuid.uuid4()), "role": "ROLE_USER", "parts": [{"text": text}]}
     return {"message": base | fields}
 
 
 class Stage:
-    """All processes of one test, and its clients; to be entered (``async with``) in the loop that uses them.
+    """The processes and clients of one test. Enter it with ``async with`` in the event loop that uses them.
 
     Args:
-        directory: empty; holds the store and the logs.
+        directory: an empty directory for the store and the logs.
 
     Attributes:
-        store: the file that all sidecars share.
-        processes: everything that was started, in that order.
-        web: an HTTP client for whatever else there is to ask.
+        store: the database file that all sidecars share.
+        processes: all started processes, in start order.
+        web: an HTTP client for any other requests.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -84,14 +84,13 @@ class Stage:
     def start_agent(
         self, command: Sequence[str], name: str = "", rpc_path: str = "", env: Mapping[str, str] | None = None
     ) -> AgentProcess:
-        """Start an agent.
+        """Starts an agent, which is ready once it serves its card.
 
         Args:
-            command: any that starts one; ``{port}`` in it is replaced by a free port, and by the same one in every
-                life. It is ready once its card can be read there.
-            name: of its log.
-            rpc_path: of its JSON-RPC endpoint, where its card should not be asked.
-            env: variables for it, ``{port}`` in their values replaced, too.
+            command: the command line. ``{port}`` is replaced by a free port, which stays the same across restarts.
+            name: the name of the log file.
+            rpc_path: the path of the JSON-RPC endpoint, if it should not be read from the card.
+            env: environment variables; ``{port}`` is replaced in their values too.
         """
         name, port = name or f"agent{len(self.processes)}", free_port()
         filled = [each.replace("{port}", str(port)) for each in command]
@@ -102,13 +101,13 @@ class Stage:
     def sidecar(
         self, agent: AgentProcess | str, name: str = "", failpoints: str = "", **options: object
     ) -> SidecarProcess:
-        """Start a sidecar on the shared store.
+        """Starts a sidecar on the shared store.
 
         Args:
-            agent: in front of which, or its URL; "" for a gateway.
-            name: unlike the others', unless the test is about that.
-            failpoints: for its first life (``sidecar.failpoints``).
-            options: names of the options; ``__`` where they have a dot (``lease__ttl_ms=600``).
+            agent: the sidecar's agent or its URL; "" for a gateway.
+            name: the sidecar's name; it should be unique unless the test is about duplicate names.
+            failpoints: failpoints for the first start only (``sidecar.failpoints``).
+            options: sidecar options, with ``__`` in place of a dot (``lease__ttl_ms=600``).
         """
         taken = [process.name for process in self.processes]
         name = name or f"sidecar{len(taken)}"
@@ -124,27 +123,27 @@ class Stage:
         return process
 
     def gateway(self, name: str = "", **options: object) -> SidecarProcess:
-        """Start a sidecar without an agent on the shared store."""
+        """Starts a gateway (a sidecar without an agent) on the shared store."""
         return self.sidecar("", name or f"gateway{len(self.processes)}", "", gateway=True, **options)
 
     async def ready(self, *processes: Process) -> None:
-        """Wait until these, or all that live, answer 200 where they say whether they are ready."""
+        """Waits until the given processes, or all live ones, return 200 from their readiness probes."""
         await asyncio.gather(
             *(self._ready(each) for each in processes or self.processes if each.alive or processes)
         )
 
     async def restart(self, process: Process) -> None:
-        """Start a process that has ended again, on the same ports, and wait until it is ready."""
+        """Restarts an ended process on the same ports and waits until it is ready."""
         process.start()
         await self.ready(process)
 
     async def reasons(self, sidecar: SidecarProcess) -> list[str]:
-        """Why ``/readyz`` says no; empty when it says yes."""
+        """Returns the reasons why ``/readyz`` fails; empty if the sidecar is ready."""
         reasons: list[str] = (await self.web.get(sidecar.probe)).json().get("reasons", [])
         return reasons
 
     async def metric(self, sidecar: SidecarProcess, name: str) -> float:
-        """A counter, summed over its labels; ``name`` without prefix and ``_total``."""
+        """Returns a counter summed over its labels. ``name`` omits the prefix and ``_total``."""
         page = (await self.web.get(f"{sidecar.control}/metrics")).text
         samples = (line.rpartition(" ") for line in page.splitlines())
         return sum(
@@ -152,24 +151,24 @@ class Stage:
         )
 
     async def client(self, sidecar: Served) -> Client:
-        """A stock SDK client, closed with the stage."""
+        """Returns a stock SDK client, which is closed with the stage."""
         self._clients.append(client := await create_client(sidecar.url))
         return client
 
     def send(self, sidecar: Served, text: str, *, binding: str = "JSONRPC", **fields: Any) -> Recording:
-        """Send a message with a stock client of its own, and record its stream in the background."""
+        """Sends a message with a new SDK client and records the stream in the background."""
         return self._record(from_sdk(sidecar.url, message(text, **fields), binding))
 
     def subscribe(self, sidecar: Served, task_id: str, *, binding: str = "JSONRPC") -> Recording:
-        """The same for a subscription."""
+        """Subscribes to a task with a new SDK client and records the stream in the background."""
         return self._record(from_sdk(sidecar.url, {"id": task_id}, binding))
 
     def stream(self, sidecar: Served, method: str, params: Json, **headers: str) -> Recording:
-        """The same as raw SSE frames, with their ids."""
+        """Makes a streaming JSON-RPC call and records the raw SSE frames, with their ids, in the background."""
         return self._record(from_raw(sidecar.url + sidecar.rpc_path, method, params, V1 | headers))
 
     async def rpc(self, sidecar: Served, method: str, params: Json, timeout_s: float = 30) -> Json:
-        """One JSON-RPC call. Returns the answer's ``result``, or ``{"error": …}``."""
+        """Makes one JSON-RPC call and returns its ``result``, or ``{"error": …}``."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
         answer = (
             await self.web.post(sidecar.url + sidecar.rpc_path, json=body, headers=V1, timeout=timeout_s)
@@ -179,28 +178,28 @@ class Stage:
         return result
 
     async def task(self, sidecar: Served, task_id: str) -> Json:
-        """GetTask."""
+        """Calls GetTask."""
         return await self.rpc(sidecar, "GetTask", {"id": task_id})
 
     async def journal(self, task_id: str) -> list[Entry]:
-        """All committed entries of a task, read from the file."""
+        """Returns a task's committed entries, read from the database file."""
         return await asyncio.to_thread(_journal, self.store, task_id)
 
     async def kinds(self, task_id: str) -> list[str]:
-        """The kinds of the entries."""
+        """Returns the kinds of a task's journal entries."""
         return [str(entry.kind) for entry in await self.journal(task_id)]
 
     async def task_ids(self) -> list[str]:
-        """Everything that was dispatched, whether a client has heard of it or not."""
+        """Returns the ids of all dispatched tasks, including those that no client has learned."""
         return await asyncio.to_thread(_task_ids, self.store)
 
     async def verify(self) -> None:
-        """``dhp-sidecar verify`` on everything that is stored; it must find nothing wrong."""
+        """Runs ``dhp-sidecar verify`` on the whole store and asserts that it passes."""
         status, said = await asyncio.to_thread(_verify, self.store)
         assert status == inspect.OK, said
 
     async def close(self) -> None:
-        """Hang up, and end everything that was started here."""
+        """Disconnects all clients and kills all processes."""
         await asyncio.gather(*(recording.close() for recording in self._recordings))
         self.end()
         for client in self._clients:
@@ -208,10 +207,10 @@ class Stage:
         await self.web.aclose()
 
     def end(self) -> None:
-        """Kill everything that was started here; without an event loop, and as often as one likes."""
+        """Kills all processes. Idempotent; needs no event loop."""
         for process in self.processes:
             process.kill()
-        if not self._over:  # captured; shown where a test fails
+        if not self._over:  # pytest captures this and shows it if the test fails
             for recording in self._recordings:
                 sys.stderr.write(f"{recording}\n")
             for process in self.processes:

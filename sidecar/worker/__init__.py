@@ -1,7 +1,7 @@
-"""What workers' authors may use. Two doors to one durable core, and nothing else has to be learnt.
+"""The public API for worker authors: a helper for A2A agents, and a handoff library for any other program.
 
 *A2A agents* that run behind a sidecar: ``durable_run`` gives an executor a run that knows its last checkpoint, and
-``declare_durable`` says so in its card::
+``declare_durable`` declares that in the agent's card::
 
     run = await durable_run(context, event_queue)  # in AgentExecutor.execute
     rows = run.last_checkpoint or []
@@ -16,8 +16,7 @@ a host may share (docs/workers.md)::
     with claim(store, handoff, worker_id="w1") as work:
         work.complete({"counted": 50})
 
-Importing this loads neither a server's libraries, nor a database, nor the A2A SDK: each comes in with the first
-name that needs it.
+Names are imported lazily: importing this package loads no server library, no database and no A2A SDK.
 """
 
 from __future__ import annotations
@@ -121,6 +120,6 @@ _HOMES = {
 def __getattr__(name: str) -> Any:
     for home, names in _HOMES.items():
         if name in names:
-            found = globals()[name] = getattr(importlib.import_module(home), name)  # asked for once
+            found = globals()[name] = getattr(importlib.import_module(home), name)  # cached for later lookups
             return found
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

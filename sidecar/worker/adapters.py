@@ -1,8 +1,8 @@
-"""Effects whose other side can be asked: over HTTP, in a database, in a file.
+"""Effect adapters that can be reconciled after a crash: an HTTP request, a database change and a file write.
 
-Each is called with the effect's key and does it; ``reconcile`` finds out with the same key whether an earlier
-attempt did. Write your own for other services: any callable with a method ``reconcile`` is one. This file must
-not know handoffs. The failure it prevents: everybody's own half-right idea of when it is safe to try again.
+Calling an adapter with the effect's key performs the effect. Its ``reconcile`` method, given the same key, finds
+out whether an earlier attempt performed it. Any callable with a ``reconcile`` method is an adapter, so you can
+write your own for other services.
 """
 
 from __future__ import annotations
@@ -29,29 +29,29 @@ _HEADER: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+:[\t\x20-\x7e\xa0-\xff]*", re.A
 
 
 class Adapter(Protocol):
-    """An effect that can be asked for."""
+    """An effect that can find out whether an earlier attempt performed it."""
 
     def __call__(self, key: str) -> Any:
-        """Do it, and return a JSON value that says what was done."""
+        """Performs the effect and returns a JSON value that describes the result."""
         ...
 
     def reconcile(self, key: str) -> Any:
-        """What an earlier call returned; ``NOT_DONE`` where it did not happen, or may be repeated."""
+        """Returns an earlier call's result, or ``NOT_DONE`` if the effect did not happen or is safe to repeat."""
         ...
 
 
 class HttpEffect:
-    """A request with an ``Idempotency-Key``, to a service that enforces it: the same key is served once.
+    """An HTTP request with an ``Idempotency-Key`` header, for a service that executes each key only once.
 
-    A service that ignores the key must not be called so: give ``effect`` a function of your own instead. A key
-    that no header can carry is sent as its SHA-256, in hex.
+    Do not use it with a service that ignores the key: pass your own function to ``effect`` instead. A key that is
+    not a valid header value is sent as its SHA-256, in hex.
 
     Args:
-        url: ``http`` or ``https``.
-        body: JSON value.
-        method: of the request.
-        headers: to be sent as well.
-        timeout_s: for the answer.
+        url: an ``http`` or ``https`` URL.
+        body: the request body, a JSON value.
+        method: the HTTP method.
+        headers: additional request headers.
+        timeout_s: how long to wait for the response.
     """
 
     def __init__(
@@ -63,7 +63,11 @@ class HttpEffect:
         self._timeout_s = given.seconds("timeout_s", timeout_s)
 
     def __call__(self, key: str) -> Any:
-        """Send it; ``{"status", "body"}``. An answer from 300 on is raised as ``urllib.error.HTTPError``."""
+        """Sends the request and returns ``{"status", "body"}``.
+
+        Raises:
+            urllib.error.HTTPError: the response status is 300 or higher.
+        """
         sent = key if _HEADER.fullmatch(f"key:{key}") else sha256(key.encode()).hexdigest()
         headers = {**self._headers, "Idempotency-Key": sent}
         request = Request(self._url, self._body, headers, method=self._method)  # noqa: S310 - the scheme is checked
@@ -76,20 +80,20 @@ class HttpEffect:
             return {"status": answer.status, "body": body}
 
     def reconcile(self, key: str) -> Any:  # noqa: ARG002
-        """It may be sent again: the service knows the key."""
+        """Returns ``NOT_DONE``: resending is safe, because the service deduplicates by key."""
         return NOT_DONE
 
 
 class _NoRedirect(HTTPRedirectHandler):
-    """Whoever answers elsewhere would get the credentials, and a login page would be taken for the receipt."""
+    """Refuses redirects: they would leak credentials, and a login page could be recorded as the receipt."""
 
     def redirect_request(self, *_: object, **__: object) -> None:
         return None
 
 
 def _address(url: object) -> str:
-    """What ``urllib`` would refuse, only when it is called, is refused at once."""
-    with suppress(ValueError):  # a port or an address that is none
+    """Validates a URL up front; ``urllib`` would reject a bad one only when the request is sent."""
+    with suppress(ValueError):  # invalid port or address
         if isinstance(url, str) and url.isascii() and url.isprintable() and " " not in url:
             parts = urlsplit(url)
             if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
@@ -112,13 +116,13 @@ def _headers(headers: object) -> dict[str, str]:
 
 
 class SqlEffect:
-    """Changes in your own database, with their receipt in the same transaction: both are there, or neither.
+    """A change to your own database, committed in one transaction with its receipt.
 
     Args:
-        connection: of the Python database API, not in autocommit mode, with nothing begun on it.
-        change: gets a cursor, makes the changes, returns a JSON value. It must not commit.
-        table: for the receipts; made if it is not there.
-        placeholder: of the driver: ``?`` (sqlite3) or ``%s`` (psycopg and most others).
+        connection: a DB-API connection, not in autocommit mode and with no open transaction.
+        change: takes a cursor, makes the changes and returns a JSON value. It must not commit.
+        table: the receipts table; created if it is missing.
+        placeholder: the driver's parameter marker: ``?`` (sqlite3) or ``%s`` (psycopg and most others).
     """
 
     def __init__(
@@ -128,7 +132,7 @@ class SqlEffect:
             raise BadInput(f"connection: {given.shown(connection)} is none of the Python database API")
         given.function("change", change)
         self._sqlite = hasattr(connection, "total_changes")
-        # To psycopg no isolation level is the server's own.
+        # Only in sqlite3 does isolation_level None mean autocommit; in psycopg it means the server's default.
         if getattr(connection, "autocommit", None) is True or (
             self._sqlite and connection.isolation_level is None
         ):
@@ -142,10 +146,10 @@ class SqlEffect:
         self._keep = f"INSERT INTO {table} (id, result) VALUES ({placeholder}, {placeholder})"  # noqa: S608
 
     def check(self) -> None:
-        """Refuse a connection that this thread cannot use.
+        """Checks that the current thread can use the connection.
 
         Raises:
-            BadInput: it is closed, or another thread's.
+            BadInput: the connection is closed or belongs to another thread.
         """
         try:
             self._connection.cursor().close()
@@ -153,12 +157,12 @@ class SqlEffect:
             raise BadInput(f"connection: {error}", "for aio, open sqlite3 with check_same_thread=False") from None
 
     def __call__(self, key: str) -> Any:
-        """Make the changes; where somebody was faster with this key, theirs stand and none are made."""
+        """Applies the change. If this key already has a receipt, rolls back and returns the recorded result."""
         try:
             cursor = self._connection.cursor()
             cursor.execute(self._create)
             if self._sqlite and not self._connection.in_transaction:
-                cursor.execute("BEGIN IMMEDIATE")  # it begins by itself before some statements only
+                cursor.execute("BEGIN IMMEDIATE")  # sqlite3 opens a transaction only before some statements
             result = self._change(cursor)
             cursor.execute(self._keep, (key, given.json("result", result).decode()))
             self._connection.commit()
@@ -171,7 +175,7 @@ class SqlEffect:
         return result
 
     def reconcile(self, key: str) -> Any:
-        """What stands in the table of receipts."""
+        """Returns the result in the receipts table, or ``NOT_DONE`` if the key has no row."""
         cursor = self._connection.cursor()
         try:
             cursor.execute(self._create)
@@ -185,7 +189,7 @@ class SqlEffect:
 def _file(path: object) -> Path:
     if not isinstance(path, str | Path) or not Path(path).name or "\0" in str(path):
         raise BadInput(f"path: {given.shown(path)} names no file")
-    given.json("path", str(path))  # it stands in the receipt
+    given.json("path", str(path))  # the path is stored in the receipt
     return Path(path)
 
 
@@ -201,11 +205,11 @@ def _bytes(content: object) -> bytes:
 
 
 class FileEffect:
-    """A file with this content: it appears whole or not at all, and writing it again changes nothing.
+    """An atomic, idempotent write of a whole file.
 
     Args:
-        path: where; an existing file is replaced and keeps its permissions, a new one is its owner's alone.
-        content: of it.
+        path: the file. An existing file is replaced and keeps its permissions; a new one is private to its owner.
+        content: the bytes or text to write.
     """
 
     def __init__(self, path: str | Path, content: bytes | str) -> None:
@@ -213,7 +217,7 @@ class FileEffect:
         self._receipt = {"path": str(path), "sha256": sha256(self._content).hexdigest()}
 
     def __call__(self, key: str) -> Any:  # noqa: ARG002
-        """Write it; ``{"path", "sha256"}``."""
+        """Writes the file and returns ``{"path", "sha256"}``."""
         descriptor, name = tempfile.mkstemp(prefix=f".{self._path.name}.", dir=self._path.parent)
         try:
             with os.fdopen(descriptor, "wb") as file:
@@ -234,6 +238,6 @@ class FileEffect:
         return self._receipt
 
     def reconcile(self, key: str) -> Any:  # noqa: ARG002
-        """Whether the file has this content."""
+        """Returns the receipt if the file already has this content, otherwise ``NOT_DONE``."""
         there = self._path.is_file() and self._path.read_bytes() == self._content
         return self._receipt if there else NOT_DONE

@@ -1,7 +1,7 @@
-"""The same for programs with an event loop: each call waits in a thread, so that the loop goes on.
+"""The asyncio version of the worker API. Each call runs its blocking counterpart in a thread.
 
-There is no second implementation: what a name here does, and what it raises, its namesake without ``aio`` says.
-Calls that wait at the same time share a disk write. Example::
+Behaviour and exceptions are those of the same name in ``sidecar.worker``. Concurrent calls share a disk write.
+Example::
 
     from sidecar.worker import Store, aio
 
@@ -91,10 +91,10 @@ async def _called(call: Call, key: str) -> Any:
 
 
 class AsyncTaskContext:
-    """A ``TaskContext`` for the event loop. What it knows without asking the store needs no ``await``.
+    """An asyncio wrapper around ``TaskContext``. Members that do not touch the store need no ``await``.
 
     Attributes:
-        blocking: the context itself.
+        blocking: the wrapped context.
     """
 
     def __init__(self, blocking: TaskContext) -> None:
@@ -208,7 +208,7 @@ class AsyncTaskContext:
 
 
 class Claiming:
-    """A claim that is still to be made."""
+    """A pending claim, which is made when this object is awaited or entered with ``async with``."""
 
     def __init__(self, claim: Any, *given: Any, **named: Any) -> None:
         self._claim, self._given, self._named = claim, given, named

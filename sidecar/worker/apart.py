@@ -1,7 +1,7 @@
-"""Blocking calls that may take long, for an event loop: each in a thread of its own, and told when to give up.
+"""Cancellable blocking calls for an event loop, each in a dedicated thread.
 
-This file must not know what is called. The failures it prevents: standbys that fill the loop's few threads while
-a checkpoint waits for one, and a cancelled standby that goes on to claim.
+Long waits stay out of the loop's small thread pool, where standbys would starve checkpoints. Cancellation reaches
+the thread, so a cancelled standby does not go on to claim.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ _CANCELLED: Final[ContextVar[threading.Event | None]] = ContextVar("cancelled", 
 
 
 def pause(seconds: float) -> None:
-    """Sleep between two looks.
+    """Sleeps between two polls.
 
     Raises:
-        CancelledError: the call runs ``apart``, and nobody waits for it any more.
+        CancelledError: the current call runs under ``apart`` and its caller was cancelled.
     """
     cancelled = _CANCELLED.get()
     if cancelled is None:
@@ -33,11 +33,11 @@ def pause(seconds: float) -> None:
 
 
 async def apart(call: Callable[[], T], undo: Callable[[T], None] | None = None) -> T:
-    """What a call returns or raises.
+    """Runs a blocking call in a new thread and returns its result or raises its exception.
 
     Args:
-        call: blocks.
-        undo: gets what it returned although the caller was cancelled; may block too.
+        call: the blocking function.
+        undo: called with the result if the call succeeds although the caller was cancelled. It may block.
     """
     outcome, cancelled = Future[T](), threading.Event()
     outcome.set_running_or_notify_cancel()

@@ -1,9 +1,7 @@
-"""A person's word before something that cannot be undone.
+"""Human approval of a worker's irreversible actions.
 
-A request for it is a review: the handoff waits, visibly, and nothing runs until somebody has answered. An answer
-stands in the journal, so a worker that dies while it waits, or afterwards, does not have to be answered twice.
-Silence is a no. This file must not know what is asked for. The failure it prevents: a worker that approves what
-it wants to do itself.
+A request puts the handoff in review, and nothing runs until it is answered. The answer is journaled, so it
+survives the worker's death. A request that times out is denied. A worker cannot approve its own request.
 """
 
 from __future__ import annotations
@@ -31,9 +29,9 @@ LOOK_S: Final = 0.05
 
 
 def needed(work: Work, action_class: str | None) -> bool:
-    """Whether a person has to allow actions of a class: those that the dispatcher has listed.
+    """Returns whether an action class needs approval, which is the case if the dispatcher listed it.
 
-    Where nobody has said anything, of the classes or of the action's, the answer is yes.
+    Approval is also needed if the dispatcher gave no list or the action has no class.
     """
     listed = work.intent["contract"].get("approvals")
     if action_class is not None:
@@ -42,11 +40,11 @@ def needed(work: Work, action_class: str | None) -> bool:
 
 
 class Request:
-    """What a worker asks for.
+    """A worker's approval request.
 
     Args:
-        action: what it wants to do, in a few words.
-        details: JSON value: with other details it is another request.
+        action: a short description of the action.
+        details: a JSON value. Different details make a different request.
     """
 
     def __init__(self, action: str, details: Any) -> None:
@@ -59,13 +57,10 @@ class Request:
         self._details = details
 
     def answered(self, work: Work) -> bool:
-        """Whether somebody has approved it.
-
-        Returns:
-            False where nobody has answered yet.
+        """Returns True if the request was approved, and False if it has no answer yet.
 
         Raises:
-            ApprovalDenied: somebody has said no, or nobody has said anything in time.
+            ApprovalDenied: the request was denied or timed out.
         """
         word = next((mark for mark in reversed(work.marks) if mark.get("key") == self._key and "by" in mark), None)
         if word is None:
@@ -77,7 +72,7 @@ class Request:
         return True
 
     def put(self, hold: Hold, wait_s: float) -> None:
-        """Set the handoff aside until somebody has answered, or for so long."""
+        """Puts the handoff in review until the request is answered or ``wait_s`` has passed."""
         asked = [{"step": f"{REASON} {self._key[:REQUEST_DIGITS]}: {self.action}", "key": self._key}]
         detail = f"{hold.work.handoff.owner} asks: {self.action}"
         body = {"reason": REASON, "detail": detail, "attempt": hold.work.handoff.attempts, "effects": asked}
@@ -87,7 +82,7 @@ class Request:
 
 
 def wait(store: Store, handoff: str, until: float) -> None:
-    """Wait for an answer; when there is none in time the answer is no."""
+    """Waits for the answer to this process's request, and records a denial if none arrives by ``until``."""
     task = task_of_work(handoff)
     while True:
         work = store.take(task)
@@ -101,42 +96,48 @@ def wait(store: Store, handoff: str, until: float) -> None:
 
 
 def expire(store: Store, work: Work) -> None:
-    """Say no to a request whose time is over; the fold, which is the caller's alone, has the answer then."""
+    """Denies the pending request if it has expired, and updates ``work``, which must not be shared."""
     question = question_of(work.handoff)
     if question is not None and question.expired(now_ms()):
         _written(store, work, NOBODY, approved=False)
 
 
 def awaited(store: Store, work: Work) -> bool:
-    """Whether an answer is left to the worker that asked: it lives, and has the time of a lease to come for it."""
+    """Returns whether an answered handoff is reserved for the worker that asked.
+
+    The reservation lasts for one lease TTL after the answer, provided that the worker is alive.
+    """
     if not work.asker or work.handoff.review is not None:
         return False
     return abs(now_ms() - work.resolved_ms) < store.voter.ttl_ms and not store.voter.gone(work.asker)
 
 
 def approve(store: Store, handoff: str, approver: str, request: str) -> None:
-    """Allow what a handoff's worker has asked for.
+    """Approves a handoff's pending request.
 
     Args:
-        store: where the handoff is.
-        handoff: its id; ``status`` says what it asks.
-        approver: who allows it; not the worker that asks. Names are believed: keep workers away from this call.
-        request: which one is meant, as ``status`` named it when it was read.
+        store: the store that holds the handoff.
+        handoff: the handoff's id; ``status`` shows its pending request.
+        approver: the approver's name, which must differ from the requesting worker's. Names are not authenticated,
+            so do not expose this call to workers.
+        request: the request's id, as returned by ``status``.
 
     Raises:
-        BadInput: the worker itself would approve. NotNow: it asks for nothing or for something else, or the
-        request has expired. Held: somebody else is answering. UnknownHandoff, StoreError: see them.
+        BadInput: the approver is the requesting worker.
+        NotNow: no request is pending, a different one is pending, or it has expired.
+        Held: another answer is being written.
+        UnknownHandoff, StoreError: see their classes.
     """
     answer(store, handoff, given.name("approver", approver), request, approved=True)
 
 
 def deny(store: Store, handoff: str, approver: str, request: str) -> None:
-    """Refuse what a handoff's worker has asked for; arguments and errors as ``approve``."""
+    """Denies a handoff's pending request. Arguments and errors are those of ``approve``."""
     answer(store, handoff, given.name("approver", approver), request, approved=False)
 
 
 def answer(store: Store, handoff: str, by: str, request: str, *, approved: bool) -> None:
-    """Write an answer; see ``approve``."""
+    """Validates and journals an approval or a denial; see ``approve``."""
     check_store(store)
     task = task_of_work(given.identity(handoff))
     given.name("request", request)
@@ -158,7 +159,7 @@ def answer(store: Store, handoff: str, by: str, request: str, *, approved: bool)
 
 
 def _written(store: Store, work: Work, by: str, *, approved: bool) -> bool:
-    """Answer the request at the end of this fold, and read on; False where somebody was faster."""
+    """Journals the answer to the pending request and updates ``work``. Returns False if another writer won."""
     folded = work.handoff
     task, review = folded.task_id, folded.review or {}
     found = [{**each, "phase": DONE if approved else REVOKED, "result": by} for each in review["effects"]]

@@ -1,7 +1,7 @@
-"""How an agent's card says that the agent keeps checkpoints.
+"""Declaration of the durability extension in an agent's card.
 
-A sidecar sends resume data only to agents that declare the extension, so an agent that forgets to declare it would
-silently be run from the start: this is the one line that prevents it.
+A sidecar sends resume data only to agents that declare the extension. Any other agent is silently run from the
+start after a takeover.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from bridge.a2a.extension import URI
 
 
 def declare_durable(card: AgentCard) -> AgentCard:
-    """Add the durability extension to a card, once.
+    """Adds the durability extension to a card, unless it is already there.
 
     Args:
-        card: changed in place.
+        card: the agent's card, modified in place.
 
     Returns:
-        The same card, so that the call can stand around its construction.
+        The same card, so that this call can wrap the card's constructor.
     """
     if all(extension.uri != URI for extension in card.capabilities.extensions):
         card.capabilities.extensions.append(

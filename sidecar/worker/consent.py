@@ -1,8 +1,7 @@
-"""A person's word for an A2A agent: asked as input-required, answered by a message, judged as for workers.
+"""Human approval for A2A agents: requested with input-required, answered with a message.
 
-Request and answer are receipts of the task, so whichever process gets the next message knows who asked and until
-when. This file must not know how an agent finds out who is calling. The failures it prevents: a client that allows
-what it has ordered itself, and a takeover that gives a request more time.
+The rules are those for workers' approvals; in particular, a client cannot approve its own request. Request and
+answer are stored as receipts of the task, so the requester and the expiry survive a takeover unchanged.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ _ANSWER: Final = re.compile(r"\s*(approve|deny)\s+(\w+)\s*")
 
 
 class Approvals:
-    """What one turn of an agent may do only with somebody else's word.
+    """The approval gate for one turn of an agent.
 
     Args:
-        run: of this turn.
-        context: as the executor got it.
-        caller: who has sent its message, as the agent has verified it; "" where nobody knows. The caller of the
-            turn in which a task first asks is its requester, and can answer none of its requests.
-        classes: of actions that need a word; all, if left out.
+        run: this turn's run.
+        context: the executor's request context.
+        caller: the message's sender as authenticated by the agent, or "" if unknown. The caller of the turn that
+            makes a task's first request is the task's requester, and cannot answer any of its requests.
+        classes: the action classes that need approval; by default all.
     """
 
     def __init__(
@@ -56,20 +55,22 @@ class Approvals:
         action_class: str | None = None,
         wait_s: float = 300.0,
     ) -> bool:
-        """Whether something may be done now; what was allowed once is not asked again.
+        """Returns whether an action may proceed now, and requests approval if needed. An approval is remembered.
 
         Args:
-            action: what is to be done, in a few words.
-            details: JSON value; with other details it is another request.
-            checkpoint: from which the next turn comes to this same call: its message is only the answer.
-            action_class: what kind of action it is.
-            wait_s: for an answer, from when it was first asked. Silence is a no.
+            action: a short description of the action.
+            details: a JSON value. Different details make a different request.
+            checkpoint: state from which the next turn reaches this same call; that turn's message holds only the
+                answer.
+            action_class: the kind of action.
+            wait_s: the timeout, counted from the first request. A request that times out is denied.
 
         Returns:
-            False: the task is input-required now, and the executor has to return.
+            False if the task is now input-required; the executor must then return.
 
         Raises:
-            ApprovalDenied: somebody said no, nobody said yes in time, or it cannot be asked. BadInput: see it.
+            ApprovalDenied: the request was denied, timed out or cannot be made.
+            BadInput: an argument is invalid.
         """
         shown = f"{given.name('action', action)} {given.json('details', details).decode()}".removesuffix(" null")
         expires_ms = now_ms() + int(given.seconds("wait_s", wait_s) * 1000)
@@ -104,7 +105,7 @@ class Approvals:
         return requester
 
     async def _judge(self, request: str) -> str:
-        """Record the answer that this turn brings, or say why it brings none."""
+        """Records this turn's answer and returns "", or returns why its message is not a valid answer."""
         question, now = Question(request, **self._known[_ASKED + request]), now_ms()
         by, approved = NOBODY, False
         if not question.expired(now):

@@ -1,8 +1,7 @@
-"""What a worker has in its hands while it works on a handoff.
+"""``TaskContext``: the API through which a worker operates on a handoff that it owns.
 
-Each call either stands on disk when it returns, or raises and has changed nothing; every one that writes refuses
-once somebody else owns the handoff, it has ended, or a cap is passed. This file turns a worker's words into
-entries; it must not know how they are written (``hold``).
+Each call is durable when it returns, or raises and has changed nothing. Writes are refused once the handoff has
+another owner, has ended or has exceeded a cap. This module turns calls into journal entries; ``hold`` writes them.
 """
 
 from __future__ import annotations
@@ -28,15 +27,14 @@ from sidecar.worker.store import Store
 class TaskContext:
     """A handoff that this worker owns, until it is completed, failed, released or lost.
 
-    Use it in a ``with`` statement: a block that is left before the end gives the handoff up at once, so that
-    another worker goes on from the last checkpoint. While it is owned, heartbeats are sent in the background.
-    Threads may share it.
+    Use it in a ``with`` statement: leaving the block early releases the handoff at once, so that another worker
+    can continue from the last checkpoint. The lease is renewed in the background. Threads may share a context.
 
     Attributes:
-        handoff: the 64-hex id of the handoff.
-        worker_id: as given at the claim.
-        fence: number of this ownership; what an earlier one writes is refused.
-        hold: what is behind it, for the twin of this class.
+        handoff: the handoff's id, 64 hex digits.
+        worker_id: the name given to the claim.
+        fence: the number of this ownership; writes under an earlier one are refused.
+        hold: the underlying ``Hold``, exposed for ``AsyncTaskContext``.
     """
 
     def __init__(self, store: Store, hold: Hold, again: Callable[[], TaskContext]) -> None:
@@ -53,41 +51,42 @@ class TaskContext:
             return
         try:
             self.hold.let_go(Kind.ORPHANED, "worker_failed", given.failure(value))
-        except Exception as error:  # noqa: BLE001  (what the worker failed with is what counts)
+        except Exception as error:  # noqa: BLE001 - the worker's own exception takes precedence
             if isinstance(value, BaseException):
                 value.add_note(f"the handoff could not be given up: {error}")
 
     @property
     def kind(self) -> str:
-        """Of work, as it was dispatched."""
+        """The task kind given to ``dispatch``."""
         return self.hold.work.intent["kind"]
 
     @property
     def inputs(self) -> Any:
-        """As they were dispatched."""
+        """A copy of the inputs given to ``dispatch``."""
         return parse(write(self.hold.work.intent["inputs"]))
 
     @property
     def attempt(self) -> int:
-        """1 for the first run of the handoff; a new run and a refused result count one each."""
+        """The attempt number, from 1. Each new run and each rejected result adds one."""
         return self.hold.work.handoff.attempts
 
     @property
     def last_checkpoint(self) -> Any:
-        """The state that was recorded last, by whichever worker; None before the first."""
-        return self.hold.work.checkpoint  # without its lock: an event loop must not wait for somebody's disk write
+        """The latest checkpoint by any worker, or None if there is none."""
+        return self.hold.work.checkpoint  # no lock: an event loop must not wait for another thread's disk write
 
     def checkpoint(self, state: Any) -> int:
-        """Record what a later worker needs to go on from here.
+        """Records the state that a later worker needs to continue from here.
 
         Args:
-            state: any JSON value but None. It is written in full each time: keep it small.
+            state: any JSON value except None. It is written in full each time, so keep it small.
 
         Returns:
             The journal position of the checkpoint.
 
         Raises:
-            BadInput: it is not JSON, or larger than 16 MiB. Fenced, Ended, BudgetExhausted, StoreError: see them.
+            BadInput: the state is not JSON or is larger than 16 MiB.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         text = b'{"state":' + given.checkpoint(state) + b',"receipts":[]}'
         return self.hold.write(Kind.STEP, NOTHING_TO_PARSE, text)
@@ -101,25 +100,29 @@ class TaskContext:
         reconcile: Callable[[str], Any] | None = None,
         checkpoint: Callable[[Any], Any] | None = None,
     ) -> Any:
-        """Do something that must not happen twice: pay, send, create.
+        """Performs a side effect that must not happen twice, such as a payment.
 
         Args:
-            step: name of the effect, the same in every attempt, and unique in the handoff.
-            call: does it. Gets the key, to hand on to the other side; returns a JSON value, or ``NOT_DONE``.
-            key: how the other side recognises a repeat; made of the handoff and the step if left out.
-            reconcile: asked with the key when an earlier attempt began the effect and left no receipt. Returns its
-                result, or ``NOT_DONE`` where it did not happen or may be repeated. Adapters bring their own.
-            checkpoint: makes a checkpoint from the result; it is recorded with the receipt, both or neither.
+            step: the effect's name, unique in the handoff and the same in every attempt.
+            call: performs the effect. Takes the idempotency key to pass to the external service; returns a JSON
+                value or ``NOT_DONE``.
+            key: the idempotency key; by default derived from the handoff and the step.
+            reconcile: called with the key if an earlier attempt began the effect and left no receipt. Returns the
+                effect's result, or ``NOT_DONE`` if it did not happen or is safe to repeat. Adapters supply their
+                own.
+            checkpoint: builds a checkpoint from the result, which is recorded atomically with the receipt.
 
         Returns:
-            What ``call`` returned, now or in an earlier attempt.
+            The result of ``call``, from this attempt or an earlier one.
 
         Raises:
-            UnknownOutcome: begun earlier, no receipt, and nobody to ask: the handoff waits for an operator.
-            NoReceipt: it was called, and what it returned is no JSON. What ``call`` raises: the next attempt will
-                ask whether it happened. What ``checkpoint`` raises: the receipt stands, and the next attempt makes
-                the checkpoint.
-            BadInput: nothing was called. Fenced, Ended, BudgetExhausted, StoreError: see them.
+            UnknownOutcome: an earlier attempt left no receipt and there is no ``reconcile``. The handoff waits for
+                an operator.
+            NoReceipt: ``call`` ran, but its result is not JSON.
+            BadInput: an argument is invalid; nothing was called.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
+            Exception: any that ``call`` raises, after which the next attempt reconciles the effect; or any that
+                ``checkpoint`` raises, after which the receipt is kept and the next attempt builds the checkpoint.
         """
         check(call, reconcile, checkpoint)
         with Effect(self.hold, step, key) as effect:
@@ -134,44 +137,48 @@ class TaskContext:
             return effect.done(call(effect.key), checkpoint)
 
     def heartbeat(self) -> None:
-        """Find out whether this worker still owns the handoff. Not needed to keep it: that is done for you.
+        """Checks that this worker still owns the handoff. The lease is renewed without this call.
 
         Raises:
-            Fenced, Ended, BudgetExhausted, StoreError: see them.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         with self.hold.lock:
             self.hold.confirm()
 
     def note_step(self, count: int = 1) -> None:
-        """Count steps against ``max_steps``. What a step is, is yours to say.
+        """Counts steps against ``max_steps``. The worker decides what a step is.
 
         Raises:
-            BadInput: no whole number from 0. Fenced, Ended, BudgetExhausted, StoreError: see them.
+            BadInput: ``count`` is not a non-negative integer.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         self._note({"steps": given.amount("steps", count, whole=True)})
 
     def note_spend(self, usd: float) -> None:
-        """Count money against ``max_spend_usd``. What is spent beyond it is recorded, and ends the handoff.
+        """Counts spend against ``max_spend_usd``. Spend beyond the cap is recorded and ends the handoff.
 
         Raises:
-            BadInput: no number from 0. Fenced, Ended, BudgetExhausted, StoreError: see them.
+            BadInput: ``usd`` is not a non-negative number.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         self._note({"usd": given.amount("usd", usd)})
 
     def note_activity(self) -> None:
-        """Say that something is getting on, where the claim was given a ``stall_s``. Writes nothing."""
+        """Resets the claim's ``stall_s`` timer. Writes nothing."""
         self.hold.active()
 
     def complete(self, result: Any) -> None:
-        """End the handoff with its result. The same result again is no error.
+        """Ends the handoff with a result. Repeating the call with the same result is not an error.
 
         Args:
-            result: JSON value that satisfies the contract's schema.
+            result: a JSON value that satisfies the contract's schema.
 
         Raises:
-            ResultRejected: it does not; as long as attempts are left, another result may follow.
-            NotNow: an effect is under way. UnknownOutcome: an earlier attempt has left one open.
-            BadInput: it is not JSON, or larger than 16 MiB. Fenced, Ended, BudgetExhausted, StoreError: see them.
+            ResultRejected: the result violates the schema. Another may be submitted while attempts remain.
+            NotNow: an effect is in progress.
+            UnknownOutcome: an earlier attempt left an effect without a receipt.
+            BadInput: the result is not JSON or is larger than 16 MiB.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         text = given.json("result", result)
         plain, hold = parse(text), self.hold
@@ -189,29 +196,32 @@ class TaskContext:
             hold.end(Kind.COMPLETED, {"result": plain})
 
     def fail(self, reason: str) -> None:
-        """End the handoff without a result: nobody is to try again.
+        """Ends the handoff as failed; no worker will retry it.
 
         Raises:
-            BadInput: no text. Fenced, Ended, BudgetExhausted, StoreError: see them.
+            BadInput: ``reason`` is not valid text.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         self.hold.leave(Kind.FAILED, "worker", given.text("reason", reason))
 
     def release(self, reason: str = "") -> None:
-        """Give the handoff up, so that another worker goes on from the last checkpoint.
+        """Releases the handoff, so that another worker can continue from the last checkpoint.
 
         Raises:
-            BadInput: no text. Fenced, Ended, BudgetExhausted, StoreError: see them.
+            BadInput: ``reason`` is not valid text.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         self.hold.leave(Kind.ORPHANED, "released", given.text("reason", reason, empty=True))
 
     def suspend(self, reason: str = "") -> bytes:
-        """Put the handoff to rest, to go on with ``resume``, at this store or from the export at another.
+        """Suspends the handoff until ``resume`` is called, on this store or, with the export, on another.
 
         Returns:
-            Its journal, as an export.
+            The exported journal.
 
         Raises:
-            BadInput: no text. Fenced, Ended, BudgetExhausted, StoreError: see them.
+            BadInput: ``reason`` is not valid text.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         task = self.hold.work.handoff.task_id
         self.hold.leave(Kind.SUSPENDED, "suspended", given.text("reason", reason, empty=True))
@@ -220,21 +230,24 @@ class TaskContext:
     def require_approval(
         self, action: str, details: Any = None, *, action_class: str | None = None, wait_s: float = 300.0
     ) -> None:
-        """Have a person allow something before it is done; what was allowed once is not asked again.
+        """Blocks until a person approves an action. An approval is remembered across attempts.
 
-        The handoff waits meanwhile, and a worker that is killed then leaves it waiting until ``wait_s`` is over.
+        The handoff is in review meanwhile. If the worker is killed, the request stays open until ``wait_s`` has
+        passed.
 
         Args:
-            action: what is to be done, in a few words.
-            details: JSON value; with other details it is another request.
-            action_class: what kind of action it is, ``destructive``, say. Where the dispatch has listed those that
-                need a person's word (``approvals``), others are allowed at once.
-            wait_s: for an answer. Silence is a no.
+            action: a short description of the action.
+            details: a JSON value. Different details make a different request.
+            action_class: the kind of action, such as ``destructive``. If the dispatch lists the classes that need
+                approval (``approvals``), any other class is allowed at once.
+            wait_s: the timeout. A request that times out is denied.
 
         Raises:
-            ApprovalDenied: it is not allowed. BadInput: no names, or no JSON. NotNow: an effect of the handoff is
-                under way. Held: another worker went on with it after the answer. Fenced, Ended, BudgetExhausted,
-                StoreError: see them.
+            ApprovalDenied: the request was denied or timed out.
+            BadInput: a name is invalid, or ``details`` is not JSON.
+            NotNow: an effect is in progress.
+            Held: another worker claimed the handoff after the answer.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         request, until = Request(action, details), time.monotonic() + given.seconds("wait_s", wait_s)
         with self.hold.lock:
@@ -247,21 +260,22 @@ class TaskContext:
             request.put(self.hold, wait_s)
         wait(self._store, self.handoff, until)
         again = self._again()
-        again.hold.worked_on(self)  # before ``again`` is forgotten
+        again.hold.worked_on(self)  # before ``again`` is garbage-collected
         self.hold, self.fence = again.hold, again.fence
         request.answered(self.hold.work)
 
     def require_capability(self, domain: str, resource: str) -> None:
-        """Refuse what the dispatcher has not allowed. Call it before anything is touched.
+        """Checks that the dispatcher allowed a resource. Call it before using the resource.
 
         Args:
-            domain: ``network``, say.
-            resource: ``api.example.com``, say. Allowed are those that ``capabilities`` of the dispatch lists, and
-                all where it lists ``*``.
+            domain: the kind of resource, such as ``network``.
+            resource: its name, such as ``api.example.com``. It is allowed if the dispatch's ``capabilities`` list
+                it, or ``*``, for the domain.
 
         Raises:
-            CapabilityDenied: it is not listed. BadInput: no names. Fenced, Ended, BudgetExhausted, StoreError: see
-                them.
+            CapabilityDenied: the resource is not listed.
+            BadInput: a name is invalid.
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         given.name("domain", domain)
         given.name("resource", resource)

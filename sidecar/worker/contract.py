@@ -1,8 +1,7 @@
-"""What a result must look like: JSON Schema 2020-12, checked when it is asked for and again when it comes.
+"""Validation of output schemas (JSON Schema 2020-12) at dispatch, and of results at completion.
 
-A schema that cannot be used is refused at dispatch, where somebody can still mend it. Nothing is ever fetched: a
-reference that leads out of the schema is refused, whatever stands there. The failures this prevents: a result that
-nobody can use, and a schema that makes this process call a stranger's host.
+An unusable schema is rejected at dispatch, while the caller can still fix it. Nothing is ever fetched: any
+reference that points outside the schema is rejected, so a schema cannot make this process contact another host.
 """
 
 from __future__ import annotations
@@ -19,10 +18,10 @@ _SAID_MAX = 300
 
 
 def check_schema(schema: Any) -> None:
-    """Refuse what is no schema that results can be checked against here.
+    """Checks that results can be validated against a schema.
 
     Raises:
-        BadInput: and why.
+        BadInput: the schema is unusable; the message says why.
     """
     if not isinstance(schema, dict | bool):
         raise BadInput(f"output_schema: {type(schema).__name__} is no schema", "give a JSON Schema, or None")
@@ -30,18 +29,18 @@ def check_schema(schema: Any) -> None:
         _validator(write(schema))
     except (BadInput, ImportError):
         raise
-    except Exception as error:  # noqa: BLE001  (patterns and addresses are read by libraries with errors of their own)
+    except Exception as error:  # noqa: BLE001 - regex and URI libraries raise their own error types
         raise BadInput(f"output_schema: it cannot be used: {error}"[:_SAID_MAX]) from None
 
 
 def problem(schema: Any, result: Any) -> str:
-    """Why a result breaks a schema, "" where it does not."""
+    """Returns how a result violates a schema, or "" if it is valid."""
     if schema is None:
         return ""
     validator = _validator(write(schema))
     try:
         found = next(validator.iter_errors(result), None)
-    except Exception as error:  # noqa: BLE001  (whatever a library stumbles over, it is no worker's fault)
+    except Exception as error:  # noqa: BLE001 - a validator crash is reported as a rejection
         return f"it cannot be checked: {type(error).__name__}"
     if found is None:
         return ""
@@ -52,7 +51,7 @@ def problem(schema: Any, result: Any) -> str:
 
 @lru_cache(SCHEMAS_KEPT)
 def _validator(text: bytes) -> Any:
-    # Loaded when the first contract is met: a tenth of a second that no agent's helper should pay.
+    # Imported on first use: it takes about 0.1 s, which users of the agent helper should not pay.
     from jsonschema import Draft202012Validator  # noqa: PLC0415
     from referencing.jsonschema import DRAFT202012, EMPTY_REGISTRY  # noqa: PLC0415
 
@@ -86,10 +85,10 @@ def _check_form(where: str, schema: Any) -> None:
 
 
 def _check_references(schema: Any, resolver: Any, as_schema: Callable[[Any], Any]) -> None:
-    """Look up every reference, and those of what it leads to.
+    """Resolves every reference transitively and validates each target as a schema.
 
-    One may lead to any place, as ``#/components/schemas/...``: what stands there is a schema only because of it,
-    and was not checked with the rest.
+    A reference may point anywhere in the document, such as ``#/components/schemas/...``. The metaschema check of
+    the root does not cover such targets.
     """
     seen: set[int] = set()
     ahead = [*_references(as_schema(schema), resolver, seen)]
@@ -101,7 +100,7 @@ def _check_references(schema: Any, resolver: Any, as_schema: Callable[[Any], Any
 
 
 def _references(resource: Any, resolver: Any, seen: set[int]) -> Iterator[tuple[str, Any]]:
-    """The references of a schema and of what stands in it, with what they lead to."""
+    """Yields each reference in a schema and its subschemas, with its resolved target."""
     from referencing.exceptions import Unresolvable  # noqa: PLC0415
 
     contents = resource.contents
@@ -117,7 +116,7 @@ def _references(resource: Any, resolver: Any, seen: set[int]) -> Iterator[tuple[
                 LookupError,
                 TypeError,
                 ValueError,
-            ):  # or a pointer into a number
+            ):  # the built-in errors come from a pointer into a scalar
                 told = f"output_schema: the reference {reference!r} leads nowhere in it"[:_SAID_MAX]
                 raise BadInput(told, "nothing is fetched: put it under $defs") from None
             yield reference, found

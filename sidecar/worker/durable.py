@@ -1,9 +1,9 @@
-"""One run of an A2A executor that can be continued elsewhere: the SDK's ``TaskUpdater`` that knows its checkpoint.
+"""``DurableRun``: the SDK's ``TaskUpdater`` with checkpoints, so that another process can continue the run.
 
-Everything an author knows of ``TaskUpdater`` stays; added are ``last_checkpoint``, ``checkpoint``, ``effect`` and
-``attempt``. This file turns them into marks on events and must not know how a sidecar journals them. It prevents
-two failures: a checkpoint that claims more than what clients got (state rides on the event that it covers), and
-bookkeeping that clients see (without a sidecar no mark is sent at all; with one, carriers change nothing).
+It adds ``last_checkpoint``, ``checkpoint``, ``effect`` and ``attempt``, and sends checkpoints and receipts to the
+sidecar as event metadata ("marks"). A checkpoint travels on the event that it covers, so it never gets ahead of
+the output. Clients see no marks: none is sent without a sidecar, and events sent only to carry marks ("carriers")
+do not change the task.
 """
 
 from __future__ import annotations
@@ -36,25 +36,28 @@ T = TypeVar("T")
 
 INTENT_LEAD_S: Final = 0.02
 INTENT_TURNS: Final = 200
-"""Head start of an intent before its call. A2A has no acknowledgement towards the agent, so the intent is given
-turns of the event loop in which the SDK writes it to the socket; from there it survives the agent's death. With
-SDK 1.3.0 and tasks in memory 20 turns do, even the first time; the seconds are for task stores on disk."""
+"""How long an effect's call is delayed after its intent is enqueued.
+
+A2A gives the agent no acknowledgement, so the run yields to the event loop until the SDK has written the intent to
+the socket, where it survives the agent's death. With SDK 1.3.0 and an in-memory task store, 20 turns suffice, even
+the first time; the delay in seconds is for task stores on disk.
+"""
 
 
 async def durable_run(context: RequestContext, event_queue: EventQueue) -> DurableRun:
-    """Begin a run: announce the task where it is new and read what a sidecar says about earlier runs.
+    """Starts a run: announces the task if it is new, and reads the sidecar's resume data.
 
     Args:
-        context: as the executor got it.
-        event_queue: as the executor got it.
+        context: the executor's request context.
+        event_queue: the executor's event queue.
 
     Returns:
-        The run. Use it where you would use a ``TaskUpdater``.
+        The run. Use it in place of a ``TaskUpdater``.
     """
     message = context.message
     info = RunInfo.parse(_run_metadata(context))
     task = context.current_task
-    # A follow-up that names only its task may carry a freshly minted context id: the task's own is right.
+    # A follow-up that names only its task may carry a newly generated context id; use the task's own.
     context_id = task.context_id if task else context.context_id or ""
     run = DurableRun(event_queue, context.task_id or "", context_id, info)
     if task is None:
@@ -72,12 +75,12 @@ async def durable_run(context: RequestContext, event_queue: EventQueue) -> Durab
 
 
 class DurableRun(TaskUpdater):
-    """A ``TaskUpdater`` whose work outlives its process.
+    """A ``TaskUpdater`` whose progress survives the death of its process.
 
     Attributes:
-        last_checkpoint: the state recorded last, by whichever process, or None.
-        attempt: 1 for the first run of the task, 2 after the first takeover, ...
-        info: everything the sidecar said.
+        last_checkpoint: the latest checkpoint by any process, or None.
+        attempt: 1 for the first run of the task, 2 after the first takeover, and so on.
+        info: the run metadata that the sidecar sent.
     """
 
     def __init__(self, event_queue: EventQueue, task_id: str, context_id: str, info: RunInfo) -> None:
@@ -91,15 +94,15 @@ class DurableRun(TaskUpdater):
 
     @property
     def receipts(self) -> dict[str, Any]:
-        """Step to result of every effect that is known to have happened."""
+        """The result of every effect that has a receipt, by step name."""
         return self._receipts.results()
 
     def begin_from(self, status: TaskStatus) -> None:
-        """Take the task's present status as this run's: carriers repeat it."""
+        """Sets the task's current status, which carrier events repeat."""
         self._status = status
 
     def know(self, artifact_ids: Any) -> None:
-        """Take artifacts as already sent by this process, so that the SDK accepts appends to them."""
+        """Marks artifacts as already known to this process's SDK, which therefore accepts appends to them."""
         self._sent.update(dict.fromkeys(artifact_ids))
 
     async def update_status(
@@ -111,14 +114,14 @@ class DurableRun(TaskUpdater):
         *,
         checkpoint: Any = None,
     ) -> None:
-        """``TaskUpdater.update_status``, optionally with the state that this event completes.
+        """Sends a status like ``TaskUpdater.update_status``, optionally with a checkpoint.
 
         Args:
             state: the task's new state.
-            message: goes with it.
-            timestamp: ISO 8601; now if left out.
-            metadata: of the event.
-            checkpoint: JSON state: with this event everything sent so far is done.
+            message: the status message.
+            timestamp: ISO 8601; by default the current time.
+            metadata: the event's metadata.
+            checkpoint: JSON state that covers everything sent up to and including this event.
         """
         marks = self._checkpoint_marks(checkpoint)
         await super().update_status(state, message, timestamp, {**(metadata or {}), **marks} or None)
@@ -136,28 +139,28 @@ class DurableRun(TaskUpdater):
         *,
         checkpoint: Any = None,
     ) -> None:
-        """``TaskUpdater.add_artifact``, optionally with the state that this chunk completes.
+        """Sends a chunk like ``TaskUpdater.add_artifact``, optionally with a checkpoint.
 
-        In a resumed run ``append=True`` continues the artifact that the task already has, so its id must be fixed
-        or kept in the state.
+        In a resumed run, ``append=True`` continues the task's existing artifact, so the artifact's id must be
+        constant or stored in the checkpoint.
 
         Args:
-            parts: the chunk.
-            artifact_id: a random one if left out; give one to append later.
-            name: of the artifact.
-            metadata: of the artifact.
-            append: the chunk continues the artifact.
-            last_chunk: nothing follows.
-            extensions: of the artifact.
-            checkpoint: JSON state: with this chunk everything sent so far is done.
+            parts: the chunk's content.
+            artifact_id: random by default; pass one to append later.
+            name: the artifact's name.
+            metadata: the artifact's metadata.
+            append: whether the chunk continues the artifact.
+            last_chunk: whether this is the artifact's last chunk.
+            extensions: the artifact's extensions.
+            checkpoint: JSON state that covers everything sent up to and including this chunk.
         """
         artifact_id = artifact_id or str(uuid.uuid4())
         marks = self._checkpoint_marks(checkpoint)
         if append and artifact_id not in self._sent and self.info.resumed:
-            # This process's SDK never saw the artifact and refuses to append to it; the task has it.
+            # The task has the artifact, but this process's SDK has never seen it and would refuse an append.
             append = False
             marks[CONTINUES] = True
-            # Its server keeps what stands in the artifact: whoever asks it for the task must be told as well.
+            # Also mark the artifact: the agent's server stores its metadata, so the mark shows in GetTask too.
             metadata = {**(metadata or {}), CONTINUES: True}
         await self.event_queue.enqueue_event(
             TaskArtifactUpdateEvent(
@@ -175,15 +178,15 @@ class DurableRun(TaskUpdater):
         self._sent[artifact_id] = None
 
     async def checkpoint(self, state: Any) -> None:
-        """Record that everything sent so far is done, and what a later run needs to go on from here.
+        """Records a checkpoint that covers everything sent so far.
 
-        Prefer ``add_artifact(..., checkpoint=state)``: a chunk and its state are then one event that cannot tear.
+        Prefer ``add_artifact(..., checkpoint=state)``, which sends a chunk and its state atomically.
 
         Args:
-            state: JSON value, kept small: it is written in full each time.
+            state: a JSON value. It is written in full each time, so keep it small.
 
         Raises:
-            ValueError: it is not JSON, or would not come back equal.
+            ValueError: the state is None, is not JSON or would not survive a round trip.
         """
         if state is None:
             raise ValueError("checkpoint: None says that there is no checkpoint; use {} or []")
@@ -197,22 +200,23 @@ class DurableRun(TaskUpdater):
         key: str | None = None,
         reconcile: Callable[[str], Awaitable[Any]] | None = None,
     ) -> T:
-        """Do something that must not happen twice: pay, send, create.
+        """Performs a side effect that must not happen twice, such as a payment.
 
         Args:
-            step: name of the effect, unique in the task and the same in every attempt.
-            call: does it. Gets the key, to hand on to the other side; returns a JSON value.
-            key: how the other side recognises a repeat; made of the task and the step if left out.
-            reconcile: asked with the key when an earlier attempt began the effect and left no receipt. Returns the
-                result if it happened, ``NOT_DONE`` if it did not (or if the other side enforces the key).
+            step: the effect's name, unique in the task and the same in every attempt.
+            call: performs the effect. Takes the idempotency key to pass to the external service; returns a JSON
+                value.
+            key: the idempotency key; by default derived from the task and the step.
+            reconcile: called with the key if an earlier attempt began the effect and left no receipt. Returns the
+                effect's result, or ``NOT_DONE`` if it did not happen or the service deduplicates by key.
 
         Returns:
-            What ``call`` returned, now or in an earlier attempt.
+            The result of ``call``, from this attempt or an earlier one.
 
         Raises:
-            UnknownOutcome: begun earlier, no receipt, and no ``reconcile`` to ask.
-            BadInput: ``call`` cannot be called with a key. ValueError: it was called and may have happened, but
-                what it returned is not JSON: it has no receipt.
+            UnknownOutcome: an earlier attempt left no receipt and there is no ``reconcile``.
+            BadInput: ``call`` cannot be called with one argument.
+            ValueError: ``call`` ran, but its result is not JSON. The effect may have happened and has no receipt.
         """
         given.function("call", call, awaited=True)
         if self._receipts.done(step):
@@ -251,12 +255,12 @@ class DurableRun(TaskUpdater):
         return {CHECKPOINT: plain} if self.info.keeps_checkpoints() else {}
 
     async def _carry(self, marks: dict[str, Any]) -> None:
-        """Send marks on an event that changes nothing, so that no client needs to see it."""
+        """Sends marks on a carrier: an event that does not change the task, so clients need not see it."""
         if not self.info.supervised or not marks:
             return
         event: TaskArtifactUpdateEvent | TaskStatusUpdateEvent
         if self._sent:
-            # An empty append leaves the agent's own task as it is; a repeated status would move into its history.
+            # An empty append leaves the agent's task unchanged; a repeated status would be added to its history.
             event = TaskArtifactUpdateEvent(
                 task_id=self.task_id,
                 context_id=self.context_id,
@@ -282,7 +286,7 @@ def _run_metadata(context: RequestContext) -> Any:
 
 
 def _plain(message: Message) -> Message:
-    """The message as the client sent it: what the sidecar added is not part of the task's history."""
+    """Returns a copy of the message without the sidecar's metadata, for the task's history."""
     copy = Message()
     copy.CopyFrom(message)
     if RUN in copy.metadata:

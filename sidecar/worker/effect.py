@@ -1,12 +1,9 @@
-"""Something that must not happen twice: intent, call, receipt, each on the disk before the next.
+"""The at-most-once protocol for a worker's side effects: journal the intent, make the call, journal the receipt.
 
-Whoever goes on after a death sees which of the three there was. With a receipt the effect has happened and its
-result is known. With an intent alone nobody here can tell: the other side is asked (``reconcile``), or else the
-handoff waits for a person. A receipt and the checkpoint that belongs to it are one entry, so neither is ever
-there without the other.
-
-This file must not know how the call is made, nor whether anybody waits for it in a thread or in an event loop. The
-failure it prevents: an invoice that is paid again because the worker died before it could write that it was paid.
+After a crash, a receipt means that the effect happened and gives its result. An intent without a receipt leaves
+the outcome unknown: the next attempt asks the external service (``reconcile``), or the handoff goes to review. A
+receipt and its checkpoint are one journal entry. The blocking and asyncio APIs share this code and make the call
+themselves.
 """
 
 from __future__ import annotations
@@ -22,23 +19,23 @@ from sidecar.worker.hold import Hold
 from sidecar.worker.ledger import DONE, INTENDED, NOT_DONE, REVOKED, NoReceipt, Receipts, UnknownOutcome
 
 State = Callable[[Any], Any]
-"""Makes the checkpoint that belongs to an effect from its result."""
+"""A function that builds a checkpoint from an effect's result."""
 
 _REASON: Final = "unknown_effect"
 _DETAIL: Final = "An earlier attempt began this and left no receipt, and nobody can be asked whether it happened."
 
 
 def check(call: object, reconcile: object, state: object, *, awaited: bool = False) -> None:
-    """Refuse what cannot be called, before an intent is written that nobody could settle.
+    """Validates an effect's callbacks up front, so that a bad one cannot leave an intent without a receipt.
 
     Args:
-        call: does the effect.
-        reconcile: asks for it, or None.
-        state: makes its checkpoint, or None.
-        awaited: the first two may be coroutine functions.
+        call: performs the effect.
+        reconcile: looks up the effect's outcome, or None.
+        state: builds the checkpoint, or None.
+        awaited: whether ``call`` and ``reconcile`` may be coroutine functions.
 
     Raises:
-        BadInput: one of them.
+        BadInput: a callback is unusable.
     """
     given.function("call", call, awaited=awaited)
     if reconcile is not None:
@@ -48,14 +45,15 @@ def check(call: object, reconcile: object, state: object, *, awaited: bool = Fal
 
 
 def check_settled(hold: Hold, inherited: int) -> None:
-    """Refuse a result whose worker cannot know what came of an effect; the caller holds the lock.
+    """Refuses completion while an effect's outcome is unknown. The caller holds the lock.
 
     Args:
-        hold: the handoff.
-        inherited: how many of its marks are of earlier runs.
+        hold: the owned handoff.
+        inherited: the number of effect marks written by earlier runs.
 
     Raises:
-        NotNow: one is under way. UnknownOutcome: an earlier run left one open; the handoff waits for an operator.
+        NotNow: an effect is in progress.
+        UnknownOutcome: an earlier run left an effect without a receipt. The handoff goes to review.
     """
     if step := min(hold.effects, default=""):
         raise NotNow(f"effect {step!r} is under way", "wait for it: behind the end no receipt can be written")
@@ -65,17 +63,17 @@ def check_settled(hold: Hold, inherited: int) -> None:
 
 
 class Effect:
-    """One effect of a handoff; used in a ``with`` statement around its call.
+    """One effect of a handoff, used as a context manager around the call.
 
     Args:
-        hold: the handoff.
-        step: name of the effect, the same in every attempt.
-        key: how the other side recognises a repeat; made of the handoff and the step if left out.
+        hold: the owned handoff.
+        step: the effect's name, the same in every attempt.
+        key: the idempotency key; by default derived from the handoff and the step.
 
     Attributes:
-        key: the one to use: that of the first attempt, if there was one.
-        known: it has a receipt.
-        open: it was begun and has none.
+        key: the key to use. An earlier attempt's key takes precedence.
+        known: whether the effect has a receipt.
+        open: whether the effect has an intent but no receipt.
     """
 
     def __init__(self, hold: Hold, step: str, key: str | None) -> None:
@@ -101,15 +99,15 @@ class Effect:
 
     @property
     def result(self) -> Any:
-        """What the receipt says."""
+        """A copy of the result in the receipt."""
         return parse(self._result)
 
     def taken(self, state: State | None) -> Any:
-        """The result of an effect that has its receipt; one that says by whom it is has no checkpoint yet."""
+        """Returns the recorded result, and records the checkpoint if it is missing (the receipt has ``by``)."""
         return self.done(self.result, state) if self._told else self.result
 
     def review(self) -> NoReturn:
-        """Set the handoff aside: only a person can find out whether it happened.
+        """Puts the handoff in review, because only a person can find out whether the effect happened.
 
         Raises:
             UnknownOutcome: always.
@@ -127,18 +125,19 @@ class Effect:
         raise UnknownOutcome(self._step, self.key)
 
     def intend(self) -> None:
-        """Say that it is about to be done."""
+        """Journals the intent to perform the effect."""
         self._record(INTENDED)
 
     def done(self, result: Any, state: State | None) -> Any:
-        """Give it its receipt, and record the checkpoint that belongs to it.
+        """Journals the effect's receipt together with its checkpoint.
 
         Returns:
-            The result, as every later attempt will get it; ``NOT_DONE`` where it did not happen.
+            The result as later attempts will read it, or ``NOT_DONE`` if the effect did not happen.
 
         Raises:
-            NoReceipt: the result is no JSON. What ``state`` raises: the receipt was written alone, and the next
-                attempt records the checkpoint.
+            NoReceipt: the result is not JSON.
+            Exception: any that ``state`` raises. The receipt is written alone, and the next attempt records the
+                checkpoint.
         """
         if result is NOT_DONE:
             self._record(REVOKED)

@@ -1,12 +1,8 @@
-"""One handoff that this process owns: what may be written of it now, and that it is written once.
+"""The write path of one handoff that this process owns.
 
-Every word of a worker's goes through here, under one lock: is it still ours, is anything left of the budget, has
-the deadline passed? Then it is appended, and only what the store has acknowledged is folded. An append of which
-nobody knows the outcome is offered again before anything else is; the call that is repeated after such an error
-is taken for that very append. The failures this prevents: a result after the cap, a checkpoint that was told
-twice, two threads of one worker that write past each other.
-
-This file must not know how a worker asks (``context``) or how its store works.
+Every write of a worker goes through here under one lock. It is checked against ownership, budget and deadline,
+appended, and folded only after the store has acknowledged it. An append with an unknown outcome is retried before
+any other. If the worker repeats the call after such an error, it is matched to that append and not written twice.
 """
 
 from __future__ import annotations
@@ -30,11 +26,11 @@ from sidecar.worker.voter import Voter
 Json = dict[str, Any]
 
 _LEFT: Final = frozenset({Kind.ORPHANED, Kind.SUSPENDED, Kind.REVIEW})
-"""What an owner writes last, whoever may go on then."""
+"""Entry kinds that end an ownership without ending the handoff."""
 
 
 class _Unsure(NamedTuple):
-    """What the store was asked and has not answered."""
+    """An append that was sent to the store and has not been acknowledged."""
 
     drafts: list[Draft]
     bodies: Sequence[Json | None]
@@ -43,18 +39,18 @@ class _Unsure(NamedTuple):
 
 
 class Hold:
-    """A handoff under this process's fence. Any thread may call it.
+    """A handoff owned under this process's fence. Thread-safe.
 
     Args:
-        voter: keeps the journal.
-        work: its fold, with this owner's claim; the hold's own from now on.
-        stall_s: give it up when nothing was noted for so long; None: thinking may take as long as it takes.
+        voter: stores the journal.
+        work: the folded journal, including this owner's claim. The hold takes ownership of it.
+        stall_s: release the handoff after this long without activity; None means no limit.
 
     Attributes:
-        lock: held while something is decided and written.
-        effects: steps that are being done at this moment.
-        unheard: what callers wanted written who were told that nobody knows; each may come once more.
-        tell: called when there is something for ``look`` to see.
+        lock: held while a write is checked and appended.
+        effects: the steps of the effects in progress.
+        unheard: drafts whose callers got a ``StoreError``. One repeat of each call is treated as a duplicate.
+        tell: called when ``look`` has work to do.
     """
 
     def __init__(self, voter: Voter, work: Work, stall_s: float | None = None) -> None:
@@ -71,12 +67,12 @@ class Hold:
 
     @property
     def fence(self) -> Fence:
-        """Under which this owner writes."""
+        """The fence under which this owner writes."""
         return self._fence
 
     @property
     def over(self) -> str:
-        """Why this process owns it no more, "" while it does."""
+        """The reason why this ownership ended, or "" while it lasts."""
         return self._over
 
     @over.setter
@@ -86,37 +82,37 @@ class Hold:
 
     @property
     def timed(self) -> bool:
-        """Whether it may come to its end because time passes."""
+        """Whether a time budget, a deadline or a stall timeout applies."""
         caps = self.work.budget.wallclock_ms, self.work.intent["contract"]["deadline"], self._stall_s
         return any(cap is not None for cap in caps)
 
     @property
     def wants(self) -> bool:
-        """Whether ``look`` has something to do: it was forgotten, the store is silent, or its end is due."""
+        """Whether ``look`` has work to do: an abandoned context, an unacknowledged append or an exceeded cap."""
         return self._forgotten() or self._unsure is not None or bool(self._meter.cap)
 
     def worked_on(self, handle: object) -> None:
-        """This is what the worker has of it from now on."""
-        tell = self.tell  # not the hold: it would keep itself in memory
+        """Tracks the worker's context weakly, so that the handoff is released if it is garbage-collected."""
+        tell = self.tell  # capturing self would keep the hold alive
         self._handle = weakref.ref(handle, lambda _: tell())
 
     def active(self) -> None:
-        """Something is being done: it does not stall."""
+        """Resets the stall timer."""
         self._active_at = time.monotonic()
 
     def write(
         self, kind: Kind, body: Json, text: bytes | None = None, *, noted: Mapping[str, Any] | None = None
     ) -> int:
-        """Append an entry that only an owner may write.
+        """Appends an entry that only the owner may write.
 
         Args:
-            kind: of the entry.
-            body: of it.
-            text: of the body, where it is written already; then ``body`` need only say what is folded.
-            noted: what it says was used. What it brings past a cap is written down and is the last.
+            kind: the entry's kind.
+            body: the entry's body.
+            text: the body, if already serialized. ``body`` then needs only the fields that the fold reads.
+            noted: the usage that the entry reports. Usage that exceeds a cap is recorded and ends the handoff.
 
         Returns:
-            Its journal position.
+            The entry's journal position.
 
         Raises:
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
@@ -130,7 +126,7 @@ class Hold:
             if cap:
                 self._end_by(cap, [draft])
             self.unheard.append(draft)
-            if kind is Kind.REVIEW or self._meter.due():  # ``look`` may never find the lock of a busy worker free
+            if kind is Kind.REVIEW or self._meter.due():  # a busy worker may never leave ``look`` the lock
                 self.append([self._meter.note(), draft], [None, body])
             else:
                 self.append([draft], [body])
@@ -139,17 +135,17 @@ class Hold:
             return self.work.handoff.tip.seq
 
     def receipt(self, step: str, body: Json, text: bytes) -> None:
-        """``write`` what came of an effect. It has happened: a cap that was passed meanwhile comes behind it."""
+        """Appends an effect's outcome. A cap exceeded during the call ends the handoff after this entry."""
         with self.lock:
             self._check_owner()
-            self._repeats(draft := Draft(Kind.STEP, text))  # it overtakes an unheard checkpoint
+            self._repeats(draft := Draft(Kind.STEP, text))  # supersedes an unacknowledged checkpoint
             if cap := self._meter.passed():
                 self._end_by(cap, [draft], step)
             self.append([draft], [body])
             self.active()
 
     def refresh(self) -> None:
-        """Ask the store whether somebody else has it by now: who writes nothing is not told otherwise."""
+        """Reads the store to detect a takeover or a purge, which an owner otherwise notices only by writing."""
         handoff = self.work.handoff
         if not self.over and handoff.terminal is None:
             last = self._voter.read(handoff.task_id, handoff.tip.seq - 1)
@@ -158,12 +154,12 @@ class Hold:
                     self.over = self._over or ("somebody else has claimed it" if last else "it was purged")
 
     def confirm(self) -> None:
-        """``check``, for a call that may write nothing."""
+        """Refreshes from the store and runs ``check``; for calls that may write nothing."""
         self.refresh()
         self.check()
 
     def check(self) -> None:
-        """Refuse whatever comes once this process owns it no more, it has ended, or its time is over.
+        """Raises if this process no longer owns the handoff, the handoff has ended or a cap is exceeded.
 
         Raises:
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
@@ -173,7 +169,7 @@ class Hold:
             self._end_by(cap, [])
 
     def leave(self, kind: Kind, reason: str, detail: str = "") -> None:
-        """``let_go`` by its worker's own word, which an owner only may say; the same again is no error.
+        """Calls ``let_go`` at the worker's request, after checking ownership. Safe to retry after a store error.
 
         Raises:
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
@@ -187,10 +183,10 @@ class Hold:
                 self.unheard.pop()
 
     def let_go(self, kind: Kind, reason: str, detail: str = "") -> None:
-        """Give it up: to whoever comes next (``orphaned``), until it is resumed (``suspended``), or ``failed``.
+        """Ends this ownership with an ``orphaned``, ``suspended`` or ``failed`` entry, unless it is already over.
 
         Raises:
-            StoreError: nobody knows whether that was written; it will be tried again.
+            StoreError: the outcome of the write is unknown; it will be retried.
         """
         with self.lock:
             if not self.over:
@@ -203,13 +199,13 @@ class Hold:
             self.end(kind, said)
 
     def look(self) -> None:
-        """What has to be done for it although its worker says nothing; called now and then.
+        """Runs periodic upkeep: releases an abandoned or stalled handoff, enforces caps and records working time.
 
         Raises:
-            SidecarError: it was ended or lost by this, or the store cannot be used.
+            SidecarError: the handoff has ended or was lost, or the store is unavailable.
         """
         if not self.lock.acquire(blocking=False):
-            return  # somebody is writing: it is in good hands
+            return  # another thread is writing and makes its own checks
         try:
             if self._forgotten():
                 self.let_go(Kind.ORPHANED, "dropped", "its worker forgot it")
@@ -225,14 +221,15 @@ class Hold:
             self.lock.release()
 
     def append(self, drafts: Sequence[Draft], bodies: Sequence[Json | None] = ()) -> None:
-        """Write entries at once; the caller holds the lock and has checked.
+        """Appends entries atomically. The caller holds the lock and has called ``check``.
 
         Args:
-            drafts: what to append.
-            bodies: of them, parsed, where the caller has them.
+            drafts: the entries to append.
+            bodies: their parsed bodies, if the caller has them.
 
         Raises:
-            Fenced: somebody else has claimed it. StoreError: nobody knows.
+            Fenced: another owner has claimed the handoff.
+            StoreError: the outcome of the write is unknown.
         """
         handoff, now_ms = self.work.handoff, time.time_ns() // 1_000_000
         entries = chain(handoff.tip, self._fence, now_ms, drafts)
@@ -241,11 +238,11 @@ class Hold:
         self._settle()
 
     def end(self, kind: Kind, body: Json) -> None:
-        """Write the last entry; the caller holds the lock and has checked."""
+        """Appends this ownership's last entry. The caller holds the lock and has called ``check``."""
         self.append([Draft(kind, write({**body, "ms": self._meter.ms()}))])
 
     def _settle(self) -> None:
-        """Have the store answer what it was asked last."""
+        """Sends the unacknowledged append, if any, and folds its entries once the store accepts it."""
         if self._unsure is None:
             return
         drafts, bodies, append, view = self._unsure
@@ -267,7 +264,10 @@ class Hold:
             self.tell()
 
     def _repeats(self, draft: Draft) -> bool:
-        """Whether a call was carried out already. Sums have no order; all else is overtaken by the next word."""
+        """Returns whether a draft repeats a call that got a store error and has since been written.
+
+        Any other draft supersedes the remembered ones, except spend entries, whose order does not matter.
+        """
         if draft in self.unheard:
             self.unheard.remove(draft)
             return True
@@ -275,7 +275,7 @@ class Hold:
         return False
 
     def _forgotten(self) -> bool:
-        """Nobody works on it any more: what its worker had of it is gone."""
+        """Returns whether the worker's context has been garbage-collected."""
         return self._handle is not None and self._handle() is None
 
     def _check_owner(self) -> None:

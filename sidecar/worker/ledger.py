@@ -1,7 +1,6 @@
-"""What a run was told at its start, and which of its effects have a receipt.
+"""The run metadata that a sidecar sends to an agent, and the ledger of effect intents and receipts.
 
-Data only, so that the rules of effects can be read and tested without an agent: it must not know the A2A SDK nor
-how marks travel. It prevents the failure that a resumed run pays an invoice twice because it "was not paid".
+This is plain data, independent of the A2A SDK, so the rules for effects can be tested without an agent.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ from sidecar.errors import WorkError
 log = logging.getLogger(__name__)
 
 INTEGER_MAX: Final = 2**53
-"""Metadata travels as doubles in the SDK: a larger integer would come back as another one."""
+"""The SDK carries metadata numbers as doubles, so a larger integer would lose precision."""
 
 INTENDED: Final = "intended"
 DONE: Final = "done"
 UNKNOWN: Final = "unknown"
 REVOKED: Final = NOT_HAPPENED
-"""It did not happen, by the word of its worker or of an operator: as if it had never been begun."""
+"""The worker or an operator declared that the effect did not happen; its intent is cancelled."""
 
 
 class _NotDone(Enum):
@@ -33,16 +32,16 @@ class _NotDone(Enum):
 
 
 NOT_DONE: Final = _NotDone.NOT_DONE
-"""What ``reconcile`` answers when the effect did not happen, or may safely be asked for again under its key."""
+"""The result of ``reconcile`` for an effect that did not happen or is safe to repeat under its key."""
 
 
 class NoReceipt(WorkError):
-    """An effect was called, and what that returned cannot be recorded: it may have happened, and has no receipt.
+    """An effect was called, but its result cannot be recorded. It may have happened and has no receipt.
 
     Args:
         step: the effect's name.
-        key: the key under which the other side may know it.
-        wrong: what is wrong with the result.
+        key: the effect's idempotency key.
+        wrong: why the result cannot be recorded.
     """
 
     code = "no_receipt"
@@ -55,11 +54,11 @@ class NoReceipt(WorkError):
 
 
 class UnknownOutcome(WorkError, RuntimeError):
-    """An earlier attempt began an effect, and nobody knows whether it happened: the handoff waits for an operator.
+    """An earlier attempt began an effect whose outcome is unknown. The handoff waits for an operator.
 
     Args:
         step: the effect's name.
-        key: the key under which the other side may know it.
+        key: the effect's idempotency key.
     """
 
     code = "unknown_outcome"
@@ -74,17 +73,17 @@ class UnknownOutcome(WorkError, RuntimeError):
 
 @dataclass(frozen=True, slots=True)
 class RunInfo:
-    """What a sidecar tells an agent about the run that a message starts.
+    """The metadata that a sidecar attaches to the message that starts a run.
 
     Attributes:
-        supervised: a sidecar sent it. Without one a run is an ordinary run and marks go nowhere.
+        supervised: whether a sidecar sent the message. Without one, no marks are sent.
         attempt: 1 for the first run of the task.
-        fence: number under which this run's output counts; None without a sidecar.
-        task: the id under which clients know the task, the same in every attempt; "" without a sidecar.
-        checkpoint: the state last recorded, or None.
-        receipts: effect marks recorded so far, oldest first.
-        delivered: how much of the output clients already have, as the sidecar counts it.
-        resumed: an earlier run of this task exists.
+        fence: the fence under which this run's output is journaled; None without a sidecar.
+        task: the task id that clients use, the same in every attempt; "" without a sidecar.
+        checkpoint: the latest checkpoint, or None.
+        receipts: the effect marks recorded so far, oldest first.
+        delivered: how much output clients already have, as counted by the sidecar.
+        resumed: whether the task had an earlier run.
     """
 
     supervised: bool = False
@@ -97,14 +96,14 @@ class RunInfo:
     resumed: bool = False
 
     def keeps_checkpoints(self) -> bool:
-        """Whether whoever called keeps checkpoints; where not, that is said once in this process."""
+        """Returns whether a sidecar stores the checkpoints. If not, logs that once per process."""
         if not self.supervised:
             tell_not_kept()
         return self.supervised
 
     @classmethod
     def parse(cls, found: Any) -> RunInfo:
-        """Read the ``/run`` metadata; anything that is not one reads as "no sidecar"."""
+        """Parses the ``/run`` metadata. Anything other than a mapping means "no sidecar"."""
         if not isinstance(found, Mapping):
             return cls()
         value = from_wire(found)
@@ -127,10 +126,10 @@ class RunInfo:
 
 
 class Receipts:
-    """Which effects of the task were begun, and what those that finished returned.
+    """The intents and receipts of a task's effects.
 
     Args:
-        marks: effect marks ``{step, phase, key, result}`` of earlier runs, in any order.
+        marks: effect marks ``{step, phase, key, result}`` from earlier runs, in any order.
     """
 
     def __init__(self, marks: Iterable[Mapping[str, Any]] = ()) -> None:
@@ -140,7 +139,7 @@ class Receipts:
             self.record(mark)
 
     def record(self, mark: Mapping[str, Any]) -> None:
-        """Take one mark in. A receipt stands whatever comes after it."""
+        """Applies one mark. A receipt is final: later marks cannot change it."""
         step = mark.get("step")
         if not isinstance(step, str):
             return
@@ -152,25 +151,25 @@ class Receipts:
             self._begun.setdefault(step, str(mark.get("key") or ""))
 
     def done(self, step: str) -> bool:
-        """Whether the effect has a receipt."""
+        """Returns whether the effect has a receipt."""
         return step in self._done
 
     def result(self, step: str) -> Any:
-        """What the effect returned. Raises KeyError without a receipt."""
+        """Returns the effect's result. Raises KeyError if it has no receipt."""
         return self._done[step]
 
     def begun(self, step: str) -> str | None:
-        """The key of an effect that was intended and has no receipt, else None."""
+        """Returns the key of an effect that has an intent but no receipt, otherwise None."""
         return None if step in self._done else self._begun.get(step)
 
     def results(self) -> dict[str, Any]:
-        """Step to result of everything that has a receipt."""
+        """Returns the result of every effect that has a receipt, by step name."""
         return dict(self._done)
 
 
 @functools.cache
 def tell_not_kept() -> None:
-    """Say once in this process that checkpoints go nowhere: without a sidecar that is as it should be."""
+    """Logs once per process that checkpoints are not stored, which is normal without a sidecar."""
     log.info(
         "checkpoints are not kept: the caller did not ask for them "
         "(no sidecar, or the card does not declare the extension: declare_durable(card))"
@@ -178,7 +177,7 @@ def tell_not_kept() -> None:
 
 
 def from_wire(value: Any) -> Any:
-    """A JSON value as its author wrote it: the SDK carries metadata as doubles, so 7 arrives as 7.0."""
+    """Restores the integers in a JSON value: the SDK carries metadata as doubles, so 7 arrives as 7.0."""
     if isinstance(value, Mapping):
         return {str(k): from_wire(v) for k, v in value.items()}
     if isinstance(value, list | tuple):
@@ -189,14 +188,14 @@ def from_wire(value: Any) -> Any:
 
 
 def to_wire(value: Any, where: str) -> Any:
-    """The value as metadata can carry it without changing it.
+    """Returns a value in a form that metadata can carry without loss.
 
     Args:
         value: JSON-like: dicts with string keys, lists, tuples, strings, numbers, booleans, None.
-        where: what the value is, for the message.
+        where: the value's name, for error messages.
 
     Raises:
-        ValueError: it would not come back equal.
+        ValueError: the value would not survive a round trip.
     """
     if value is None or isinstance(value, str | bool):
         return value

@@ -1,7 +1,6 @@
-"""An owner's clock beside the budget: how long it has worked, and whether a cap is passed.
+"""Measurement of an owner's working time, and checks of the time budget and the deadline.
 
-Time that is still to be noted is what the clock says less what the journal says, so no entry can erase any. This
-file must not write. The failure it prevents: a cap on working time that a busy worker never reaches.
+Unrecorded time is computed as elapsed time minus journaled time, so writing other entries never loses any.
 """
 
 from __future__ import annotations
@@ -20,22 +19,22 @@ Json = dict[str, Any]
 
 NOTED_AT_LEAST_S: Final = 1.0
 NOTED_PARTS: Final = 20
-"""Where working time is capped it is noted every twentieth of the cap: so much may be lost with an owner."""
+"""Capped working time is journaled every twentieth of the cap; an owner's crash can lose that much of it."""
 
 RECEIPT_WAIT_S: Final = 60.0
-"""So long the end by a cap waits for effects under way: twice an HTTP effect's timeout."""
+"""How long an exceeded cap waits for effects in progress before it ends the handoff: twice the HTTP timeout."""
 
 DEADLINE: Final = "deadline"
 
 
 class Meter:
-    """Runs from the claim of a handoff on.
+    """The working-time clock of one ownership, started at the claim.
 
     Args:
-        work: its fold, which the owner keeps up to date.
+        work: the folded journal, which the owner keeps up to date.
 
     Attributes:
-        cap: at which it was stopped, "" before.
+        cap: the cap that stopped the meter, or "" while it runs.
     """
 
     def __init__(self, work: Work) -> None:
@@ -43,29 +42,29 @@ class Meter:
         self.cap, self._stopped_at = "", 0.0
 
     def stop(self, cap: str) -> None:
-        """A cap is passed, and stays so."""
+        """Records that a cap was exceeded. Only the first call counts."""
         if not self.cap:
             self.cap, self._stopped_at = cap, time.monotonic()
 
     def patient(self) -> bool:
-        """Whether it was stopped, and receipts are still waited for."""
+        """Returns whether the meter has stopped and the grace period for receipts is still running."""
         return bool(self.cap) and time.monotonic() - self._stopped_at < RECEIPT_WAIT_S
 
     def ms(self) -> int:
-        """Working time that no entry has noted yet."""
+        """Returns the working time, in milliseconds, that is not yet in the journal."""
         return self._before_ms + int((time.monotonic() - self._since) * 1000) - self._work.used.ms
 
     def note(self) -> Draft:
-        """The entry that notes it."""
+        """Returns a spend entry for the unrecorded working time."""
         return Draft(Kind.SPEND, write({"ms": self.ms()}))
 
     def due(self) -> bool:
-        """Whether that is more than may be lost with its owner."""
+        """Returns whether enough unrecorded time has accumulated that it should be journaled."""
         cap_ms = self._work.budget.wallclock_ms
         return cap_ms is not None and self.ms() > max(NOTED_AT_LEAST_S * 1000, cap_ms / NOTED_PARTS)
 
     def passed(self) -> str:
-        """The cap that is passed by now, "" if none."""
+        """Returns the name of the exceeded cap, or "" if there is none."""
         if self.cap:
             return self.cap
         if passed(self._work.intent["contract"]["deadline"]):
@@ -74,12 +73,12 @@ class Meter:
 
 
 def used_up(cap: str) -> Json:
-    """What the last entry of a handoff says that has passed a cap."""
+    """Returns the body of the final entry for a handoff that exceeded a cap."""
     return {"reason": cap, "detail": "The deadline has passed." if cap == DEADLINE else f"{cap} is used up."}
 
 
 def ended(work: Work, cap: str = "") -> Ended | BudgetExhausted:
-    """What is told to who wants something new of a handoff that has ended, or is about to end by a ``cap``."""
+    """Returns the error for a call on a handoff that has ended, or that ``cap`` is about to end."""
     name, end = work.handoff.handoff_id[:12], used_up(cap) if cap else work.end
     if end.get("reason") in (*CAPS, DEADLINE):
         told = f"handoff {name} was given up: {end.get('detail') or end['reason']}"

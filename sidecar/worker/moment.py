@@ -1,7 +1,7 @@
-"""Deadlines: moments of the world's clock, written one way.
+"""Deadlines as wall-clock times in a canonical format.
 
-A deadline is part of what is wanted, and so of the handoff's id: the same moment must always be the same text. The
-failure this prevents: a deadline without a time zone, which is another moment on another host.
+A deadline is hashed into the handoff's id, so one instant must always have the same text. A time zone is required,
+because local time differs between hosts.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from sidecar.worker.given import shown
 
 
 def moment(given: datetime | str | None) -> str | None:
-    """A deadline as it stands in a contract: UTC, to the millisecond.
+    """Returns a deadline in the contract's format: UTC with millisecond precision.
 
     Args:
-        given: a moment with its zone, or such a one as ISO 8601 text.
+        given: a timezone-aware datetime, or ISO 8601 text with a time zone.
 
     Raises:
-        BadInput: it is neither.
+        BadInput: the value is neither.
     """
     if given is None:
         return None
@@ -35,10 +35,10 @@ def moment(given: datetime | str | None) -> str | None:
 
 
 def passed(deadline: str | None) -> bool:
-    """Whether a deadline is over."""
+    """Returns whether a deadline has passed."""
     return deadline is not None and datetime.fromisoformat(deadline).timestamp() < time.time()
 
 
 def now_ms() -> int:
-    """The world's clock, as journals have it."""
+    """Returns the wall-clock time in Unix milliseconds, as used in journals."""
     return time.time_ns() // 1_000_000

@@ -1,10 +1,8 @@
-"""Taking a handoff to another store: its journal is a file, and whoever has the file goes on with it.
+"""Export and import of a handoff's journal, to move the handoff between stores.
 
-An export is the journal itself, a line for each entry, as ``dhp-sidecar export`` writes it. Only what its owner
-has suspended can be gone on with from a file: a running handoff has an owner, wherever a copy of its journal
-turns up. What went on elsewhere is taken back by the store that it came from if it continues what is there, and
-is refused if something else was done there in the meantime. The failures this prevents: a stranger who takes a
-running handoff away, and two results of which the later one overwrites the other.
+An export has one line per entry, in the format of ``dhp-sidecar export``. An export of a running handoff cannot be
+imported, because its owner is still at work. A store accepts an export that extends its own copy of the journal
+and rejects one that has diverged, so an import never overwrites a result.
 """
 
 from __future__ import annotations
@@ -28,10 +26,10 @@ _AT_REST = (State.DISPATCHED, State.ORPHANED, State.SUSPENDED)
 
 
 def export(store: Store, handoff: str) -> bytes:
-    """The journal of a handoff, to be kept as evidence or taken to another store.
+    """Returns a handoff's journal, to keep as evidence or to import into another store.
 
     Raises:
-        BadInput, UnknownHandoff, StoreError: see them.
+        BadInput, UnknownHandoff, StoreError: see their classes.
     """
     check_store(store)
     task = task_of_work(given.identity(handoff))
@@ -42,19 +40,19 @@ def export(store: Store, handoff: str) -> bytes:
 
 
 def receive(store: Store, exported: bytes) -> str:
-    """Take in a journal that was exported from another store, or that went on there.
+    """Imports a journal that was exported from another store, or the entries that were added to it there.
 
     Args:
-        store: that gets it.
-        exported: what ``export`` or ``TaskContext.suspend`` returned there.
+        store: the destination store.
+        exported: the output of ``export`` or ``TaskContext.suspend``.
 
     Returns:
         The handoff's id.
 
     Raises:
-        BadInput: it is no journal of a worker's, was changed, or contradicts what is known here.
-        NotNow: somebody was working on it when it was exported; or it was purged or erased here.
-        Held: it was being written here at this moment; try again.
+        BadInput: the export is not a worker's journal, was modified or diverges from this store's copy.
+        NotNow: the handoff had an owner when it was exported, or was purged or erased in this store.
+        Held: a concurrent write to this store interfered; retry.
     """
     check_store(store)
     task, entries, work = _read(exported)
@@ -75,16 +73,16 @@ def receive(store: Store, exported: bytes) -> str:
 
 
 def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float | None = None) -> TaskContext:
-    """Go on with a handoff that was suspended, at any store. Of any other this is a ``claim``, and an attempt.
+    """Resumes a suspended handoff in any store. For any other handoff, acts as ``claim`` and uses an attempt.
 
     Args:
-        store: where it is to go on.
-        handoff: its id, where it was suspended at this store; else the export that ``suspend`` returned.
+        store: the store in which to continue.
+        handoff: the handoff's id if it was suspended in this store, otherwise the export from ``suspend``.
         worker_id: see ``claim``.
         stall_s: see ``claim``.
 
     Returns:
-        As ``claim``.
+        See ``claim``.
 
     Raises:
         BadInput, NotNow, Held, Ended, BudgetExhausted, UnknownHandoff, StoreError: see ``receive`` and ``claim``.

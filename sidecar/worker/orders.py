@@ -1,9 +1,7 @@
-"""An operator's word about a worker's handoff: carried out on its journal, by whoever has the store.
+"""Operator orders for workers' handoffs, applied directly to the journal in the store.
 
-No server owns such a handoff, so there is nobody to ask: the word claims it, which fences the worker that has it,
-however busy that one is, and says in the journal who gave it. The worker learns it with its next call. This file
-must not know how a word is typed in or answered. The failures it prevents: a review, or a dead letter, that nobody
-can put an end to without a program of his own; and a worker that has to be killed so that its work can be ended.
+No sidecar owns such a handoff, so the order itself claims it and journals the operator's name. The claim fences
+the current worker, however busy it is; the worker finds out on its next call.
 """
 
 from __future__ import annotations
@@ -37,15 +35,15 @@ _AT_WORK: Final = (State.CLAIMED, State.RUNNING)
 
 
 def carry_out(store: Store, order: TaskOrder) -> Json:
-    """Do what is ordered, and say how the handoff stands then: ``{task, state}``, of a retry ``{task, retried}``.
+    """Executes an order and returns ``{task, state}``, plus ``retried`` for a retry.
 
     Args:
-        store: that has the handoff.
-        order: about it.
+        store: the store that holds the handoff.
+        order: the operator's order.
 
     Raises:
-        OrderRefused: it cannot be done, and why; nothing was changed.
-        StoreError: whether it is done is not known.
+        OrderRefused: the order cannot be executed; nothing was changed.
+        StoreError: the outcome is unknown.
     """
     work = store.take(order.task)
     if not work.handoff.tip.seq:
@@ -62,7 +60,7 @@ def _resolve(store: Store, work: Work, order: TaskOrder) -> Json:
     except Unsettled as error:
         hint = "say of each effect in question: --done STEP=RESULT or --not-done STEP"
         raise _refused("unsettled", work, str(error), hint) from error
-    question = question_of(work.handoff)  # the order has named it: the request is part of the step's name
+    question = question_of(work.handoff)  # the order names the request: its id is part of the step's name
     if question and (why := question.objection(question.request, order.by, now_ms(), approved=bool(order.done))):
         raise _refused(why.name.lower(), work, why, "a yes is somebody else's, and comes in time")
     return _write(store, work, Kind.RESOLVED, found)
@@ -96,7 +94,7 @@ def _retry(store: Store, work: Work, order: TaskOrder) -> Json:
     contract = work.intent["contract"]
     try:
         deadline = moment(order.deadline) if order.deadline else contract["deadline"]
-        # Made of the old one's id: an order that is given again after a fault finds what the first one began.
+        # Derived from the old id, so that an order repeated after a failure finds the same new handoff.
         key = f"retry of {work.handoff.handoff_id}"
         intent: Intent = {**work.intent, "contract": {**contract, "deadline": deadline}, "key": key}
         again = dispatched(store, intent, work.handed_on(order.by))
@@ -119,7 +117,7 @@ def _erase(store: Store, work: Work, order: TaskOrder) -> Json:
     erase = getattr(store.voter, "erase", None)
     if erase is None:
         raise _refused("no_erasure", work, "its store erases nothing", "it is not one of this package's")
-    _write(store, work, Kind.RESOLVED, {**word(order.by), "group": GROUP})  # nothing else tells then whose it was
+    _write(store, work, Kind.RESOLVED, {**word(order.by), "group": GROUP})  # the group must survive erasure
     erase(Tombstone(order.task, work.handoff.tip))
     return {"state": "erased"}
 
@@ -149,7 +147,7 @@ def _refused(code: str, work: Work, why: str, hint: str) -> OrderRefused:
 
 
 def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
-    """Claim a handoff from whoever has it and write one entry, both or neither."""
+    """Claims the handoff from its current owner and appends one entry, atomically."""
     folded = work.handoff
     fence = Fence(folded.fence.n + 1, store.voter.session)
     claimed = {"owner": folded.owner or OPERATOR, "attempt": folded.attempts, "reason": OPERATOR}
@@ -158,13 +156,16 @@ def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
     claim, tip = Claim(folded.task_id, fence, fence.session, folded.fence), folded.tip
 
     def made() -> tuple[Claim, Append, TaskView | None]:
-        """Behind what its worker has written since. If that changes how it stands, the store is left to refuse."""
+        """Builds the claim and append at the journal's current tip.
+
+        If the owner or state has changed meanwhile, uses the old tip, so that the store refuses the write.
+        """
         store.catch_up(work)
         end = folded.tip if (folded.fence, folded.state) == judged else tip
         entries[:] = chain(end, fence, time.time_ns() // 1_000_000, drafts)
         return claim, Append(claim.task, fence, end.seq, end.hash, [*entries], end.seq), row_after(folded, entries)
 
-    ready = made()  # most is read before anybody has to wait for it
+    ready = made()  # do most of the reading before other writers are blocked
     seize = getattr(store.voter, "seize", None)
     if isinstance(seize(made) if seize else store.voter.claim(*ready), Refused):
         raise _refused("busy", work, "it changed at this moment", "give the order again")

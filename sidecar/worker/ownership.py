@@ -1,8 +1,7 @@
-"""Claiming: how a worker becomes the owner of a handoff, or stands by until it can.
+"""Claims: how a worker becomes a handoff's owner, or waits as a standby until it can.
 
-A claim, and the run that begins with it, are one transaction on a journal that was read and verified up to its
-end: there is nothing in between at which a death could leave a handoff to nobody. This file must not know how an
-owner writes afterwards (``hold``). The failures it prevents: two owners, and a handoff that none may take.
+The claim and the start of its run are one transaction, on a journal that was verified up to its tip. A crash
+therefore cannot leave a handoff half claimed.
 """
 
 from __future__ import annotations
@@ -35,25 +34,25 @@ LOOK_S: Final = 0.05
 
 
 class _Asking(NotNow, Held):
-    """It waits for an approval. That ends by itself, so a standby waits on as it does for a living owner."""
+    """The handoff awaits an approval. The wait is bounded, so a standby keeps polling, as for a live owner."""
 
 
 def claim(store: Store, handoff: str, worker_id: str, *, stall_s: float | None = None) -> TaskContext:
-    """Become the owner of a handoff that nobody living owns: new, given up, or left behind by the dead.
+    """Claims a handoff that has no live owner: a new one, a released one, or one whose owner died.
 
     Args:
-        store: where it was dispatched.
-        handoff: its id.
-        worker_id: names the worker to people; several may have the same.
-        stall_s: give it up when no checkpoint, effect or ``note_…`` comes for so long. Without it a worker may
-            think as long as it likes.
+        store: the store that holds the handoff.
+        handoff: the handoff's id.
+        worker_id: a display name for the worker; it need not be unique.
+        stall_s: release the handoff after this long without a checkpoint, effect or ``note_…`` call. By default
+            there is no limit.
 
     Returns:
-        What to work with; use it in a ``with`` statement.
+        The context for working on the handoff; use it in a ``with`` statement.
 
     Raises:
-        Held: somebody living owns it. Ended, NotNow, UnknownHandoff, BudgetExhausted, BadInput, StoreError: see
-            their classes.
+        Held: the handoff has a live owner.
+        Ended, NotNow, UnknownHandoff, BudgetExhausted, BadInput, StoreError: see their classes.
     """
     return claimed(store, handoff, worker_id, stall_s)
 
@@ -61,7 +60,7 @@ def claim(store: Store, handoff: str, worker_id: str, *, stall_s: float | None =
 def claimed(
     store: Store, handoff: str, worker_id: str, stall_s: float | None, *, resuming: State | None = None
 ) -> TaskContext:
-    """``claim``; where the handoff is in the state ``resuming``, its last run goes on and no attempt begins."""
+    """Implements ``claim``. A handoff in the state ``resuming`` continues its last run and uses no attempt."""
     check_store(store)
     task = task_of_work(given.identity(handoff))
     given.claimant(worker_id, stall_s)
@@ -76,20 +75,20 @@ def claimed(
 def recover(
     store: Store, handoff: str, worker_id: str, *, wait_s: float = 0.0, stall_s: float | None = None
 ) -> TaskContext:
-    """Stand by for a handoff: claim it as soon as its owner is gone.
+    """Waits as a standby, and claims a handoff as soon as its owner is gone.
 
     Args:
-        store: where it was dispatched.
-        handoff: its id.
+        store: the store that holds the handoff.
+        handoff: the handoff's id.
         worker_id: see ``claim``.
-        wait_s: for how long to wait for a living owner, or for the answer to what an owner has asked.
+        wait_s: how long to wait while the owner is alive or an approval is pending.
         stall_s: see ``claim``.
 
     Returns:
-        As ``claim``.
+        See ``claim``.
 
     Raises:
-        Held: ``wait_s`` is over. The others as ``claim``.
+        Held: ``wait_s`` has passed. Other errors are those of ``claim``.
     """
     until = time.monotonic() + given.seconds("wait_s", wait_s)
     while True:
@@ -103,33 +102,33 @@ def recover(
 
 
 def take_back(context: TaskContext) -> None:
-    """Undo a claim that no worker has heard of: it costs no attempt, and what was suspended is so again."""
+    """Undoes a claim whose caller was cancelled. It uses no attempt, and a resumed handoff is suspended again."""
     hold = context.hold
-    with hold.lock, suppress(SidecarError):  # it is lost or over, or the same is offered again in the background
+    with hold.lock, suppress(SidecarError):  # already lost or ended, or the write is retried in the background
         hold.check()
         said = {"reason": "not_wanted", "by": context.worker_id, "unsent": True}
         hold.end(Kind.ORPHANED if (hold.work.handoff.bound or {}).get("fresh") else Kind.SUSPENDED, said)
 
 
 def _again(store: Store, handoff: str, worker_id: str, stall_s: float | None) -> TaskContext:
-    """Own again what this worker has set aside to wait for an answer: the same run goes on."""
+    """Reclaims a handoff after this worker's approval request was answered, continuing the same run."""
     while True:
         try:
             return claimed(store, handoff, worker_id, stall_s, resuming=State.ORPHANED)
         except Held:
             if not awaited(store, store.take(task_of_work(handoff))):
                 raise
-            pause(LOOK_S / 10)  # a standby of this process was looking at it
+            pause(LOOK_S / 10)  # a standby thread of this process was trying to claim it
 
 
 def _claimed(store: Store, handoff: str, worker_id: str, *, resuming: State | None) -> Work:
-    """The fold of a journal with a claim of this process's at its end."""
+    """Appends this process's claim to the journal, retrying on conflicts, and returns the fold."""
     task = task_of_work(handoff)
     work, fresh, n = store.take(task, fresh=False), False, 0
     for _ in range(CLAIM_TRIES):
         folded = work.handoff
         if not fresh and folded.state is not State.DISPATCHED:
-            store.catch_up(work)  # a new one is claimed unread: the store refuses if there is more
+            store.catch_up(work)  # a new handoff skips the read: the store refuses a stale claim
             fresh = True
         expire(store, work)
         goes_on = folded.state is resuming
@@ -163,7 +162,7 @@ def _owned(store: Store, work: Work, entries: list[Entry]) -> Work:
 
 
 def _may_claim(store: Store, handoff: str, work: Work, *, resuming: bool) -> str:
-    """Why a handoff may be claimed; errors as ``claim``."""
+    """Returns the reason to record in the claim, or raises as ``claim`` does."""
     suspended = resuming and work.handoff.state is State.SUSPENDED
     reason, refused = ("resumed", None) if suspended else _judged(store, handoff, work)
     if refused is None and not resuming and awaited(store, work):
@@ -195,7 +194,7 @@ def _judged(store: Store, handoff: str, work: Work) -> tuple[str, WorkError | No
             return "", NotNow(f"{name} is suspended", "go on with resume(…)")
         case _:
             pass
-    # What this process's session has is nobody's by now: ``Store.claiming`` has seen to that.
+    # If this session is the holder, no thread here still owns the handoff: ``Store.claiming`` checked that.
     reason = "released" if holder == store.voter.session else store.voter.gone(holder)
     if reason:
         return reason, None
@@ -203,13 +202,13 @@ def _judged(store: Store, handoff: str, work: Work) -> tuple[str, WorkError | No
 
 
 def _beginning(work: Work, worker_id: str, reason: str, *, resuming: bool) -> list[Draft]:
-    """A claim, and the run that begins with it, or the end of what may not begin any more."""
+    """Returns the claim entry, followed by the start of a run, or by the final entry if a cap is exceeded."""
     claimed = {"owner": worker_id, "attempt": work.handoff.attempts, "reason": reason}
     spent = work.after({}) if resuming else work.over
     cap = DEADLINE if passed(work.intent["contract"]["deadline"]) else spent
     if cap:
         kind, body = (Kind.FAILED if work.handoff.attempts else Kind.EXPIRED), used_up(cap)
     else:
-        # A run that was suspended goes on: nothing of it was lost.
+        # A resumed run is not a new attempt: none of its work was lost.
         kind, body = Kind.BOUND, {"endpoint": worker_id, "task": "", "context": "", "fresh": not resuming}
     return [Draft(Kind.CLAIMED, write(claimed)), Draft(kind, write(body))]

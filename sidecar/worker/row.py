@@ -1,7 +1,4 @@
-"""The row by which a worker's handoff is listed, written together with its entries.
-
-This file must not know who writes them. The failure it prevents: a list that says something else than the journal.
-"""
+"""The task-list row of a worker's handoff. It is written with the entries, so it always matches the journal."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from sidecar.records import TaskView
 
 
 def row_after(handoff: Handoff, entries: Sequence[Entry]) -> TaskView | None:
-    """The row for reads after more entries, None where it stays as it is."""
+    """Returns the handoff's task-list row after ``entries``, or None if they do not change it."""
     kinds = [entry.kind for entry in entries if entry.kind in TELLING]
     if not kinds:
         return None

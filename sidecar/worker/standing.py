@@ -1,8 +1,6 @@
-"""How a handoff stands, for whoever asks.
+"""Read-only queries of a handoff's status and last checkpoint.
 
-Everything is read from its journal, each entry verified; what was read once is remembered, so that asking again
-and again costs what is new. This file must not write. The failure it prevents: a resume point, or a result, that
-is not the one its worker recorded.
+Results come from the journal, and every entry is verified. The fold is cached, so polling reads only new entries.
 """
 
 from __future__ import annotations
@@ -22,17 +20,18 @@ T = TypeVar("T")
 
 
 class Status(TypedDict):
-    """How a handoff stands.
+    """A handoff's status.
 
     Keys:
-        handoff: its id. task: the id under which ``dhp-sidecar show`` knows its journal.
+        handoff: the handoff's id.
+        task: the id of its journal, for ``dhp-sidecar show``.
         status: ``dispatched``, ``claimed``, ``running``, ``orphaned``, ``suspended``, ``review``, ``completed``,
-            ``failed``, ``canceled`` or ``expired``. One whose owner is gone is orphaned.
-        owner: worker that has it or had it last, "" before the first.
-        attempts, checkpoints, steps, spend_usd, worked_s: so far.
-        result: once it is completed.
-        reason, detail: why it is as it is, where there is a reason.
-        request, asked: name and details of the approval that it waits for; else "" and None.
+            ``failed``, ``canceled`` or ``expired``. A handoff whose owner is gone is reported as orphaned.
+        owner: the current or last owner's worker id; "" before the first claim.
+        attempts, checkpoints, steps, spend_usd, worked_s: totals so far.
+        result: the result, once the handoff is completed.
+        reason, detail: why the handoff has ended or is in review, if recorded.
+        request, asked: the id and details of the pending approval request; otherwise "" and None.
     """
 
     handoff: str
@@ -52,15 +51,17 @@ class Status(TypedDict):
 
 
 def last_checkpoint(store: Store, handoff: str) -> Any:
-    """The state that a handoff's workers recorded last, None before the first. Errors as ``status``."""
+    """Returns a handoff's latest checkpoint, or None if there is none. Raises as ``status``."""
     return _seen(store, handoff, lambda work: work.checkpoint)
 
 
 def status(store: Store, handoff: str) -> Status:
-    """How a handoff stands; whoever asks changes nothing.
+    """Returns a handoff's status without changing anything.
 
     Raises:
-        BadInput: no id of a handoff. UnknownHandoff: it is not here, or not any more. StoreError: see it.
+        BadInput: ``handoff`` is not a handoff id.
+        UnknownHandoff: the handoff is not in this store, or no longer is.
+        StoreError: see its class.
     """
     return _seen(store, handoff, lambda work: _status(store, work))
 
@@ -83,7 +84,7 @@ def _seen(store: Store, handoff: str, look: Callable[[Work], T]) -> T:
 
 
 def _is_there(store: Store, work: Work) -> bool:
-    """Whether the store has what is remembered of a journal: once it has ended, somebody may delete it."""
+    """Returns whether a cached journal still exists in the store; an ended one may have been purged."""
     tip = work.handoff.tip.seq
     return tip > 0 and (work.handoff.terminal is None or bool(store.voter.read(work.handoff.task_id, tip - 1)))
 
@@ -104,7 +105,7 @@ def _status(store: Store, work: Work) -> Status:
 
 
 def unknown(handoff: str) -> UnknownHandoff:
-    """What is told to who asks for a handoff that is not here."""
+    """Returns the error for a handoff that is not in the store."""
     told = (
         f"handoff {handoff[:12]}… is not at this store: nobody has dispatched it here, or it was purged or erased"
     )

@@ -1,12 +1,8 @@
-"""A store as workers use it: which handoffs this process owns, and that it is known to live.
+"""``Store``: a worker process's session, the handoffs that it owns and a cache of folded journals.
 
-One ``Store`` is enough for a process and all of its threads; a second one is to it what another process's is. It
-holds one session for everything that is owned here: a single renewal now and then, however many handoffs there
-are, and the kernel tells the others at once when the process dies. The same thread looks after what workers do not
-say: a budget of time that runs out, a handoff whose worker has forgotten it.
-
-This file must not know what a worker wants of a handoff (``handoffs``) or how a store works (``voter``). The
-failure it prevents: a worker that thinks for an hour and is taken for dead.
+One ``Store`` serves all threads of a process; a second one behaves like another process. All handoffs share one
+session, so one periodic renewal covers them however long a worker is silent, and the kernel signals the process's
+death to others at once. The renewal thread also enforces time budgets and releases abandoned handoffs.
 """
 
 from __future__ import annotations
@@ -36,21 +32,21 @@ FILE: Final = "handoffs.db"
 KNOWN_MAX: Final = 256
 LOOK_S: Final = 0.5
 _OPENS: Final = "sidecar.store.direct"
-"""Loaded by name when a store is opened: whoever imports this package for an agent's helper needs no database."""
+"""Imported when a store is opened, so that users of the agent helper do not load a database."""
 
 
 class Store:
-    """Where handoffs are kept: a directory, made if it is not there.
+    """A store of handoffs: a directory, created if it is missing.
 
-    Any number of processes of one host may use one directory at once. Close a store, or use it in a ``with``
-    statement, to give up at once what is still owned; a process that ends without doing so gives up the same.
+    Any number of processes on one host may share a directory. Closing the store, or leaving its ``with`` block,
+    releases all owned handoffs at once. So does the end of the process.
 
     Args:
-        where: a directory; or ``sqlite:///FILE``; or a ``Voter`` of your own.
+        where: a directory, ``sqlite:///FILE`` or your own ``Voter``.
 
     Raises:
-        BadInput: it is none of them.
-        StoreError: it cannot be opened; see the subclasses.
+        BadInput: ``where`` is none of these.
+        StoreError: the store cannot be opened; see the subclasses.
     """
 
     def __init__(self, where: str | Path | Voter) -> None:
@@ -70,22 +66,22 @@ class Store:
         self.close()
 
     def close(self) -> None:
-        """Give up what is still owned here, and close the files."""
+        """Releases all handoffs that this store owns, and closes its files."""
         self._closed.set()
         for hold in [*self._holds.values()]:
             if hold is not None:
-                with suppress(SidecarError):  # the end of the session says the same
+                with suppress(SidecarError):  # ending the session releases it too
                     hold.let_go(Kind.ORPHANED, "closed")
         self.voter.close()
 
     @contextmanager
     def claiming(self, task: str) -> Iterator[None]:
-        """Keep other threads of this process from claiming a handoff, and refuse one that is owned here.
+        """Reserves a handoff against this process's other threads for the duration of a claim.
 
         Raises:
-            Held: one of them owns it, or is claiming it.
+            Held: another thread owns the handoff or is claiming it.
         """
-        self.held(task)  # it may have been taken away
+        self.held(task)  # detects a takeover
         with self._lock:
             if task in self._holds:
                 hold = self._holds[task]
@@ -101,7 +97,7 @@ class Store:
                     del self._holds[task]
 
     def keep(self, hold: Hold) -> None:
-        """Look after a handoff from now on."""
+        """Registers an owned handoff, and starts the background thread if needed."""
         task = hold.work.handoff.task_id
         hold.tell = partial(self._to_see.append, task)
         with self._lock:
@@ -113,21 +109,24 @@ class Store:
                 self._keeper.start()
 
     def held(self, task: str) -> Hold | None:
-        """What this process owns of a task, or owned last; the store is asked which of the two."""
+        """Returns this process's current or last hold on a task, refreshed from the store, or None."""
         hold = self._holds.get(task)
         if hold is not None:
             hold.refresh()
         return hold
 
     def take(self, task: str, *, fresh: bool = True) -> Work:
-        """The fold of a journal for the caller alone; ``remember`` it afterwards, unless it is owned then.
+        """Returns a journal's fold for the caller's exclusive use, taking it out of the cache if it is there.
+
+        Return it with ``remember`` afterwards, unless a hold owns it by then.
 
         Args:
-            task: task id.
-            fresh: with what others have written in the meantime.
+            task: the task id.
+            fresh: whether to bring a cached fold up to date.
 
         Raises:
-            StoreCorrupt: the journal is not what was written. StoreError: it could not be read.
+            StoreCorrupt: the journal fails verification.
+            StoreError: the journal could not be read.
         """
         with self._lock:
             work = self._known.pop(task, None)
@@ -138,7 +137,7 @@ class Store:
         return work
 
     def catch_up(self, work: Work) -> None:
-        """Fold what a journal has beyond this; errors as ``take``."""
+        """Reads and folds the entries after the fold's tip. Raises as ``take``."""
         task = work.handoff.task_id
         try:
             work.read_on(self.voter.read(task, work.handoff.tip.seq))
@@ -147,7 +146,7 @@ class Store:
             raise StoreCorrupt(f"task {task}: its journal was changed: {error}", hint) from error
 
     def remember(self, work: Work) -> None:
-        """Keep a fold: the next look reads only what is new."""
+        """Caches a fold, so that the next read fetches only new entries."""
         if work.handoff.tip.seq:
             with self._lock:
                 self._known[work.handoff.task_id] = work
@@ -163,7 +162,7 @@ class Store:
                     log.error("this process is taken for dead by the store: others may claim what it owns")
             except SidecarError as error:
                 log.warning("the store was not told that this process lives: %s", error)
-            # The others cost nothing, however many there are: they say when there is something to see.
+            # Only timed holds are polled. The others enqueue themselves when needed, so idle ones cost nothing.
             told = [self._to_see.popleft() for _ in range(len(self._to_see))]
             for task in dict.fromkeys([*told, *self._timed]):
                 self._look_at(task, self._holds.get(task))
@@ -182,7 +181,7 @@ class Store:
                     self._timed.pop(task, None)
             self.remember(hold.work)
         elif hold.wants:
-            self._to_see.append(task)  # the store could not be used, or somebody was writing
+            self._to_see.append(task)  # retry: the store was unavailable, or the hold was locked
 
 
 def _opened(where: str | Path | Voter) -> Voter:
@@ -198,25 +197,25 @@ def _opened(where: str | Path | Voter) -> Voter:
 
 
 def check_store(store: object) -> None:
-    """Refuse what a program has taken for a store: its directory, say.
+    """Checks that an argument is a ``Store`` and not, for example, its directory.
 
     Raises:
-        BadInput: it is none.
+        BadInput: it is not a ``Store``.
     """
     if not isinstance(store, Store):
         raise BadInput(f"store: {shown(store)} is none", "open one: Store(directory)")
 
 
 def file_of(where: str | Path) -> str:
-    """The database of a store: in a directory, or as it is named.
+    """Returns a store's database: ``where`` itself if it is a URL or a file, otherwise the file in that directory.
 
     Raises:
-        BadInput: there can be none.
+        BadInput: ``where`` is empty or contains a NUL character.
     """
     text = str(where)
     if not text or "\0" in text:
         raise BadInput(f"{text!r} names no directory", "say where the handoffs are to be kept")
     there = False
-    with suppress(OSError):  # whoever opens it will say why it cannot be
+    with suppress(OSError):  # opening it will report the error
         there = Path(text).is_file()
     return text if "://" in text or there else str(Path(text) / FILE)

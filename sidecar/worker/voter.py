@@ -1,8 +1,8 @@
-"""What keeps workers' journals: the door for other stores than SQLite.
+"""``Voter``: the storage interface for workers' journals.
 
-Whoever writes a store of his own implements this and gives it to ``Store``. The rules of what is granted, refused
-and appended are ``bridge.quorum``'s, as pure functions: a store decides with them and carries the decision out in
-one transaction. The failure this prevents: a second reading of the rules.
+To use a store other than SQLite, implement it and pass the object to ``Store``. Do not reimplement the rules for
+claims and appends: decide with the pure functions in ``bridge.quorum``, and apply each decision in one
+transaction.
 """
 
 from __future__ import annotations
@@ -15,42 +15,42 @@ from sidecar.records import TaskView
 
 
 class Voter(Protocol):
-    """Keeps journals, and answers only after its disk write. Called by any thread; blocks until it knows.
+    """Stores journals. Methods are thread-safe and block until their write is durable.
 
-    A ``StoreError`` says that nothing was written or that nobody knows: the same call may be made again.
+    A ``StoreError`` means that nothing was written or that the outcome is unknown; the call may be retried.
 
     Attributes:
-        session: this process at the store, a name that nobody else ever has. What it owns is free when it dies.
-        ttl_ms: it is taken for dead if it has not renewed for so long.
+        session: this process's unique session name. Its handoffs become claimable when the session dies.
+        ttl_ms: how long the session survives without a renewal.
     """
 
     session: str
     ttl_ms: int
 
     def read(self, task: str, after: int = 0) -> list[Entry]:
-        """All committed entries of a journal after a position, in order."""
+        """Returns a journal's committed entries after a position, in order."""
         ...
 
     def dispatch(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
-        """Begin a journal (``quorum.decide_dispatch``); refused where there is one."""
+        """Creates a journal (``quorum.decide_dispatch``); refuses if it already exists."""
         ...
 
     def claim(self, claim: Claim, append: Append, view: TaskView | None = None) -> Appended | Refused:
-        """Claim a journal and continue it, both or neither (``takeover.decide_takeover``)."""
+        """Claims a journal and appends to it atomically (``takeover.decide_takeover``)."""
         ...
 
     def append(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
-        """Continue a journal (``quorum.decide_append``). The same append may come again."""
+        """Appends to a journal (``quorum.decide_append``). The same append may be sent more than once."""
         ...
 
     def gone(self, session: str) -> str:
-        """Why a session keeps nobody from what it owned last, a stable word; "" while it does."""
+        """Returns a stable reason code if a session has lost its lease, or "" while it holds it."""
         ...
 
     def renew(self) -> bool:
-        """This process lives; False where its session is over."""
+        """Renews this process's session. Returns False if the session has ended."""
         ...
 
     def close(self) -> None:
-        """The session is over."""
+        """Ends the session."""
         ...

@@ -1,8 +1,7 @@
-"""Dispatching: what is wanted is hashed, and its hash is the handoff.
+"""Dispatch of handoffs. A handoff's id is the hash of its intent: kind, inputs, contract, parent and key.
 
-Whoever dispatches the same again gets the same handoff, and a claimed one is provably what was dispatched. This
-file must not know who will do it. The failure it prevents: one piece of work done twice because two processes
-asked for it.
+Dispatch is therefore idempotent, also across processes, and a worker can verify that it claimed what was
+dispatched.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from sidecar.worker.row import row_after
 from sidecar.worker.store import Store, check_store
 
 
-def dispatch(  # noqa: PLR0913 - each is a word about what is wanted
+def dispatch(  # noqa: PLR0913 - each argument is part of the intent
     store: Store,
     task_kind: str,
     inputs: Mapping[str, Any] | None = None,
@@ -42,29 +41,30 @@ def dispatch(  # noqa: PLR0913 - each is a word about what is wanted
     capabilities: Mapping[str, Sequence[str]] | None = None,
     approvals: Sequence[str] | None = None,
 ) -> str:
-    """Have something done, by whichever worker claims it. What is dispatched already is not dispatched again.
+    """Creates a handoff for any worker to claim. Repeating a dispatch returns the existing handoff.
 
     Args:
-        store: where.
-        task_kind: what kind of work, as your workers call it.
-        inputs: JSON object.
-        output_schema: JSON Schema 2020-12 that the result must satisfy.
-        budget: caps over all owners: ``max_attempts`` (5 if left out), ``max_steps``, ``max_spend_usd``,
+        store: the store to dispatch to.
+        task_kind: the kind of work; a name that your workers understand.
+        inputs: a JSON object.
+        output_schema: a JSON Schema 2020-12 that the result must satisfy.
+        budget: caps summed over all owners: ``max_attempts`` (default 5), ``max_steps``, ``max_spend_usd``,
             ``max_wallclock_s``.
-        deadline: a moment with its time zone; nothing is accepted afterwards.
-        key: tells apart what is otherwise the same: another key is another handoff.
-        parent: id of the handoff that this one is part of.
-        capabilities: what its workers may use, for ``TaskContext.require_capability``: lists of resources by
-            domain. Nothing is allowed that is not listed.
-        approvals: classes of actions that need a person's word, for ``TaskContext.require_approval``: words of
-            yours, such as ``write`` and ``destructive``. Every class does if this is left out.
+        deadline: a time with a time zone, after which nothing is accepted.
+        key: distinguishes otherwise identical dispatches; a different key makes a different handoff.
+        parent: the id of the parent handoff.
+        capabilities: the resources that workers may use, as lists by domain, for
+            ``TaskContext.require_capability``. Anything unlisted is denied.
+        approvals: the action classes that need human approval, for ``TaskContext.require_approval``. You choose
+            the names, such as ``write`` and ``destructive``. By default every class needs approval.
 
     Returns:
         The handoff's id: 64 hex digits, the same for the same arguments.
 
     Raises:
-        BadInput: an argument cannot be taken; nothing was dispatched. NotNow: it was done, and was purged or
-            erased since. StoreError: see it.
+        BadInput: an argument is invalid; nothing was dispatched.
+        NotNow: the same handoff has already ended and was purged or erased.
+        StoreError: see its class.
     """
     check_store(store)
     if given.name("task_kind", task_kind).startswith(OF_CLIENTS):
@@ -85,13 +85,13 @@ def dispatch(  # noqa: PLR0913 - each is a word about what is wanted
 
 
 def dispatched(store: Store, intent: Intent, receipts: Sequence[Mapping[str, Any]] = ()) -> str:
-    """Begin what is wanted, unless that was begun before; its id. Errors as ``dispatch``."""
+    """Creates the journal for an intent unless it exists, and returns the handoff's id. Raises as ``dispatch``."""
     body, deadline = dispatched_work(intent, receipts), intent["contract"]["deadline"]
     handoff: str = body["handoff"]
     task = body["task"]
     hold = store.held(task)
     if hold is not None and not hold.over and hold.work.handoff.terminal is None:
-        return handoff  # what has ended may have been purged since
+        return handoff  # only while it is live: an ended handoff may have been purged
     if passed(deadline) and not store.voter.read(task):
         raise BadInput(f"deadline: {deadline} has passed", "nothing could be accepted any more")
     work = Work(task)

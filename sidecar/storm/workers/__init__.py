@@ -1,13 +1,13 @@
-"""``dhp-chaos``: workers and supervisors of one store are killed, and what is left is judged.
+"""``dhp-chaos``: the chaos test that kills the workers and supervisors of one store and checks the outcome.
 
-    command    what it is given, and its rounds
-    plan       everything that decides a storm: jobs and kills, from a seed
-    life       one life of a worker or of a supervisor, as a process
-    notes      what workers say while they work, and where they pay
-    world      the processes, killed as planned and started again
-    journals   what the store's file says, read with SQL alone
-    judge      what was lost, repeated or stuck, and what a kill has cost
-    report     the figures
+    command    the command and its rounds
+    plan       the seeded jobs and kill schedule
+    life       the worker and supervisor processes
+    notes      the workers' progress log and payment log
+    world      kills and restarts
+    journals   the store's contents, read with plain SQL
+    judge      lost, repeated and stuck jobs, and the cost of each kill
+    report     the statistics
 
-The workers use ``sidecar.worker`` as anybody does; the judge uses nothing of the product.
+The workers use the public ``sidecar.worker`` API; the checks use none of the product's code.
 """

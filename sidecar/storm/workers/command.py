@@ -1,7 +1,6 @@
-"""``dhp-chaos``: what it is given, and its rounds, each on a store of its own.
+"""The ``dhp-chaos`` command: its options and its rounds, each on a new store.
 
-Prints the seed first: the same kills can be had again. The failure it prevents: a broken promise whose store was
-thrown away.
+The seed is printed first, so that the kill schedule can be reproduced. A failed round's directory is kept.
 """
 
 from __future__ import annotations
@@ -50,12 +49,12 @@ exit codes: 0 every promise was kept, 1 one was broken (the directory is kept, a
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Let it blow; the process's exit code."""
+    """Runs the command and returns its exit code."""
     return ended(NAME, lambda: carry_out(build().parse_args(argv)))
 
 
 def build() -> Parser:
-    """What may be said to it."""
+    """Returns the argument parser."""
     plan = Plan(0)
     parser = Parser(
         prog=NAME, description=_ABOUT, epilog=_EXAMPLES, allow_abbrev=False,
@@ -78,7 +77,7 @@ def build() -> Parser:
 
 
 def carry_out(given: argparse.Namespace) -> int:
-    """All rounds, up to the first that is broken."""
+    """Runs the rounds, stopping at the first failure, and returns the exit code."""
     from sidecar.storm.workers.report import clean  # noqa: PLC0415 - not for --help
 
     seed = random.randrange(10**6) if given.seed is None else given.seed
@@ -95,7 +94,7 @@ def carry_out(given: argparse.Namespace) -> int:
 
 
 def storm(plan: Plan, where: Path, *, loud: bool = False) -> Json:
-    """One round in an empty directory, judged."""
+    """Runs one round in an empty directory and returns its checked result."""
     from sidecar.storm.files import disagreements  # noqa: PLC0415
     from sidecar.storm.workers import notes, report  # noqa: PLC0415
     from sidecar.storm.workers.journals import journals  # noqa: PLC0415
@@ -140,7 +139,7 @@ def _verified(store: Path) -> list[str]:
 
 
 class _Progress:
-    """A line that is written over on a terminal, one now and then elsewhere."""
+    """Prints progress: one updated line on a terminal, otherwise a new line every 10 s."""
 
     def __init__(self, kills: int) -> None:
         self._kills, self._began, self._told = kills, time.monotonic(), time.monotonic()

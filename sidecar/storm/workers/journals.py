@@ -1,7 +1,4 @@
-"""What a workers' store says after a storm, read with SQL and JSON alone: nothing of the product's code is used.
-
-This file must not judge. The failure it prevents: a fault in how the product reads a journal that hides itself.
-"""
+"""Reader of a workers' store after a storm. It uses plain SQL and JSON, so product bugs cannot hide here."""
 
 from __future__ import annotations
 
@@ -14,14 +11,14 @@ TERMINAL = {"completed", "failed", "canceled", "rejected", "expired"}
 
 
 class Journal(NamedTuple):
-    """What one handoff's entries amount to.
+    """A summary of one handoff's journal.
 
     Attributes:
-        handoff: its id.
-        steps: of its checkpoints, in order.
-        receipts: of its effects, in order: (key, result).
-        ends: kinds and bodies of the entries that ended it.
-        found: by how many supervisors' words it was called an orphan.
+        handoff: the handoff's id.
+        steps: the step number of each checkpoint, in order.
+        receipts: the (key, result) of each effect, in order.
+        ends: the kind and body of each terminal entry.
+        found: how many times a supervisor marked the handoff as orphaned.
     """
 
     handoff: str
@@ -32,7 +29,7 @@ class Journal(NamedTuple):
 
 
 def journals(store: Path) -> dict[int, Journal]:
-    """All handoffs of a store, by the number of their job."""
+    """Returns the journals of all handoffs in a store, by job number."""
     file = sqlite3.connect(f"file:{store}?mode=ro", uri=True)
     try:
         rows = file.execute("SELECT position >> 32, kind, body FROM entries ORDER BY position").fetchall()

@@ -1,7 +1,7 @@
-"""Judges a storm over workers: what was lost, repeated or stuck, and what each death has cost.
+"""The checker of a worker storm: finds lost, repeated and stuck jobs, and measures the cost of each kill.
 
-It compares three things that were written independently: what workers said while they worked, what the bank was
-paid, and what the store's file holds. It shares no rule with the product. Each sentence says what broke a promise.
+It compares three independent records: the workers' notes, the payment log and the store. It shares no code with
+the product.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _ENDS: Final = {LATE: ("expired", "deadline"), DOOMED: ("failed", "max_attempts"
 
 
 class Broken(NamedTuple):
-    """A promise that was not kept to a job, and how."""
+    """A violation: its type, the job and a description."""
 
     harm: str
     job: int
@@ -32,11 +32,11 @@ class Broken(NamedTuple):
 
 @dataclass(slots=True)
 class Runs:
-    """What workers said of one job.
+    """The workers' notes on one job, summarized.
 
     Attributes:
-        rework: for each worker after the first, how many steps it did that had been begun before.
-        again: steps that were done again although their checkpoint was on the disk.
+        rework: for each run, the number of steps that an earlier run had already begun.
+        again: steps that were repeated although their checkpoint had been acknowledged.
         done: the last step whose checkpoint was acknowledged.
     """
 
@@ -47,12 +47,12 @@ class Runs:
     _doing: int = 0
 
     def take(self, note: Note) -> None:
-        """Go on by one note."""
+        """Applies one note."""
         if note.word == BEGUN:
             self._owner = note.pid
             self.rework.append(0)
         elif note.pid != self._owner:
-            return  # it was taken for dead, and what it does does not count
+            return  # a replaced worker's notes do not count
         elif note.word == DOING:
             if note.step <= self.done:
                 self.again.append(note.step)
@@ -63,7 +63,7 @@ class Runs:
 
 
 def runs(notes: Sequence[Note]) -> dict[int, Runs]:
-    """What was said, by job."""
+    """Returns the summarized notes, by job number."""
     found: dict[int, Runs] = {}
     for note in notes:
         found.setdefault(note.job, Runs()).take(note)
@@ -73,19 +73,19 @@ def runs(notes: Sequence[Note]) -> dict[int, Runs]:
 def judge(
     jobs: Mapping[int, Job], said: Mapping[int, Runs], kept: Mapping[int, Journal], paid: Mapping[str, list[str]]
 ) -> list[Broken]:
-    """All that is wrong.
+    """Returns all violations.
 
     Args:
-        jobs: that were given out.
-        said: what workers said of them.
-        kept: what the store has of them.
-        paid: receipts by key, as the bank has them.
+        jobs: the issued jobs, by number.
+        said: the workers' notes, by job number.
+        kept: the stored journals, by job number.
+        paid: the receipts in the payment log, by key.
     """
     found: list[Broken] = []
     for number, job in jobs.items():
         journal, run = kept.get(number), said.get(number, Runs())
         if journal is None:
-            if job.kind != LATE:  # which nobody may have dispatched in time
+            if job.kind != LATE:  # a late job may have expired before any worker dispatched it
                 found.append(Broken(LOST, number, "the store has no such handoff"))
             continue
         wrong = [*_of_the_end(job, journal), *_of_steps(job, journal, run), *_of_payments(job, journal, paid)]
@@ -138,14 +138,14 @@ def _of_payments(job: Job, journal: Journal, paid: Mapping[str, list[str]]) -> I
 
 
 class Pause(NamedTuple):
-    """How long a job stood still after its worker was killed, and whether the eldest supervisor died with it."""
+    """A job's delay after its worker was killed, and whether the active supervisor was killed with the worker."""
 
     seconds: float
     eldest: bool
 
 
 def pauses(notes: Sequence[Note], deaths: Sequence[Death]) -> list[Pause]:
-    """Of every job that somebody was working on when he was killed."""
+    """Returns the delay until the next claim for every job whose worker was killed."""
     found: list[Pause] = []
     waiting: dict[int, Death] = {}
     owners: dict[int, int] = {}

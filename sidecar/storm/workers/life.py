@@ -1,10 +1,9 @@
-"""One life of a worker or of a supervisor, as a process that is going to be killed.
+"""The worker and supervisor processes of a worker storm, which run until they are killed.
 
     python -m sidecar.storm.workers.life worker|supervisor DIRECTORY NAME [FAILPOINT]
 
-A worker does whatever job it gets, in the way that docs/workers.md tells everybody: it claims, goes on from the
-last checkpoint, pays with receipts, and ends it. What it says besides is for the judge. This file must not know
-who is killed, nor when.
+A worker handles each job as docs/workers.md recommends: it claims, continues from the last checkpoint, pays
+through effects and completes. It also writes progress notes for the checker.
 """
 
 from __future__ import annotations
@@ -54,11 +53,11 @@ PAYS_EVERY: Final = 3
 
 
 class Worker:
-    """Does jobs until it is killed.
+    """A worker that runs jobs until it is killed.
 
     Args:
-        directory: of the storm.
-        name: of the worker.
+        directory: the storm's directory.
+        name: the worker's id.
     """
 
     def __init__(self, directory: Path, name: str) -> None:
@@ -69,7 +68,7 @@ class Worker:
         self._over: set[int] = set()
 
     def live(self) -> None:
-        """Do what nobody else does, for ever."""
+        """Polls the job list forever and runs every job that it can claim."""
         while True:
             for job in json.loads(self._jobs.read_text("utf-8")):
                 if job["number"] not in self._over and self._is_over(job):
@@ -78,13 +77,13 @@ class Worker:
             time.sleep(IDLE_S)
 
     def _is_over(self, job: dict[str, Any]) -> bool:
-        """Dispatch it and do it; whether no worker has anything to do for it any more."""
+        """Dispatches a job and tries to run it. Returns whether workers are finished with it."""
         try:
             handoff = self._handoffs.get(job["number"]) or self._dispatched(job)
         except BadInput:
             if job["kind"] != LATE:
                 raise
-            return True  # nobody was there to dispatch it in time
+            return True  # the deadline passed before any worker dispatched it
         self._handoffs[job["number"]] = handoff
         if job["kind"] == LATE or (job["kind"] == DOOMED and status(self._store, handoff)["attempts"]):
             return True
@@ -101,7 +100,7 @@ class Worker:
         return True
 
     def _dispatched(self, job: dict[str, Any]) -> str:
-        """Every worker dispatches every job: the same is one handoff."""
+        """Dispatches a job. Every worker does so, and identical dispatches yield one handoff."""
         budget = {"max_attempts": 1 if job["kind"] == DOOMED else 10_000}
         due = datetime.fromtimestamp(job["due"], UTC) if job["kind"] == LATE else None
         inputs = {"steps": job["steps"]}
@@ -141,11 +140,11 @@ class Worker:
 
 
 class Failure(Exception):
-    """A worker that fails by itself."""
+    """The deliberate failure of a doomed job."""
 
 
 def main(role: str, directory: Path, name: str, point: str = "") -> None:
-    """Live."""
+    """Arms the failpoint, if any, and runs a worker or a supervisor."""
     if point:
         failpoints.arm({failpoints.VARIABLE: point, failpoints.CONSENT: "1"})
     if role == "supervisor":

@@ -1,7 +1,7 @@
-"""What workers say while they work, one line each, and where they pay: files that outlive whoever is killed.
+"""Append-only files that survive kills: the workers' progress notes and their payment log.
 
-A line is written with one call to the kernel, behind all others, so its place says what came first. The bank
-honours no keys: who pays twice has paid twice. It can only be asked. This file must not know what is judged by it.
+Each line is appended with a single write, so file order is event order. The payment log can be queried but does
+not deduplicate by key, so every double payment shows.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ BEGUN, DOING, DONE, ENDED, LOST = "begun", "doing", "done", "ended", "lost"
 
 
 class Note(NamedTuple):
-    """A line.
+    """One progress note.
 
     Attributes:
-        at: seconds, on the clock that all processes of the host share.
-        pid: who.
-        word: what.
-        job: the number of the job.
-        step: which.
+        at: the time in seconds, on the host's monotonic clock.
+        pid: the worker's process id.
+        word: the event: ``begun``, ``doing``, ``done``, ``ended`` or ``lost``.
+        job: the job number.
+        step: the step number.
     """
 
     at: float
@@ -36,28 +36,28 @@ class Note(NamedTuple):
 
 
 class Pen:
-    """Writes lines behind what others write to the same file."""
+    """Appends lines to a file that several processes share."""
 
     def __init__(self, path: Path) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
     def line(self, *words: object) -> None:
-        """Write one."""
+        """Appends one line."""
         os.write(self._file, " ".join(map(str, words)).encode() + b"\n")
 
     def note(self, word: str, job: int, step: int = 0) -> None:
-        """Write a ``Note``."""
+        """Appends a ``Note``."""
         self.line(f"{time.monotonic():.4f}", os.getpid(), word, job, step)
 
 
 class Tail:
-    """Reads a file that grows, line by line."""
+    """Reads a growing file incrementally."""
 
     def __init__(self, path: Path) -> None:
         self._path, self._at = path, 0
 
     def lines(self) -> Iterator[list[str]]:
-        """The words of those that are new."""
+        """Yields each new complete line, split into words."""
         if not self._path.exists():
             return
         with self._path.open("rb") as file:
@@ -69,13 +69,13 @@ class Tail:
                 yield line.decode().split()
 
     def notes(self) -> Iterator[Note]:
-        """The same as notes."""
+        """Yields each new line as a ``Note``."""
         for at, pid, word, job, step in self.lines():
             yield Note(float(at), int(pid), word, int(job), int(step))
 
 
 def paid(bank: Path) -> dict[str, list[str]]:
-    """What was paid: under each key the receipts, one for each payment."""
+    """Returns the receipts by key, one for each payment."""
     found: dict[str, list[str]] = {}
     for key, receipt in Tail(bank).lines():
         found.setdefault(key, []).append(receipt)

@@ -1,7 +1,4 @@
-"""What is to be done and who is to be killed when: from a seed, before anything starts.
-
-Pure. It must not know processes. The failure it prevents: a storm that cannot be had again.
-"""
+"""The jobs and the kill schedule of a worker storm, derived from its seed so that they are reproducible."""
 
 from __future__ import annotations
 
@@ -13,8 +10,11 @@ from typing import Final, NamedTuple
 
 STEPS, PAID, LATE, DOOMED = "steps", "paid", "late", "doomed"
 KINDS: Final = (STEPS, LATE, PAID, DOOMED, PAID, STEPS, PAID, STEPS)
-"""In turn: work; work that pays for steps; work that nobody claims before its deadline; work that fails once, and
-may be tried once."""
+"""The cycle of job kinds.
+
+``steps`` only checkpoints, ``paid`` also pays, ``late`` is not claimed before its deadline, and ``doomed`` fails
+on its only allowed attempt.
+"""
 
 WORKER, SUPERVISOR, BOTH, WORKERS, ALL = "worker", "supervisor", "both", "workers", "all"
 _HOW_OFTEN: Final = {WORKER: 12, SUPERVISOR: 3, BOTH: 5, WORKERS: 1, ALL: 1}
@@ -23,18 +23,18 @@ POINTS: Final = (
     "accept.before_commit", "claim.before_commit", "claim.after_commit", "store.before_begin",
     "store.before_commit", "store.after_commit",
 )  # fmt: skip
-"""Around the commits of a store: a process that is told to kills itself there."""
+"""The failpoints around store commits, at which an armed process kills itself."""
 
 AT_POINTS, PASSINGS = 0.5, 10
 
 
 class Job(NamedTuple):
-    """Something to be done.
+    """One job.
 
     Attributes:
-        number: tells it apart.
+        number: the job's unique number.
         kind: one of ``KINDS``.
-        steps: how many, each with its checkpoint.
+        steps: the number of steps, each with a checkpoint.
     """
 
     number: int
@@ -43,13 +43,13 @@ class Job(NamedTuple):
 
 
 class Kill(NamedTuple):
-    """Processes that die at one moment.
+    """One simultaneous kill of one or more processes.
 
     Attributes:
-        after: seconds since the one before.
-        who: a worker that works, the eldest supervisor, both, all workers, or everybody.
-        pick: which of the workers that come into question.
-        points: for each of the next lives, where it kills itself; "" where it does not.
+        after: seconds since the previous kill.
+        who: a busy worker, the active supervisor, both, all workers, or all processes.
+        pick: selects one of the eligible workers.
+        point: the failpoint at which the first victim kills itself after its restart; "" for none.
     """
 
     after: float
@@ -60,13 +60,13 @@ class Kill(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One storm.
+    """The parameters of one storm.
 
     Attributes:
-        seed: of everything.
-        kills: so many processes are killed, at least.
-        workers, supervisors: how many there are.
-        pace: mean seconds between two moments at which somebody dies.
+        seed: seeds the jobs and the kills.
+        kills: the minimum number of processes to kill.
+        workers, supervisors: the number of processes in each role.
+        pace: the mean time between kills, in seconds.
     """
 
     seed: int
@@ -76,13 +76,13 @@ class Plan:
     pace: float = 0.4
 
     def jobs(self) -> Iterator[Job]:
-        """What is to be done, without an end."""
+        """Yields an endless sequence of jobs."""
         chance = random.Random(f"jobs {self.seed}")
         for number in count(1):
             yield Job(number, KINDS[number % len(KINDS)], chance.randint(5, 30))
 
     def deaths(self) -> Iterator[Kill]:
-        """Who dies when, without an end."""
+        """Yields an endless sequence of kills."""
         chance = random.Random(f"kills {self.seed}")
         while True:
             (who,) = chance.choices([*_HOW_OFTEN], [*_HOW_OFTEN.values()])

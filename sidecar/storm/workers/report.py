@@ -1,4 +1,4 @@
-"""The figures of a storm over workers, and how they are told. Nothing is judged here."""
+"""The statistics of a worker storm and their text report."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def figures(
     plan: Plan, jobs: Mapping[int, Job], said: Mapping[int, Runs], kept: Mapping[int, Journal],
     deaths: Sequence[Death], found: tuple[Sequence[Broken], Sequence[Pause], Sequence[str]],
 ) -> Json:  # fmt: skip
-    """What a storm amounts to."""
+    """Returns a storm's statistics and violations."""
     broken, pauses, wrong = found
     rework = [steps for run in said.values() for steps in run.rework]
     return {
@@ -42,7 +42,7 @@ def figures(
 
 
 def text(told: Json, *, colour: bool = False) -> str:
-    """For people."""
+    """Formats a storm's result as a text report."""
     plan, kills, rework, handoffs = told["plan"], told["kills"], told["rework"], told["handoffs"]
     lost, repeated, stuck = (len(told["harms"][each]) for each in HARMS)
     killed = ", ".join(f"{times} {role}s" for role, times in kills.items())
@@ -65,7 +65,7 @@ def text(told: Json, *, colour: bool = False) -> str:
 
 
 def clean(told: Json) -> bool:
-    """Every promise was kept."""
+    """Returns whether the storm found no violation."""
     return not told["broken"] and not told["wrong"]
 
 

@@ -1,7 +1,7 @@
-"""The processes of a storm: real ones, killed as planned, started again at once.
+"""The processes of a worker storm: killed as planned and restarted at once.
 
-There always is more to do than there are workers, but for one who stands by. Only what was started here is ever
-killed. This file must not judge anything but the processes themselves.
+There are enough open jobs for all workers but one, which acts as a standby. Only processes started by the storm
+are ever killed.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ IMPORTED: Final = (LIFE, "sidecar.store.direct", "sidecar.store.lookout", "sidec
 DUE_S: Final = 3.0
 LOOK_S: Final = 0.01
 CALM_S: Final = 60.0
-"""From the last kill to the end of the last handoff."""
+"""The time within which all handoffs must end after the last kill."""
 
 WORKER, SUPERVISOR = "worker", "supervisor"
 BY_ITSELF = "kills itself"
 
 
 class Death(NamedTuple):
-    """A process that was killed.
+    """The record of one killed process.
 
     Attributes:
-        at: seconds, on the clock of the notes.
-        pid, role: who.
-        eldest: the supervisor that acted was killed at the same moment.
-        point: where it killed itself, "" where it did not.
+        at: the time in seconds, on the same clock as the notes.
+        pid, role: the process's id and role.
+        eldest: whether the active supervisor was killed at the same moment.
+        point: the failpoint at which the process killed itself, or "".
     """
 
     at: float
@@ -50,7 +50,7 @@ class Death(NamedTuple):
 
 
 class _Life:
-    """A place for a worker or a supervisor, and whoever has it now."""
+    """A worker or supervisor slot and its current process."""
 
     def __init__(self, role: str, name: str, directory: Path) -> None:
         self.role, self.name, self.log = role, name, directory / f"{name}.log"
@@ -74,23 +74,23 @@ class _Life:
             self._process = nursery.popen(["", "-m", LIFE, *words], env={"PATH": os.defpath}, stdout=log)
 
     def said(self) -> str:
-        """In this life."""
+        """Returns the log output since the last start."""
         with self.log.open("rb") as log:
             log.seek(self._log_began)
             return log.read().decode("utf-8", "replace")
 
 
 class World:
-    """Everybody, and what they are to do.
+    """The workers, supervisors and jobs of one storm.
 
     Args:
-        plan: of the storm.
-        directory: empty.
+        plan: the storm's parameters.
+        directory: an empty directory.
 
     Attributes:
-        jobs: that were given out, by number.
-        deaths: in order.
-        wrong: what is wrong with the processes, for people.
+        jobs: the issued jobs, by number.
+        deaths: the killed processes, in order.
+        wrong: descriptions of unexpected process exits.
     """
 
     def __init__(self, plan: Plan, directory: Path) -> None:
@@ -109,10 +109,10 @@ class World:
         self._write()
 
     def blow(self, told: Callable[[int, int], None]) -> None:
-        """Kill as planned, then let everything come to its end.
+        """Kills processes as planned, then waits for all handoffs to end.
 
         Args:
-            told: how many were killed and how many handoffs there are, again and again.
+            told: a progress callback, called with the numbers of kills and of jobs so far.
         """
         for kill in self._plan.deaths():
             self._tend(time.monotonic() + kill.after, more=True)
@@ -126,7 +126,7 @@ class World:
             self._tend(time.monotonic() + 0.1, more=False)
 
     def close(self) -> None:
-        """Kill whatever is left."""
+        """Kills all remaining processes."""
         self._nursery.close()
 
     def _tend(self, until: float, *, more: bool) -> None:
@@ -151,7 +151,7 @@ class World:
                 self._write()
 
     def _give(self) -> None:
-        """Have one job less than there are workers, besides those that nobody works on for long."""
+        """Issues jobs until there is one fewer than there are workers, not counting late and doomed jobs."""
         before = len(self._open)
         while sum(job["kind"] in (planned.STEPS, planned.PAID) for job in self._open.values()) < max(
             1, self._plan.workers - 1
@@ -181,7 +181,7 @@ class World:
         at = time.monotonic()
         for life in victims:
             life.killed = True
-            with suppress(ProcessLookupError):  # it has killed itself just now
+            with suppress(ProcessLookupError):  # it has just killed itself
                 os.kill(life.pid, signal.SIGKILL)
             self.deaths.append(Death(at, life.pid, life.role, eldest, ""))
         if victims and kill.point:
