@@ -1,5 +1,6 @@
-"""Sidecars among each other: how they talk, and how a quorum of them keeps a journal.
+"""Cluster support: the protocol between sidecars, journal replication to a quorum, and membership.
 
-``codec`` and ``frames`` say what travels, ``sealing`` who may say it, ``link`` and ``port`` are the two ends of a
-connection. ``quorum`` is a ``ports.Voter`` over several voters, ``sessions`` what is heard of other sidecars.
+``codec`` and ``frames`` define the wire format, ``sealing`` authenticates it, and ``link`` and ``port`` are the
+client and server ends of a connection. ``quorum`` implements ``ports.Voter`` over several voters, ``sessions``
+renews and tracks leases, and ``cluster`` wires the parts together.
 """

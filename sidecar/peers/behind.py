@@ -1,11 +1,9 @@
-"""Journals of which a peer has more committed than this host: found after an absence, settled by a claim.
+"""Catch-up for journals that a peer has committed further than this host.
 
-An owner brings every voter up to date for as long as it lives. What a host missed while it was away, of an owner
-that has died since, nobody sends any more; if the task waits or has ended, nobody claims it either, and this host
-would show it as it was for ever. So whenever a connection is made or lost, this host says what it has of each open
-handoff, and hears of which the peer has more.
-
-This file must not decide who may own what. The failure it prevents: a task that has ended everywhere but here.
+A live owner keeps every voter up to date. If the owner died while this host was away, no sidecar resends the
+missed entries, and a suspended or finished task is never claimed again, so this host would serve stale state for
+ever. Therefore, whenever a connection is made or lost, this host compares its commit positions with its peers' and
+claims the handoffs on which it is behind.
 """
 
 from __future__ import annotations
@@ -30,19 +28,19 @@ AGAIN_S, AGAIN_MOST_S = 1.0, 60.0
 
 
 SEEN = "seen "
-"""Under this and a voter's id is kept how far its file was compared."""
+"""Prefix of the store key that records how far a peer's list of handoffs has been compared."""
 
 
 class Own(Protocol):
-    """This host's own file (``Store``)."""
+    """The part of the local ``Store`` that catch-up uses."""
 
     @property
     def reads(self) -> Reads:
-        """Reading it."""
+        """Read access to the local store."""
         ...
 
     async def open_handoffs(self) -> list[HandoffRow]:
-        """Those without a committed end."""
+        """Returns the handoffs that have no committed terminal entry."""
         ...
 
     async def kept(self, name: str) -> str | None:
@@ -55,16 +53,16 @@ class Own(Protocol):
 
 
 class Behind:
-    """Compares this host with its peers when something may have been missed.
+    """Finds and catches up the handoffs on which this host is behind its peers.
 
     Args:
-        links: to the peers.
-        own: this host's file.
-        session: of this sidecar: what it owns itself it knows best.
-        mine: whether this host is a voter of a handoff that it has never heard of, and that a peer has.
-        version: of the member list that this host's voter is on, 0 where it is on none: another one may have made
-            it a voter of what was passed by.
-        learn: claims a handoff, to know how it stands, unless somebody living owns it.
+        links: links to the peers.
+        own: the local store.
+        session: this sidecar's session; the handoffs that it owns are not compared.
+        mine: returns whether this host is a voter of a handoff that a peer has and the local store lacks.
+        learn: claims a handoff to fetch its journal, unless it has a live owner.
+        version: returns the member list's version, or 0 if this host's voter is not on it. A new version restarts
+            the scan, because this host may have become a voter of handoffs that it skipped.
     """
 
     def __init__(
@@ -82,11 +80,11 @@ class Behind:
         self._lacking: set[str] = set()
 
     def look(self, in_s: float = 0.0) -> None:
-        """Something may have been missed, or will have been by then."""
+        """Schedules a comparison in ``in_s`` seconds."""
         asyncio.get_running_loop().call_later(in_s, self._due.set)
 
     async def run_forever(self) -> None:
-        """Look when told to, and again as long as something is behind, until cancelled."""
+        """Compares on request and repeats with backoff while any handoff is behind. Runs until cancelled."""
         while True:
             await self._due.wait()
             await asyncio.sleep(GATHER_S)  # several connections are made at once, and several sessions end
@@ -97,7 +95,7 @@ class Behind:
                 pause = min(2 * pause, AGAIN_MOST_S)
 
     async def _settle(self) -> bool:
-        """Whether there is anything left that another look may settle."""
+        """Runs one catch-up round and returns whether another is needed."""
         if not self._version():
             return False
         try:
@@ -105,7 +103,8 @@ class Behind:
         except StoreError as error:
             log.warning("what this host has missed could not be looked for: %s", error)
             return True
-        # What is on its way at this moment is no gap: a claim for that would take it from whoever is to have it.
+        # Claim only what was also behind in the last round. Entries in flight are no gap, and a claim would take
+        # the handoff from its rightful owner.
         for task in sorted(behind & self._lacking):
             await self._learn(task)
         self._lacking = behind
@@ -130,7 +129,11 @@ class Behind:
         return found
 
     async def _unheard_of_from(self, link: PeerLink) -> set[str]:
-        """Each of its handoffs is looked at once: as soon as this host has anything of it, ``_open_ones`` does."""
+        """Returns the peer's handoffs that this host votes on but has no committed entry of.
+
+        The scan position is stored, so a handoff is not scanned again once this host has part of it; from then on
+        ``_open_ones`` covers it.
+        """
         name, found = f"{SEEN}{link.voter} {self._version()}", set[str]()
         at = kept = seen = int(await self._own.kept(name) or 0)
         while begun := await link.begun(at):
@@ -151,7 +154,7 @@ class Behind:
 def _answering(link: PeerLink) -> Iterator[None]:
     try:
         yield
-    except PeerUnavailable as error:  # it may be of an earlier version; if it is away, it comes back
+    except PeerUnavailable as error:  # the peer may run an older version; a reconnect starts a new round
         log.debug("peer at %s has not said what this host lacks: %s", link.url, error)
 
 

@@ -1,9 +1,8 @@
-"""What is asked over one connection, until it is answered, times out, or the connection ends.
+"""Client side of RPC on one connection: tracks each request until its reply, timeout or disconnect.
 
-Nothing is asked twice here: whether to repeat is the asker's affair, who knows what a repetition means. What is
-unanswered is bounded, and time runs from when the last byte of an ask was given to the connection, so a large
-journal on a slow line is not taken for silence. The failures this prevents: an ask that waits for ever, and memory
-that grows while a peer is slow.
+Requests are never retried here, because only the caller knows whether a retry is safe. Pending requests are
+bounded in number and size. A timeout starts when the request's last byte is handed to the connection, so a large
+journal on a slow link is not mistaken for a silent peer.
 """
 
 from __future__ import annotations
@@ -29,12 +28,16 @@ B = TypeVar("B")
 TIMEOUT_S = 2.0
 UNANSWERED_MAX = 16384
 UNANSWERED_BYTES_MAX = 48 << 20
-"""And one more ask, however long: it would never find nothing else unanswered. Half of what the other side takes,
-so that its *busy* is the exception."""
+"""Limit on the bytes of pending requests; half the server's limit, so that *busy* replies are rare.
+
+The last request admitted may exceed it. Otherwise a very large request could never be sent on a busy link.
+"""
 
 BULKY_GROWTH_MAX, BULKY_GROWTH_S = 8, 30.0
-"""A peer reads a large entry whole before it sends the first byte. So each timeout of an ask whose answer may
-be large doubles the timeout of such asks, up to this factor and for this long."""
+"""Each timeout of a bulky request doubles the timeout of such requests, up to this factor and for this long.
+
+A peer reads a large entry completely before it sends the first byte.
+"""
 
 LOOK_S = 0.1
 
@@ -49,7 +52,7 @@ class _Pending:
 
 
 class _Subscription:
-    """Pieces that were pushed and not taken yet, and how it ended."""
+    """State of one subscription: the pushed items not yet consumed, and how it ended."""
 
     def __init__(self) -> None:
         self.pieces: deque[Any] = deque()
@@ -63,12 +66,12 @@ class _Subscription:
 
 
 class Calls:
-    """The asks of one connection.
+    """The pending requests and subscriptions of one connection.
 
     Args:
         channel: the connection.
-        who: the other side, for messages.
-        malformed: told the code of an answer that is none.
+        who: the peer's name, for error messages.
+        malformed: called with the error code of a reply that cannot be decoded.
     """
 
     def __init__(self, channel: Channel, who: str, malformed: Callable[[str], None]) -> None:
@@ -90,12 +93,12 @@ class Calls:
         return self._channel.part_bytes
 
     def ask(self, kind: Kind[A, B], asked: A, timeout_s: float = TIMEOUT_S) -> asyncio.Future[B]:
-        """Ask; queued before this returns. The future fails with ``PeerUnavailable``, never otherwise."""
+        """Queues a request and returns a future for the reply, which can fail only with ``PeerUnavailable``."""
         if self._over:
             return failed(PeerUnavailable(self._over))
         try:
             data = frames.ask(self._last_id + 1, kind.name, kind.asked.pack(asked))
-        except (ValueError, OverflowError) as error:  # half a character, a number beyond all bounds
+        except (ValueError, OverflowError) as error:  # a lone surrogate, or an integer out of range
             return failed(PeerUnavailable(f"{self._who}: {kind.name} cannot be sent: {error}"))
         size = len(data)
         if size > MESSAGE_BYTES_MAX:
@@ -115,10 +118,10 @@ class Calls:
         return pending.future
 
     async def subscribe(self, kind: Kind[A, B], asked: A) -> AsyncIterator[B]:
-        """Pieces as they are pushed, until the other side ends it.
+        """Yields the items that the peer pushes, until the peer ends the subscription.
 
         Raises:
-            PeerUnavailable: the connection broke, or the other side cannot.
+            PeerUnavailable: the connection broke, or the peer cannot serve the subscription.
         """
         if self._over:
             raise PeerUnavailable(self._over)
@@ -137,17 +140,17 @@ class Calls:
                 subscription.news.clear()
                 await subscription.news.wait()
             if subscription.error is not None:
-                # Not the one that is kept: that would hold this frame, which holds it.
+                # Raise a copy: the stored error would reference this frame, creating a reference cycle.
                 raise PeerUnavailable(subscription.error.message, subscription.error.hint)
         finally:
             if self._subscriptions.pop(ask_id, None) is not None and not self._over:
                 self._channel.send(frames.stop(ask_id), urgent=True)
 
     def take(self, messages: list[Message]) -> None:
-        """Answers have come.
+        """Dispatches received messages to their requests and subscriptions.
 
         Raises:
-            Rejected: they are none.
+            Rejected: a message is not one that a server may send.
         """
         for message in messages:
             match message:
@@ -161,12 +164,12 @@ class Calls:
                     raise Rejected(Rejection.MALFORMED, f"{type(message).__name__} from the answering side")
 
     def end(self, why: str) -> None:
-        """The connection is over: whatever is unanswered has an unknown outcome."""
+        """Fails all pending requests and subscriptions after a disconnect. Their outcome is unknown."""
         self._over = f"{self._who}: {why}"
         if self._looking is not None:
             self._looking.cancel()
         for pending in self._pending.values():
-            # An error of its own for each: one that many raise keeps all their frames, as long as one is kept.
+            # One exception each: a shared one would keep the frames of all its raisers alive.
             fail(pending.future, PeerUnavailable(self._over))
         for _, subscription in self._subscriptions.values():
             subscription.end(PeerUnavailable(self._over))
@@ -201,7 +204,7 @@ class Calls:
             pending.future.set_result(answer)
 
     def _ended(self, message: Answer | Failed) -> None:
-        known = self._subscriptions.pop(message.id, None)  # if not: it was given up here
+        known = self._subscriptions.pop(message.id, None)  # None if the subscriber has already stopped
         if known is not None:
             known[1].end(self._told(message) if isinstance(message, Failed) else None)
 
@@ -244,15 +247,15 @@ class Calls:
 
 
 def failed(error: PeerUnavailable) -> asyncio.Future[Any]:
-    """A future that has failed."""
+    """Returns a future that has already failed with ``error``."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     fail(future, error)
     return future
 
 
 def fail(future: asyncio.Future[Any], error: PeerUnavailable) -> None:
-    """Let a future fail, if somebody still waits for it."""
+    """Fails a future with a copy of ``error``, unless it is already done."""
     if not future.done():
-        # An exception of its own for each: one that is raised in several places carries all their frames.
+        # Use a copy: an exception that is raised in several places accumulates all their frames.
         future.set_exception(PeerUnavailable(error.message, error.hint))
-        future.exception()  # who does not ask for the outcome needs no log line about it
+        future.exception()  # suppresses asyncio's "exception was never retrieved" log line

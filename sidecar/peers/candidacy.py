@@ -1,7 +1,7 @@
-"""How a candidacy begins, and when it ends before it has claimed.
+"""Start, timeout and early abort of a candidacy for a handoff.
 
-Whoever dispatches wants a journal that nobody has begun. The failure this prevents: a claim for that which fences
-the living owner of a journal that turns out to be there.
+A dispatch wants only an empty journal. If the journal turns out to exist, the candidacy ends before its claim can
+fence the live owner.
 """
 
 from __future__ import annotations
@@ -21,29 +21,29 @@ if TYPE_CHECKING:
     from sidecar.peers.hand import Hand
 
 ADOPTED_S = 10.0
-"""How long whoever claimed may take to fold what it adopted."""
+"""Time allowed for a successful candidate to fold the journal that it adopted."""
 
 READING_S = 120.0
-"""How long one entry of unknown size may take to arrive. A voter that sends nothing fails the read much sooner."""
+"""Time allowed for one entry of unknown size to arrive. A read from a silent voter fails much sooner."""
 
 SLOW_S = 4.0
-"""How long voters that are connected may take to answer: a busy host is no dead one."""
+"""Time allowed for connected voters to reply, so that a busy host is not treated as dead."""
 
 
 def begin(hand: Hand, seen: Fence, read: Sequence[Entry] = ()) -> None:
-    """Stand for a handoff: ask first, which disturbs nobody.
+    """Starts a candidacy with a pre-vote, which does not disturb the current owner.
 
     Args:
-        hand: that stands.
-        seen: the newest fence of an entry that this sidecar has seen (``quorum.Claim``).
-        read: the journal as far as this sidecar has it, verified.
+        hand: the candidate.
+        seen: the highest fence of any entry that this sidecar has seen (``quorum.Claim``).
+        read: the verified journal prefix that this sidecar already has.
     """
     hand.tell(Began(seen, read))
     hand.arm()
 
 
 def begin_anew(hand: Hand) -> None:
-    """Stand for what nobody has begun. Under the first fence nobody can be disturbed, so nobody is asked."""
+    """Starts a candidacy for a new journal. Fence 1 cannot disturb an owner, so it skips the pre-vote."""
     hand.only_new = True
     if hand.fence.n > 1:
         begin(hand, NO_FENCE)
@@ -55,16 +55,16 @@ def begin_anew(hand: Hand) -> None:
 
 
 async def met_first(circle: Circle, task: str, fence: Fence, sets: Sequence[Voters]) -> Refused | None:
-    """Where several sets count, ask one voter before all others: the same one, whoever begins.
+    """Claims at one fixed voter before all others, to break ties when several voter sets apply.
 
-    Of a pair each host has the grant of its own voter at once; two that begin the same message would keep each
-    other from the second one, again and again.
+    In a pair, each host gets its own voter's grant at once. Two hosts that dispatch the same message would
+    otherwise deny each other the second grant on every attempt.
 
     Returns:
-        Why nothing is to be begun; None where it is.
+        The refusal if the dispatch must not proceed, otherwise None.
 
     Raises:
-        StoreError: that voter does not answer.
+        StoreError: that voter does not reply.
     """
     first = circle.voters.get(min(everyone(sets)))
     if first is None:
@@ -80,7 +80,7 @@ async def met_first(circle: Circle, task: str, fence: Fence, sets: Sequence[Vote
 
 
 def patience_s(hand: Hand, circle: Circle) -> float:
-    """How long a candidate that comes no further goes on."""
+    """Returns how long a candidate may go without progress before it gives up."""
     if hand.proposer.stage is Stage.ADOPTED:
         return ADOPTED_S + hand.transfer_s
     there = has_majority(hand.proposer.sets, [*circle.reached()])
@@ -90,10 +90,10 @@ def patience_s(hand: Hand, circle: Circle) -> float:
 
 
 def outvoted(hand: Hand, circle: Circle) -> bool:
-    """Whether only a voter that is away could still grant this fence, where a higher one can do without it.
+    """Drops the candidacy if only an unreachable voter could still grant its fence; returns whether it is over.
 
-    Then it is over. Two who want a dead host's handoff may have one of the two other votes each: both would wait
-    for the dead host to decide.
+    Two candidates for a dead host's handoff may each hold one of the two remaining votes. Both would wait for the
+    dead host, whereas a retry with a higher fence can win without it.
     """
     sets, fenced, reached = hand.proposer.sets, hand.standing.fenced, circle.reached()
     asks = hand.proposer.stage in (Stage.ASKING, Stage.CLAIMING)
@@ -104,7 +104,7 @@ def outvoted(hand: Hand, circle: Circle) -> bool:
 
 
 def in_vain(hand: Hand) -> bool:
-    """Whether nothing more is to be asked: only a new journal was wanted and there is one. Then it is over."""
+    """Drops a candidacy that wanted a new journal but found an existing one; returns whether it is over."""
     heard = hand.standing.tip
     if hand.only_new and heard is not None and heard.tip.seq:
         hand.drop(hand.standing.refusal("fenced", hand.fence))

@@ -1,9 +1,9 @@
-"""An operator's change of the member list, carried out by the sidecar that was asked.
+"""Operator-requested changes of the member list, run by the sidecar that received the order.
 
-What cannot or should not be done is refused with a stable word and without a trace: a change that no majority
-of either list could commit would hold up every later one. The rules of a change are ``bridge.voterset``'s, its
-journal is ``listing``'s. The failures this file prevents: a change that was decided for another list than it is
-made to, a host that is made a member and is not there, and two changes at once.
+An impossible or unsafe change is refused with a stable code before anything is written: a change that a majority
+of either list cannot commit would block all later ones. A change applies only to the list version that it was
+decided for, a new member must be reachable, and only one change runs at a time. ``bridge.voterset`` has the rules
+and ``listing`` writes the journal.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Change = Callable[[Order], Awaitable[Json]]
 
 
 async def no_list(order: Order) -> Json:  # noqa: ARG001
-    """The answer of a sidecar that has no part in a list because it was started with --join.
+    """Refuses a change on a sidecar that was started with --join and so has no vote.
 
     Raises:
         MembersUnchanged: always.
@@ -44,7 +44,7 @@ async def no_list(order: Order) -> Json:  # noqa: ARG001
 
 
 async def of_a_pair(order: Order) -> Json:  # noqa: ARG001
-    """The answer of one of two hosts.
+    """Refuses a change on a host of a pair, which has no member list.
 
     Raises:
         MembersUnchanged: always.
@@ -57,11 +57,11 @@ async def of_a_pair(order: Order) -> Json:  # noqa: ARG001
 
 
 class Changing:
-    """One sidecar's.
+    """Validates and carries out changes of the member list.
 
     Args:
-        means: the list, and what it is changed with.
-        guests: dials who is not configured.
+        means: the member list and the objects needed to change it.
+        guests: dials hosts that are not configured as peers.
     """
 
     def __init__(self, means: Means, guests: Guests) -> None:
@@ -70,18 +70,18 @@ class Changing:
         self._busy = False
 
     async def carry_out(self, order: Order) -> Json:
-        """Change the list.
+        """Changes the member list as ordered.
 
         Args:
-            order: it names a voter's id or a beginning of that, its sidecar's name, or its address.
+            order: identifies the voter by its id, an id prefix, its sidecar's name or its address.
 
         Returns:
-            The list as it is then: ``list``, ``members``, and whether it is in force everywhere (``settled``); of
-            a forced change also what was given up.
+            The resulting ``list`` version, its ``members``, and whether it is in force everywhere (``settled``).
+            For a forced change, also what was given up.
 
         Raises:
-            MembersUnchanged: it was not changed.
-            StoreError: whether it was is not known.
+            MembersUnchanged: the list was not changed.
+            StoreError: the outcome is unknown.
         """
         if self._busy:
             raise MembersUnchanged("change_under_way", "this sidecar is changing the member list right now", _LOOK)
@@ -163,7 +163,7 @@ class Changing:
                 raise MembersUnchanged("no_majority", f"{text}; nothing was changed", "start the others first")
 
     async def _settled(self, before: int) -> Json:
-        """Wait a moment for the list to come in force: whoever asked sees that it is over."""
+        """Waits briefly for the new list to come into force, and returns its state for the operator."""
         members, loop = self._members, asyncio.get_running_loop()
         end = loop.time() + SETTLED_S
         while (members.list.version == before or not members.used.settled) and loop.time() < end:
@@ -173,7 +173,7 @@ class Changing:
             "list": members.list.version, "members": [*members.list.members], "settled": members.used.settled
         }  # fmt: skip
 
-    # --- who is meant -----------------------------------------------------------------------------------------
+    # --- resolving the operator's argument --------------------------------------------------------------------
 
     def _known(self, what: str) -> str:
         voter = self._member(what)
@@ -182,7 +182,7 @@ class Changing:
         return voter
 
     def _member(self, what: str) -> str:
-        """The id of the member that is meant, "" if none is."""
+        """Returns the id of the member that ``what`` identifies, or "" if there is none."""
         members = self._members.list.members
         begun = [each for each in members if len(what) >= PREFIX_LEAST and each.startswith(what)]
         named = {link.voter for link in self._reach.others if _is(link, what)}
@@ -194,7 +194,7 @@ class Changing:
         return found.pop() if found else ""
 
     async def _met(self, what: str) -> PeerLink | None:
-        """The line to who is meant; an address is dialled for it."""
+        """Returns the link to the host that ``what`` identifies, dialling it first if ``what`` is an address."""
         address = what.startswith(("http://", "https://"))
         loop = asyncio.get_running_loop()
         end = loop.time() + (DIALLED_S if address else 0)

@@ -1,9 +1,8 @@
-"""One connection between two sidecars, the same for both ends: frames go out sealed, come in opened, in order.
+"""An authenticated, ordered message channel between two sidecars, used by both ends of a connection.
 
-What was asked for in one turn of the event loop leaves in one frame. Whoever reads slowly is written to no faster:
-what waits here is counted, and those who can wait do. A connection ends with one of two exceptions: ``Broken``,
-which says nothing about the other side, or ``Rejected``, which does. The failure this prevents: a wrong byte that
-is acted upon, or a traceback for what a network or a stranger did.
+Messages queued in one event loop iteration are batched into one frame. Queued bytes are counted so that senders
+can apply backpressure. A connection ends with one of two exceptions: ``Broken`` (a transport failure) or
+``Rejected`` (a refusal or a protocol violation). No frame is acted on before it is verified.
 """
 
 from __future__ import annotations
@@ -27,16 +26,19 @@ REFUSED = 4000
 SOCKET_BYTES_MAX = FRAME_BYTES_MAX + MAC_BYTES + 8
 TICK_S = 1.0
 PING_AFTER, GIVE_UP_AFTER = 3, 6
-"""Ticks in a row in which nothing came, although something was sent. Counted in ticks and not by the clock: a
-process that stood still itself has one tick behind it, whatever the time, and hears what waits for it before it
-judges. Fewer: a silent line is dialled anew sooner; a host that is short of time, more often for nothing."""
+"""Consecutive ticks without input after a send: first ping the peer, then give up.
+
+Ticks are counted instead of elapsed time, so a process that was paused sees only one tick and reads its pending
+input before it judges the peer. Lower values redial a silent link sooner, but redial an overloaded host more often
+for nothing.
+"""
 
 PING_IDLE_AFTER = 15
-"""Ticks without a word from either side: lines with nothing to say cost next to nothing, whatever their number."""
+"""Ticks without traffic in either direction before a ping. High, so that idle links cost almost nothing."""
 
 CLOSE_WITHIN_S = 0.5
 NOT_SENT_BYTES = 128 << 10
-"""What the kernel may hold that has not left: an urgent message waits for no more than this and a frame."""
+"""Limit on unsent bytes in the kernel. An urgent message waits behind at most this much plus one frame."""
 
 ROOM_BYTES = 4 << 20
 _ENDED = (aiohttp.WSMsgType.CLOSE, aiohttp.WSMsgType.CLOSING, aiohttp.WSMsgType.CLOSED)
@@ -45,11 +47,11 @@ Socket = aiohttp.ClientWebSocketResponse | web.WebSocketResponse
 
 
 class Broken(Exception):
-    """The connection is gone.
+    """The connection was lost.
 
     Args:
-        why: for people.
-        silent: nothing came any more; whoever is there may have noticed nothing.
+        why: human-readable reason.
+        silent: the peer stopped responding and may not have noticed the loss.
     """
 
     def __init__(self, why: str, *, silent: bool = False) -> None:
@@ -61,9 +63,9 @@ class Channel:
     """An authenticated connection.
 
     Args:
-        ws: the socket.
-        sealer: for what is sent.
-        opener: for what is received.
+        ws: the WebSocket.
+        sealer: authenticates outgoing frames.
+        opener: verifies incoming frames.
     """
 
     def __init__(self, ws: Socket, sealer: Sealer, opener: Opener) -> None:
@@ -75,12 +77,12 @@ class Channel:
 
     @property
     def bytes_queued(self) -> int:
-        """How much waits to be sent."""
+        """Number of bytes waiting to be sent."""
         return self._outbox.bytes_queued
 
     @property
     def part_bytes(self) -> int:
-        """How much of large messages has been received so far."""
+        """Number of bytes received so far as parts of large messages."""
         return self._inbox.part_bytes
 
     def send(self, data: bytes, *, urgent: bool = False, sent: Callable[[], None] | None = None) -> None:
@@ -89,21 +91,21 @@ class Channel:
         self._wake.set()
 
     async def room(self) -> None:
-        """Wait until little is queued."""
+        """Waits until at most ``ROOM_BYTES`` are queued."""
         while self.bytes_queued > ROOM_BYTES:
             self._moved.clear()
             await self._moved.wait()
 
     async def run(self, take: Callable[[list[Message]], None], observer: Observer | None = None) -> None:
-        """Carry messages until the connection ends; ``take`` gets those of a frame.
+        """Sends and receives messages until the connection ends.
 
         Args:
-            take: what comes.
-            observer: counts frames and bytes, sealed, both ways.
+            take: called with the messages of each received frame.
+            observer: counts sealed frames and bytes in both directions.
 
         Raises:
-            Broken: it is gone.
-            Rejected: one side has refused what the other sent.
+            Broken: the connection was lost.
+            Rejected: one side refused what the other sent.
         """
         self._observer = observer
         parts = [asyncio.create_task(each) for each in (self._read(take), self._write(), self._watch())]
@@ -155,7 +157,7 @@ class Channel:
     async def _ping(self) -> None:
         self._unanswered = True
         with suppress(TimeoutError, OSError, RuntimeError, aiohttp.ClientError):
-            async with asyncio.timeout(TICK_S):  # it may wait behind what cannot leave either
+            async with asyncio.timeout(TICK_S):  # the ping may block behind unsent data
                 await self._ws.ping()
 
     async def _write(self) -> None:
@@ -175,15 +177,15 @@ class Channel:
 
 
 async def received(ws: Socket, note: Callable[[], None] | None = None) -> bytes:
-    """The next binary message; pings are answered meanwhile.
+    """Returns the next binary message, answering pings in the meantime.
 
     Args:
-        ws: the socket.
-        note: called whenever anything has come.
+        ws: the WebSocket.
+        note: called for every received message, including pings and pongs.
 
     Raises:
-        Broken: the connection is gone.
-        Rejected: the other side has refused, or sent what this protocol does not have.
+        Broken: the connection was lost.
+        Rejected: the peer refused the connection or violated the protocol.
     """
     while True:
         try:
@@ -220,7 +222,7 @@ def _binary(message: aiohttp.WSMessage) -> bytes:
 
 
 def _gone(fault: Exception) -> str:
-    """What happened, not what the library tried to do."""
+    """Describes a connection failure without the library's internal wording."""
     cut = isinstance(fault, ConnectionError)
     return "the connection was cut" if cut else str(fault) or type(fault).__name__
 
@@ -238,13 +240,13 @@ async def send(ws: Socket, data: bytes) -> None:
 
 
 async def refuse(ws: Socket, why: Rejected) -> None:
-    """Close a connection and say why; never raises for what the other side does."""
+    """Closes a connection with a refusal reason, ignoring transport errors."""
     with suppress(OSError, RuntimeError, aiohttp.ClientError):
         await ws.close(code=REFUSED, message=str(why).encode()[:120].decode(errors="ignore").encode())
 
 
 def brisk(transport_socket: socket.socket | None) -> None:
-    """Keep little in the kernel that has not left, so that what is urgent leaves soon."""
+    """Limits the kernel's unsent bytes (``TCP_NOTSENT_LOWAT``), so that urgent messages leave promptly."""
     option = getattr(socket, "TCP_NOTSENT_LOWAT", None)
     if transport_socket is not None and option is not None:
         with suppress(OSError, AttributeError):

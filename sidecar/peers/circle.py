@@ -1,6 +1,6 @@
-"""What all of a sidecar's candidacies have in common: who can be asked, in whose name, and by which clock.
+"""The context shared by all of a sidecar's replicators: voters, session, clock and callbacks.
 
-A record without behaviour, so that a handoff's shell needs no global and no reference to its siblings.
+It is a plain record, so that a replicator needs no globals and no references to other replicators.
 """
 
 from __future__ import annotations
@@ -15,26 +15,26 @@ from bridge.voterset import Voters
 from sidecar.ports import RemoteVoter
 
 CANDIDACY_S = 1.5
-"""Less than ``front.keep_alive_s``: who waits is told before its answer begins, while errors have a status."""
+"""Shorter than ``front.keep_alive_s``, so that a failure reaches the client while an HTTP status can be set."""
 
 
 class Life(Protocol):
-    """The own session, as its voters stand by it (``bridge.session.OwnSession``)."""
+    """This sidecar's session lease, as confirmed by its voters (``bridge.session.OwnSession``)."""
 
     def may_write(self, sets: Sequence[Voters]) -> bool:
-        """Whether it lives for handoffs with these voters."""
+        """Returns whether the lease is valid for handoffs with these voter sets."""
         ...
 
     async def stands(self, sets: Sequence[Voters]) -> bool:
-        """The same, after its voters were asked once more where it has lapsed."""
+        """Like ``may_write``, but first tries once more to renew a lapsed lease."""
         ...
 
     def may_act(self, sets: Sequence[Voters], proven_ms: Mapping[str, int]) -> bool:
-        """Whether effects of a handoff with these voters and proofs may begin, and its reads are fresh."""
+        """Returns whether a handoff with these voters and ownership proofs may start effects and read fresh."""
         ...
 
     def wake(self) -> None:
-        """Something is to be owned: whoever may vote for it has to hear that the session lives."""
+        """Ends the session's idle state and notifies the voters, because it is about to own a handoff."""
         ...
 
 
@@ -48,22 +48,24 @@ def _nobody(task: str) -> Voters:  # noqa: ARG001
 
 @dataclass(slots=True)
 class Circle:
-    """One sidecar's.
+    """The shared context of one sidecar's replicators.
 
     Attributes:
         session: boot nonce, part of every fence.
-        own: id of the voter of this host, "" where it has none.
-        voters: whoever can be asked, by voter id; it changes as peers become known. Who is missing is unreachable.
-        life: the own session.
+        own: id of this host's voter, or "" if it has none.
+        voters: known voters by id, updated as peers are met. A missing voter is unreachable.
+        life: this sidecar's session lease.
         now_ms: the sidecar's monotonic clock.
-        candidacy_s: a candidate that comes no further for so long gives up: no majority answers.
-        reached: ids of the voters that are connected: who is, is slow, and may take longer.
-        answer_s: after so long an append that no majority has taken is unknown to who waits; it stays under way.
-        linger_s: how long what has ended is kept for what may follow an end.
-        taken_in: told which inbox rows of this host are committed in a handoff that this host is no voter of.
-        buried: told of every tombstone that a voter shows.
-        committed: told how far a journal is committed that this sidecar owns: task, fence, journal, position.
-        lost: which voters never vote again, by an operator's word (``bridge.forcing``), as far as a task goes.
+        candidacy_s: a candidate gives up after this long without progress.
+        reached: returns the ids of the connected voters, which are given longer to reply.
+        answer_s: after this long without a majority, the caller of an append is told that the outcome is unknown.
+            The append stays in flight.
+        linger_s: how long an ended handoff is kept for entries that may follow its end.
+        taken_in: called with the ids of local inbox rows that are committed in a journal of which this host is not
+            a voter.
+        buried: called with every tombstone that a voter returns.
+        committed: called with task, fence, journal and position when an owned journal's commit position advances.
+        lost: returns the voters that an operator has declared lost (``bridge.forcing``), for a given task.
     """
 
     session: str

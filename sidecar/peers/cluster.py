@@ -1,7 +1,6 @@
-"""A sidecar among peers, put together: its voter, its lines to the others, its port for them, its session.
+"""Wiring of a cluster node: the local voter, the links to peers, the peer port and the session.
 
-Nothing is decided here. Reading ``Cluster.__init__`` from top to bottom shows what plugs in where. The failure it
-prevents: parts of one sidecar that know different peers.
+This module only connects the parts, so that they all share one view of the peers.
 """
 
 from __future__ import annotations
@@ -56,24 +55,25 @@ Told = Callable[[str], Awaitable[None]]
 
 
 class Cluster:
-    """One sidecar's part of its cluster.
+    """One sidecar's node in a cluster.
 
     Args:
-        config: its settings, complete.
-        store: its own file, open as one voter among several.
-        observer: counts.
-        clock: for people, and to measure.
-        listener: of the peer port.
+        config: the complete configuration.
+        store: the local store, opened as one voter among several.
+        observer: records metrics.
+        clock: wall and monotonic time.
+        listener: the peer port's listening socket.
 
     Attributes:
-        session: its own, once it has begun.
-        members: which voters there are.
-        links: one to each configured peer.
-        reach: which of them are reached, and why not the others.
-        report: all of that, as data.
+        session: this sidecar's session, set by ``begin``.
+        members: the member list.
+        links: one link to each configured peer.
+        reach: which peers are reachable, and why the others are not.
+        report: the cluster's status as data.
         change: changes the member list for an operator (``Changing.carry_out``).
-        rehoming: gives handoffs other voters, where this host has a voter.
-        gossip, erasing: what is heard of everybody (None in a pair); has all hosts forget a task.
+        rehoming: moves handoffs to new voters; None without a vote in a member list.
+        gossip: the gossip layer; None in a pair.
+        erasing: propagates the erasure of a task to all hosts.
     """
 
     session: Session
@@ -106,10 +106,10 @@ class Cluster:
         self._lives, self._forwarding, self.erasing = Lives(store), Forwarding(store), Erasing(store, self._lines)
 
     async def begin(self, role: str) -> Session:
-        """Begin a life of this sidecar.
+        """Registers a new session and builds the parts that depend on it.
 
         Raises:
-            StoreError: the number of this life could not be kept.
+            StoreError: the new incarnation number could not be stored.
         """
         config, store = self._config, self.store
         session = self.session = await self._sessions.register(
@@ -117,7 +117,7 @@ class Cluster:
         )
         self.members = self._list()
         await self._lives.recall()
-        await self.members.recall()  # who is met is told to which cluster this sidecar belongs
+        await self.members.recall()  # handshakes need the cluster id
         circle = Circle(session.session, self.reach.voter, self._voters, self._sessions, self._now_ms)
         circle.taken_in, circle.lost = self._forwarding.taken_in, self.members.lost
         circle.reached = self.reach.reached
@@ -139,7 +139,7 @@ class Cluster:
             means = Means(self.members, self._quorum, self.reach, store.reads, who)
             self.change = Changing(means, self._guests).carry_out
             self.rehoming = self.report.rehoming = Rehoming(self._of_list()[0], self.members, store.reads, who)
-        if not config.pair:  # two have nothing to tell each other by way of others
+        if not config.pair:  # two hosts talk directly and need no gossip
             here = Here(config, circle, self._quorum, self._sessions, store, self._observer)
             self.gossip = self.report.gossip = Hints(here, self._lines, self._side)
         return session
@@ -156,26 +156,26 @@ class Cluster:
         return own, sources_of(self.store), self.reach, self._clock, used
 
     async def _read(self, task: str, after: int, limit: int) -> list[Entry]:
-        """Committed entries, from the nearest file."""
+        """Returns committed entries from the nearest store."""
         return await self.store.reads.entries(task, after, limit)
 
     @property
     def problem(self) -> str:
-        """Why this cluster takes no work here, for people; "" if it does."""
+        """Human-readable reason why this node accepts no work, or "" if it does."""
         return self.members.problem
 
     async def run(self, deliver: Callable[[str, str, bytes], Awaitable[int]], learn: Told, move: Told) -> None:
-        """Talk to the peers: until they are not wanted any more (``close``), also where nobody waits for this.
+        """Runs all peer communication. It continues until ``close``, even if this call is cancelled.
 
         Args:
-            deliver: has an owner here take something in.
-            learn: claims a handoff, to know how it stands.
-            move: has a handoff that is, or comes to be, owned here given other voters.
+            deliver: passes an input to a handoff's local owner.
+            learn: claims a handoff to fetch its journal.
+            move: moves a handoff to new voters, claiming it first if necessary.
 
         Raises:
-            DeclaredLost: the cluster has gone on without this sidecar's voter.
+            DeclaredLost: the cluster has declared this sidecar's voter lost.
         """
-        if isinstance(self.members, Members) and not self._config.join:  # a pair can miss nothing
+        if isinstance(self.members, Members) and not self._config.join:  # a pair needs no catch-up
             self._behind = Behind(
                 self.links, self.store, self.session.session, self.members.votes_for, learn,
                 lambda: self.members.list.version if self.members.formed else 0,
@@ -204,7 +204,7 @@ class Cluster:
                 group.create_task(part)
 
     async def close(self) -> None:
-        """Nothing more is asked of the peers. After the session's release: they are to hear of that."""
+        """Stops all peer communication. Call it after releasing the session, so that peers learn of that."""
         self._quorum.close()
         if self._talking is not None:
             if self.gossip is not None:
@@ -213,7 +213,7 @@ class Cluster:
             await asyncio.gather(self._talking, return_exceptions=True)
 
     def _parts(self) -> Sequence[Coroutine[Any, Any, None]]:
-        """What else runs."""
+        """Returns additional background tasks; a hook for subclasses."""
         return ()
 
     def _living(self) -> list[SessionRow]:
@@ -225,7 +225,7 @@ class Cluster:
     def _guest_changed(self, line: Line) -> None:
         self._guests.take_up()
         if line.connected:
-            self.store.left.set()  # what waits here may be for it
+            self.store.left.set()  # the local inbox may hold messages for this peer
         if line.voter:
             self._changed(line)
         elif not line.connected:
@@ -243,7 +243,7 @@ class Cluster:
             self.members.news()
 
     def _heard_from(self, peer: Peer) -> None:
-        """It dials, so it listens: who waited for the next dial's turn need not."""
+        """Redials a disconnected peer at once when it dials in, since it is evidently up."""
         for link in self.links:
             if not link.connected and (link.peer is None or link.peer.identity.member == peer.identity.member):
                 link.hurry()
@@ -262,33 +262,33 @@ class Cluster:
         return Side(identity, config.cluster_secret.encode(), lives=self._lives, stops=self._lost.stops)
 
     def _url(self) -> str:
-        """Where the others reach this sidecar: as it is configured, once that was seen to lead back here."""
+        """Returns this sidecar's peer URL: the configured one that leads back here, else the listener's."""
         return next((link.url for link in self.links if link.itself), "") or url_of(self._listener)
 
     def _now_ms(self) -> int:
         return int(self._clock.monotonic() * 1000)
 
     def _sets(self) -> tuple[Voters, ...]:
-        if self._config.pair:  # what it took over from the other host lives without that: its own voter stands
+        if self._config.pair:  # the local voter suffices, so tasks taken over survive without the other host
             return ((self.store.voter_id,),)
         return (self.members.list.members,) if self.members.list.members else ()
 
     def _changed(self, line: Line) -> None:
-        """Who is there, by the ids of their files: a file that came back as another one is another voter."""
+        """Handles a link's change of state. Voters are keyed by store id: a replaced store is a new voter."""
         self._take_stock()
         if line.connected:
             self._sessions.met(line.voter)
             self._look_behind()
         elif line.deserted and line.peer is not None:
             self._deserted(line)
-        else:  # nobody hears from its session, or this host does not: what that owner owes is asked of the others
+        else:  # the peer may be a dead owner: once its lease has expired, catch up from the other voters
             self._look_behind(self._patience_ms / 1000)
 
     def _take_stock(self) -> None:
         self._peers.clear()
         self._peers.update(by_voter(self.links))
         self._voters.clear()
-        # Who is to be added is asked like a member before it is one: its votes count where a set names it.
+        # Include hosts that are about to be added: their votes count once a voter set names them.
         self._voters.update({**by_voter(self._guests.links), **self._peers, **self._own})
 
     def _look_behind(self, in_s: float = 0.0) -> None:

@@ -1,12 +1,9 @@
-"""The store of a sidecar that has peers: its own file, and what others have where its own does not.
+"""The ``Store`` of a cluster member: the local store, with fallback to peers.
 
-To the runtime it is a ``Store``. What is written goes to a majority (``quorum``); reads come from the own file,
-which holds what is committed, and the peers are asked only for what that has never heard of. What comes for a
-handoff that another host owns is carried there; where that host does not answer it waits in the own inbox,
-durable, until somebody owns the handoff.
-
-This file must not decide who owns what. The failures it prevents: *not found* for a task that a majority has, and
-a message that was accepted here and waits where nobody who could use it looks.
+Writes go to a majority (``quorum``). Reads use the local store, and peers are queried only for what it lacks, so a
+task that a majority holds is never reported as *not found*. Input for a handoff that another host owns is
+forwarded there; if that host does not reply, the input waits durably in the local inbox until the handoff has a
+reachable owner.
 """
 
 from __future__ import annotations
@@ -44,14 +41,14 @@ TOLD_S, TOLD_LOOKS = 0.02, 25
 
 
 class ClusterStore(Store):
-    """A store among peers. ``join`` completes it.
+    """A store that is backed by a cluster. It is usable only after ``join``.
 
     Attributes:
-        links: peers by their voters' ids.
-        guests: leads to whoever may own a handoff, also without a vote.
-        said_owner: name of the sidecar that is said to own a handoff, "" if nobody is: to be tried first.
-        swept: told which sessions live, and what is at work in the own file with or without what they own.
-        left: set whenever something waits in the own inbox for an owner elsewhere.
+        links: links to peers, by voter id.
+        guests: finds the link to any possible owner, including non-voters.
+        said_owner: returns the name of a handoff's owner according to gossip, or "". It is tried first.
+        swept: called after each sweep with the live sessions and the active handoffs found in the local store.
+        left: set whenever the local inbox holds input for a remote owner.
         startup: holds clients' requests until the cluster is reached for the first time.
     """
 
@@ -73,14 +70,14 @@ class ClusterStore(Store):
         self, voter: QuorumVoter, sessions: AnySessions, members: AnyMembers, links: Mapping[str, PeerLink],
         others: Others,
     ) -> None:  # fmt: skip
-        """Take the cluster in.
+        """Attaches the store to the cluster.
 
         Args:
             voter: writes to a majority.
-            sessions: who is there.
-            members: which voters there are.
-            links: peers by voter id; it changes as they become known.
-            others: asks them.
+            sessions: the cluster's sessions.
+            members: the member list.
+            links: links to peers by voter id, updated as peers are met.
+            others: reads from the peers.
         """
         self.others, self.tails = others, VoterTails(others.near, self._news)
         self._work, self._here = WorkElsewhere(others.near, self._due), dict[str, None]()
@@ -101,11 +98,11 @@ class ClusterStore(Store):
         return self.members.names(task)
 
     def holds(self, task: str) -> bool:
-        """Whether this session still drives what it owns."""
+        """Returns whether this session still owns the task."""
         return self.quorum.owned(task) is not None
 
     def outdone(self, row: HandoffRow, fence: Fence) -> bool:
-        """See ``Store.outdone``: what this host's voter alone has promised to another takes nothing away."""
+        """See ``Store.outdone``. A higher promise by the local voter alone does not end the ownership."""
         hand = self.quorum.owned(row.task)
         return hand is None or hand.fence != fence
 
@@ -126,17 +123,17 @@ class ClusterStore(Store):
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
-        """Committed entries, from the own file where that knows the task."""
+        """Returns committed entries, from the local store if it knows the task."""
         found = await super().entries(task, after, limit, bytes_max)
         hand = self.quorum.owned(task)
-        if hand is not None and hand.committed > after + len(found):  # the own file hears of it a moment later
+        if hand is not None and hand.committed > after + len(found):  # the local store lags the commit slightly
             return max(found, cut(hand.log[after : min(hand.committed, after + limit)], bytes_max), key=len)
         if found or (not self.others.has_shown(task, after) and await self._heard_of(task)):
             return found
         return await self._piece(task, after, limit, bytes_max or PIECE_BYTES)
 
     async def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
-        """Committed entries, as far as they have come for those who follow the task."""
+        """Returns committed entries for a task's subscribers, from memory where possible."""
         here = task in self._here
         known = self.recent.since(task, after, limit) if here else self.tails.since(task, after, limit)
         if known is None or (not known and self._has_more(task, after)):
@@ -150,17 +147,17 @@ class ClusterStore(Store):
         return hand is not None and hand.committed > after
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
-        """What the own file has is noticed by itself; anything else is followed at a voter."""
+        """Watches a task locally if the local store has it, otherwise through a subscription at a voter."""
         return super().watch(task, after) if task in self._here else self.tails.waiting(task, after)
 
     async def view(self, task: str) -> TaskView | None:
-        """The row that reads use.
+        """Returns the task's view, or None if the task is unknown or purged.
 
         Raises:
-            StoreUnavailable: something is written of it, and nobody who answers knows that it is committed.
+            StoreUnavailable: the task has entries, but no reachable voter knows them to be committed.
         """
         found: TaskView | None = None
-        for _ in range(TOLD_LOOKS):  # a follower hears of a commit a moment after the owner's client
+        for _ in range(TOLD_LOOKS):  # a voter learns of a commit slightly after the owner's client does
             found = await self._own_view(task)
             if found is None or not settled(found):
                 found = newer(found, await self._seen(task))
@@ -175,33 +172,33 @@ class ClusterStore(Store):
         raise StoreUnavailable(text, "ask again in a few seconds")
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
-        """The voter's row of a handoff."""
+        """Returns a handoff's row from the local voter, or else from a peer."""
         return await super().handoff_row(task) or await self.others.find(
             task, f"task {task}", lambda peer: peer.row(task)
         )
 
     async def keys(self, key_hash: str) -> list[KeyRow]:
-        """Dispatches under a message key."""
+        """Returns the dispatches recorded under a message key."""
         known = await super().keys(key_hash)
         if known and not self.others.scattered:
             return known
         return await self.others.keys(key_hash, known)
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
-        """One page of a caller's tasks, out of the own file where that holds all of them."""
+        """Returns one page of a caller's tasks, from the local store if it holds all tasks."""
         if not self.others.scattered:
             return await super().list_tasks(query, caller, body_max)
         return await self.others.list_tasks(query, caller, body_max, self.reads)
 
     async def open_handoffs(self) -> list[HandoffRow]:
-        """All handoffs without an end; the members' journal is none."""
+        """Returns all unfinished handoffs, excluding the member list's journal."""
         return [row for row in await super().open_handoffs() if row.task != MEMBERS]
 
     async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
-        """What a sweep looks at: also what other members keep, since none of its voters may be able to run it."""
+        """Returns the handoffs to sweep, including other members': their voters may be unable to run them."""
         rows = [row for row in await super().handoffs_at_work(but_of, promised) if row.task != MEMBERS]
         if self.members.list.members and not self.members.formed:
-            rows = []  # who has left the list hears of nothing more: what its file has is as it was then
+            rows = []  # a removed member receives no updates, so its rows are stale
         self.swept({*but_of, promised}, rows)
         if not self.others.scattered:
             return rows
@@ -221,7 +218,7 @@ class ClusterStore(Store):
         return await super().view(task)
 
     async def _seen(self, task: str) -> TaskView | None:
-        """What others have; of several rows the one that most has been made of."""
+        """Returns the first settled view from a peer, else the local owner's view, else any unsettled one."""
         what, hand = f"task {task}", self.quorum.owned(task)
         best: list[TaskView] = []
 
@@ -233,12 +230,12 @@ class ClusterStore(Store):
             return None
 
         found = await self.others.find(task, what, ask)
-        # The voters hear a moment later what was committed here.
+        # The voters learn of this owner's commits with a short delay.
         of_hand = hand.baggage.view if hand is not None else None
         return found or of_hand or next(iter(best), None)
 
     async def _heard_of(self, task: str) -> bool:
-        """Whether this host is one of its voters', and has heard of it."""
+        """Returns whether the local voter has a row for the task."""
         if task in self._here:
             return True
         row = await super().handoff_row(task)
@@ -258,29 +255,29 @@ class ClusterStore(Store):
         self.wake.told(tasks, urgent=True)
 
     def look(self) -> None:
-        """Something may have to be done now."""
+        """Triggers a sweep now."""
         self._due(frozenset())
 
     def let_go_elsewhere(self, task: str) -> None:
-        """Somebody is said to have given a handoff up: it does not wait for its voters' turn to be asked."""
+        """Queries a handoff's voters at once, because gossip says that its owner has released it."""
         if self.others.scattered:
             self._work.let_go(task)
 
-    # --- what is another owner's ------------------------------------------------------------------------------
+    # --- handoffs owned elsewhere -----------------------------------------------------------------------------
 
     def inbox_put(self, task: str, kind: str, body: bytes) -> Coroutine[Any, Any, int]:
-        """Carry something to a handoff's owner, or keep it until there is one."""
+        """Forwards input to a handoff's owner, or keeps it in the local inbox until an owner is reachable."""
         return self._carry(task, kind, body)
 
     async def _carry(self, task: str, kind: str, body: bytes) -> int:
         said = self.said_owner(task)
         first = next((each for each in self.guests.lines if said and each.member == said), None)
         if first is not None:
-            with suppress(PeerUnavailable):  # it owns nothing of the kind, perhaps: its voters know
+            with suppress(PeerUnavailable):  # the hint may be wrong; the voters know the owner
                 return int(await first.deliver(task, kind, body))
         peer = self.guests.leading_to(await self.owner_of(task))
         if peer is not None and peer is not first:
-            with suppress(PeerUnavailable):  # perhaps it was taken in: the next one finds that it stands there
+            with suppress(PeerUnavailable):  # it may have arrived; the next owner detects the duplicate
                 return int(await peer.deliver(task, kind, body))
         position = await super().inbox_put(task, kind, body)
         self.left.set()
@@ -295,7 +292,7 @@ class ClusterStore(Store):
         return self.startup.retrying(operation)
 
     async def in_reach(self, task: str) -> None:
-        """See ``Store.in_reach``: a majority of its voters, or else its owner."""
+        """See ``Store.in_reach``. Either a majority of the task's voters or its owner must be reachable."""
         try:
             await self.quorum.in_reach(task)
         except StoreUnavailable:
@@ -303,10 +300,10 @@ class ClusterStore(Store):
                 raise
 
     async def owner_of(self, task: str) -> str:
-        """The session that owned a handoff last, "" where that is nobody or it has given it up."""
+        """Returns the session that last owned a handoff, or "" if there is none or it released the handoff."""
         row = await self.handoff_row(task)
         return "" if row is None or row.released else row.owner
 
 
-def _nobody(task: str) -> str:  # noqa: ARG001 - nothing was heard
+def _nobody(task: str) -> str:  # noqa: ARG001 - default until gossip is wired in
     return ""

@@ -1,10 +1,7 @@
-"""What sidecars say to each other about journals, as bytes and back.
+"""Wire formats of the journal protocol: fences, entries, claims, appends and their replies.
 
-Shapes travel as arrays: a later version may add fields at the end with a default, and both read each other. Hashes
-travel as the 32 bytes that they are. The failure this prevents: an entry that cannot be one, met deep inside
-instead of at the door.
-
-This file must not know who asks, or what any of it means.
+Structs are encoded as arrays, so a later version may append fields with defaults and stay compatible in both
+directions. Hashes are sent as 32 raw bytes. Field types and bounds are validated on decoding.
 """
 
 from __future__ import annotations
@@ -20,30 +17,30 @@ from sidecar.peers.packing import Codec, Digest, Packed, Plain, Text, Whole, as_
 
 
 class FencePacked(Packed):
-    """A fence."""
+    """Wire format of a ``Fence``."""
 
     n: Whole
     session: Plain
 
     def record(self) -> Fence:
-        """As the rules know it."""
+        """Converts to a ``Fence``."""
         return Fence(self.n, self.session)
 
 
 class TipPacked(Packed):
-    """A tip."""
+    """Wire format of a ``Tip``."""
 
     fence: FencePacked
     seq: Whole
     hash: Digest
 
     def record(self) -> Tip:
-        """As the rules know it."""
+        """Converts to a ``Tip``."""
         return Tip(self.fence.record(), self.seq, self.hash.hex())
 
 
 class EntryPacked(Packed):
-    """An entry: header and body."""
+    """Wire format of an ``Entry``: header and body."""
 
     seq: Whole
     n: Whole
@@ -56,7 +53,7 @@ class EntryPacked(Packed):
     body: bytes | None
 
     def record(self) -> Entry:
-        """As the rules know it."""
+        """Converts to an ``Entry``."""
         return Entry(
             self.seq,
             Fence(self.n, self.session),
@@ -70,7 +67,7 @@ class EntryPacked(Packed):
 
 
 class ClaimPacked(Packed):
-    """A claim."""
+    """Wire format of a ``Claim``."""
 
     task: Plain
     fence: FencePacked
@@ -79,7 +76,7 @@ class ClaimPacked(Packed):
 
 
 class AppendPacked(Packed):
-    """An append."""
+    """Wire format of an ``Append``."""
 
     task: Plain
     fence: FencePacked
@@ -90,7 +87,7 @@ class AppendPacked(Packed):
 
 
 class RenewalPacked(Packed):
-    """A sidecar's word that it lives."""
+    """Wire format of a lease ``Renewal``."""
 
     member: Text
     incarnation: Whole
@@ -98,14 +95,14 @@ class RenewalPacked(Packed):
 
 
 class GrantedPacked(Packed, tag=1):
-    """A claim's yes."""
+    """Wire format of ``Granted``, the reply to a successful claim."""
 
     tip: TipPacked
     committed: Whole
 
 
 class AppendedPacked(Packed, tag=2):
-    """An append's yes."""
+    """Wire format of ``Appended``, the reply to a successful append."""
 
     fence: FencePacked
     seq: Whole
@@ -114,7 +111,7 @@ class AppendedPacked(Packed, tag=2):
 
 
 class RefusedPacked(Packed, tag=3):
-    """A no."""
+    """Wire format of ``Refused``, the reply to a rejected claim or append."""
 
     reason: Refusal
     promised: FencePacked
@@ -123,50 +120,50 @@ class RefusedPacked(Packed, tag=3):
 
 
 def entry_packed(entry: Entry) -> object:
-    """An entry, to be encoded."""
+    """Packs an entry for encoding."""
     seq, (n, session), kind, at, body_hash, prev, digest, body = entry
     return (seq, n, session, kind, at, _raw(body_hash), _raw(prev), _raw(digest), body)
 
 
 def tip_packed(tip: Tip) -> object:
-    """A tip, to be encoded."""
+    """Packs a tip for encoding."""
     return (tip.fence, tip.seq, _raw(tip.hash))
 
 
 def entries_packed(entries: Sequence[Entry]) -> object:
-    """Entries, to be encoded."""
+    """Packs entries for encoding."""
     return [entry_packed(entry) for entry in entries]
 
 
 def claim_packed(claim: Claim) -> object:
-    """A claim, to be encoded."""
+    """Packs a claim for encoding."""
     return (claim.task, claim.fence, claim.candidate, claim.seen)
 
 
 def claim_of(packed: ClaimPacked) -> Claim:
-    """As the rules know it."""
+    """Converts a decoded claim to a ``Claim``."""
     return Claim(packed.task, packed.fence.record(), packed.candidate, packed.seen.record())
 
 
 def append_packed(append: Append) -> object:
-    """An append, to be encoded."""
+    """Packs an append for encoding."""
     after_hash, entries = _raw(append.after_hash), entries_packed(append.entries)
     return (append.task, append.fence, append.after_seq, after_hash, entries, append.committed)
 
 
 def append_of(packed: AppendPacked) -> Append:
-    """As the rules know it. That its entries are a chain is for the voter to see, before it stores them."""
+    """Converts a decoded append to an ``Append``. The voter verifies the hash chain before storing it."""
     entries, after_hash = [each.record() for each in packed.entries], packed.after_hash.hex()
     return Append(packed.task, packed.fence.record(), packed.after_seq, after_hash, entries, packed.committed)
 
 
 def renewal_packed(renewal: Renewal) -> object:
-    """A renewal, to be encoded."""
+    """Packs a renewal for encoding."""
     return tuple(renewal)
 
 
 def renewal_of(packed: RenewalPacked) -> Renewal:
-    """As the rules know it."""
+    """Converts a decoded renewal to a ``Renewal``."""
     return Renewal(packed.member, packed.incarnation, packed.session)
 
 

@@ -1,6 +1,6 @@
-"""How many tasks a list has that no file holds alone: what is asked, as bytes and back.
+"""Distributed count of the tasks in a listing that spans several stores, and the request's wire format.
 
-Shapes only. The failure this prevents: a task that is counted once for each of its voters.
+Each task is counted by exactly one of its voters.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from sidecar.store.reads import Reads
 
 
 class TaskCount(NamedTuple):
-    """How many of a caller's tasks a voter counts: those of which it is the first among some that do.
+    """A request to count those of a caller's tasks for which the receiver is the first participating voter.
 
     Attributes:
-        query: which of them.
-        caller: whose.
-        members: ids of all voters, as the asker's member list has them.
-        at: of those that count.
+        query: the filters.
+        caller: the caller whose tasks are counted.
+        members: ids of all voters on the requester's member list.
+        at: ids of the voters that take part in the count.
     """
 
     query: ListQuery
@@ -33,7 +33,7 @@ class TaskCount(NamedTuple):
 
 
 async def count(reads: Reads, asked: TaskCount, voter: str) -> int:
-    """What a voter answers."""
+    """Returns the number of matching tasks that ``voter`` is responsible for counting."""
     query, caller, members, at = asked
     return await count_tasks(reads, query, caller, lambda task: counts(task, members, at, voter))
 

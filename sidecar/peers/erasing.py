@@ -1,11 +1,9 @@
-"""Erasure over hosts: whoever has a copy of a finished task erases it, also who was away when it was ordered.
+"""Cluster-wide erasure of finished tasks, including on hosts that were down when it was ordered.
 
-A host that has erased something tells everybody whom it meets, until they have confirmed it: what it told whom is
-in memory, what it erased is in its file. So no host has to live until the last one is back, and hearing it twice
-changes nothing. Hosts that do not vote for the task are told as well: they may have had a vote before, or own it.
-
-This file must not know what is erased (``store.erasure``). The failure it prevents: a host that comes back from a
-repair with what everybody else has forgotten.
+A host that has erased a task sends the order to every peer until that peer confirms it. Erasures are stored
+durably and confirmations only in memory; the order is idempotent. So no single host has to stay up until the last
+one returns. Hosts that are not voters of the task get the order too, because they may have been voters earlier or
+may own it.
 """
 
 from __future__ import annotations
@@ -26,20 +24,20 @@ from sidecar.store.erasure import ERASED
 log = logging.getLogger(__name__)
 
 ERASE = "erase"
-"""So a host is told of it. The payload is the tombstone."""
+"""Name of the order to erase a task. The payload is the tombstone."""
 
 LOOK_S = 1.0
 
 Orders = Mapping[str, Callable[[bytes], Awaitable[None]]]
-"""What a peer may order, by its name; each takes the payload."""
+"""Handlers for the orders that a peer may send, by name. Each takes the payload."""
 
 
 class Erasing:
-    """One host's part.
+    """Erases tasks locally and propagates the erasures to peers.
 
     Args:
-        store: its own, joined to the cluster.
-        links: to every other sidecar.
+        store: the local store, joined to the cluster.
+        links: returns the links to all other sidecars.
     """
 
     def __init__(self, store: ClusterStore, links: Callable[[], Sequence[PeerLink]]) -> None:
@@ -55,14 +53,15 @@ class Erasing:
         return sorted(link.url for link, done in zip(links, told, strict=True) if not done)
 
     def orders(self, move: Callable[[str], Awaitable[None]]) -> Orders:
-        """What peers may order of this host: to erase, and to ``move`` a handoff to other voters."""
+        """Returns the handlers for peers' orders: erase a task, and ``move`` a handoff to new voters."""
         return {ERASE: self.heard, MOVE: lambda payload: move(payload.decode(errors="replace"))}
 
     async def heard(self, payload: bytes) -> None:
-        """Another host has erased a task.
+        """Erases locally a task that a peer has erased.
 
         Raises:
-            PeerUnavailable: what it says cannot be read. StoreError: nothing is known to have been erased here.
+            PeerUnavailable: the payload cannot be decoded.
+            StoreError: the local erasure may not have happened.
         """
         try:
             await self._here(msgspec.msgpack.decode(payload, type=Tombstone))
@@ -70,7 +69,7 @@ class Erasing:
             raise PeerUnavailable(f"which task is to be erased cannot be read: {error}") from error
 
     async def run_forever(self) -> None:
-        """Tell those who were away, until cancelled."""
+        """Resends erasures to the peers that have not confirmed them, until cancelled."""
         for task in await self._store.kept_names(ERASED):
             row = await self._store.reads.handoff_row(task)
             if row is not None:
@@ -83,13 +82,13 @@ class Erasing:
 
     async def _here(self, stone: Tombstone) -> None:
         hand = self._store.quorum.owned(stone.task)
-        if hand is not None:  # it has all of it in memory, and nothing may follow
+        if hand is not None:  # it holds the whole journal in memory and must append nothing more
             hand.drop(hand.standing.refusal("purged", hand.fence))
         await self._store.erase(stone)
         self._stones[stone.task] = stone
 
     async def _tell(self, link: PeerLink, stone: Tombstone) -> bool:
-        """Have a host erase a task; whether it has."""
+        """Orders a peer to erase a task and returns whether the peer confirmed it."""
         if not _there(link):
             return False
         try:
@@ -107,5 +106,5 @@ def _there(link: PeerLink) -> bool:
 
 
 def _who(link: PeerLink) -> str:
-    """Its file, which may be another one after a repair; those without a vote are known by where they are."""
+    """Identifies a peer by its voter id, which changes if its store is replaced, or a non-voter by its URL."""
     return link.voter or link.url

@@ -1,12 +1,10 @@
-"""An operator's forced change of the member list: some members are gone for good, and were needed for a majority.
+"""Forced change of the member list, for when members that a majority needs are permanently gone.
 
-``bridge.forcing`` says when that may be, and what it costs. First it is only said what would be given up; nothing
-is changed by that. Whoever can be asked is asked whether one of the lost was heard of a moment ago. The list's
-journal is then claimed and continued by those who are left, and says in its own entry that it was forced, by whom
-it was asked, and who was declared lost. Every handoff follows by itself (``rehoming``), and says the same.
-
-The failure this file prevents: a host that was only cut off, and is given up by somebody who looked at another
-one.
+``bridge.forcing`` defines when this is allowed and what it costs. A plan only reports what would be given up.
+Every reachable member is asked whether it has recently heard from one of the lost, so that a host that is merely
+partitioned is not given up. The remaining members then claim the list's journal and append an entry that records
+who forced the change and which voters are lost. Each handoff follows automatically (``rehoming``) and records the
+same.
 """
 
 from __future__ import annotations
@@ -37,14 +35,14 @@ ASKED_S = 1.0
 
 
 class Means(NamedTuple):
-    """What a change of the list is made with.
+    """The objects needed to change the member list.
 
     Attributes:
-        members: the list as it is here.
-        voter: writes to majorities.
-        reach: who is reached.
-        reads: of the own file.
-        around: who is heard of.
+        members: the local copy of the list.
+        voter: writes to a majority.
+        reach: which peers are reachable.
+        reads: reads the local store.
+        around: the live sessions and the links to them.
     """
 
     members: Members
@@ -55,15 +53,16 @@ class Means(NamedTuple):
 
 
 async def forced(means: Means, order: Order, lost: Voters) -> Json:
-    """Form the list anew without these members, or only say what that would give up.
+    """Removes the lost members by force or, for a plan, only reports what that would give up.
 
     Returns:
-        ``lost`` and ``left`` by name, how many ``tasks`` this host's file has, and how many of them are
-        ``unsure``: a majority of their voters is lost, so entries that were shown may be missing here.
+        The names of the ``lost`` and ``left`` members, the number of ``tasks`` in the local store, and how many of
+        those are ``unsure``: a majority of their voters is lost, so entries that clients have seen may be missing
+        here.
 
     Raises:
-        MembersUnchanged: it was not changed.
-        StoreError: whether it was is not known.
+        MembersUnchanged: the list was not changed.
+        StoreError: the outcome is unknown.
     """
     members, reach = means.members, means.reach
     held = members.list
@@ -92,7 +91,7 @@ async def forced(means: Means, order: Order, lost: Voters) -> Json:
 
 
 async def _heard(means: Means, lost: Voters) -> set[str]:
-    """Who was heard of a moment ago: here, and by whoever is reached."""
+    """Returns the voters that this host or any reachable peer has recently heard from."""
     reach = means.reach
     heard = reach.reached()
     answering = [link for link in reach.others if link.connected and link.voter not in lost]

@@ -1,7 +1,7 @@
-"""How the member list comes to be: once, when all configured voters have met, in the order of their ids.
+"""Initial formation of the member list.
 
-This file must not know how a claim or an append travels. The failures it prevents: two lists of one cluster,
-formed by hosts that had met different ones; and a list that a host forms with members of another cluster.
+The list is formed once, after all configured voters have met; they take turns in the order of their ids. A host
+does not form a list if a peer already holds one without it, or if its peers belong to different clusters.
 """
 
 from __future__ import annotations
@@ -12,22 +12,22 @@ from sidecar.peers.reach import ID_SHOWN, Reach
 from sidecar.ports import Clock
 
 TURN_S = 0.3
-"""How long each member leaves it to form the list, or to complete a change, to those before it."""
+"""Delay per member ahead in the order, before a member forms the list or completes a change itself."""
 
 ELSEWHERE_S = 1.0
 
 
 class Forming:
-    """One sidecar's part in it.
+    """Decides when this sidecar should form the member list.
 
     Args:
         me: id of this host's voter.
-        reach: who is met, and what they tell.
-        clock: to measure.
+        reach: the peers met so far and the lists that they hold.
+        clock: measures the turns.
 
     Attributes:
-        elsewhere: why this host has no list to form, for operators; "" if it may.
-        failed: why the last attempt came to nothing.
+        elsewhere: why this host must not form a list, for operators; "" if it may.
+        failed: why the last attempt failed.
     """
 
     def __init__(self, me: str, reach: Reach, clock: Clock) -> None:
@@ -37,11 +37,11 @@ class Forming:
         self._asked_at = float("-inf")
 
     async def due(self) -> Voters:
-        """Who is to be on the list, if it is this host's turn to write it; nobody where it is not."""
+        """Returns the initial members if it is this host's turn to write the list, otherwise ()."""
         met, now = self._reach.met(), self._clock.monotonic()
         if met is None or self._reach.alone:
             self._met_at = None
-            # Who comes new to a cluster of which a host is gone never meets everybody.
+            # A newcomer to a cluster with a dead host never meets all peers, so check for an existing list.
             if now - self._asked_at > ELSEWHERE_S:
                 self._asked_at = now
                 self.elsewhere = await self._settled_elsewhere()
@@ -50,17 +50,17 @@ class Forming:
         ids = tuple(sorted(met))
         if now - self._met_at < ids.index(self._me) * TURN_S:
             return ()
-        # A list without this voter is not this voter's to write in: its claims would follow one another for ever.
+        # Do not write to a list that excludes this voter: it would keep claiming the journal for ever.
         self.elsewhere = await self._settled_elsewhere()
         return () if self.elsewhere else ids
 
     async def _settled_elsewhere(self) -> str:
-        """Why this host has no list to form, by what those say who hold one; "" if it may."""
+        """Returns why the lists that peers hold prevent this host from forming one, or "" if they do not."""
         held = [(link, said) for link, said in await self._reach.lists() if said.cluster]
         clusters = {said.cluster: link for link, said in held}
         if len(clusters) > 1:
             named = ", ".join(f"{link.name} to {each[:ID_SHOWN]}" for each, link in clusters.items())
             return f"the configured peers belong to different clusters ({named}): give --peers the members of one"
         if any(said.list is not None and self._me in said.list.members for _, said in held):
-            return ""  # who formed it was gone before this host heard of it
+            return ""  # the host that formed the list died before this host received it
         return no_member(self._me, next(iter(clusters))) if clusters else ""

@@ -1,8 +1,4 @@
-"""What came here for other hosts' owners and waits in the own inbox: carried on as soon as somebody could take it.
-
-This file must not know what it is. The failure it prevents: a client's answer that was accepted here, and waits at
-a host where nobody who could use it looks.
-"""
+"""Forwarding of input from the local inbox to a remote owner, as soon as one is reachable."""
 
 from __future__ import annotations
 
@@ -22,10 +18,10 @@ FORWARD_S = 0.25
 
 
 class Forwarding:
-    """One sidecar's.
+    """Forwards the local inbox to remote owners.
 
     Args:
-        store: its own, joined to the cluster.
+        store: the local store, joined to the cluster.
     """
 
     def __init__(self, store: ClusterStore) -> None:
@@ -33,7 +29,7 @@ class Forwarding:
         self._emptying: set[asyncio.Task[int]] = set()
 
     async def run_forever(self) -> None:
-        """Carry on what waits, until cancelled."""
+        """Forwards waiting input until cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(FORWARD_S):
@@ -45,7 +41,7 @@ class Forwarding:
                 log.debug("what waits here for other owners could not be carried there yet: %s", error)
 
     def taken_in(self, ids: Sequence[int]) -> None:
-        """What waited here is in a journal that this host's file is no voter of."""
+        """Deletes inbox rows that are now committed in a journal of which this host is not a voter."""
         emptying = asyncio.get_running_loop().create_task(inbox.done(self._store.writer, ids))
         self._emptying.add(emptying)
         emptying.add_done_callback(self._emptied)
@@ -57,22 +53,22 @@ class Forwarding:
             log.warning(told, error)
 
     async def _forward(self) -> None:
-        """Carry what waits in the own inbox to owners that live elsewhere by now, or to who could become one."""
+        """Forwards each task's waiting input to its remote owner, or to a sidecar that could claim it."""
         store = self._store
         for task in await store.inbox_waiting():
             owner = await store.owner_of(task)
             if (link := store.guests.leading_to(owner)) is not None:
                 await self._brought(task, [link])
-            elif not store.guests.need(owner):  # else its line wakes this again
+            elif not store.guests.need(owner):  # otherwise the new link triggers another round
                 await self._claimed(task)
 
     async def _claimed(self, task: str) -> None:
-        """Nobody here leads to an owner. Who could run it claims it for this, unless its owner lives after all."""
+        """Sends input with no reachable owner to a ready sidecar, which claims the task unless its owner lives."""
         store = self._store
         sessions = await store.sessions.list()
         ready = [each.session for each in sessions if each.evidence is None and each.ready and not each.draining]
         if not await self._brought(task, [each for each in store.guests.lines if any(map(each.leads_to, ready))]):
-            any(map(store.guests.need, ready))  # one more each time
+            any(map(store.guests.need, ready))  # dials one more sidecar per round
 
     async def _brought(self, task: str, links: Sequence[PeerLink]) -> bool:
         for link in links:

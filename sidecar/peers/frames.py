@@ -1,10 +1,7 @@
-"""What a connection between sidecars carries: asks, answers, and what a subscription pushes, several to a frame.
+"""Framing of peer messages: requests, replies and subscription items, several to a frame.
 
-A message is cut in parts where it is long, so that a journal entry of many megabytes does not keep a renewal
-waiting: two lanes leave side by side, and only the *ordered* one is cut and keeps its order. The failure this
-prevents: a lease that runs out, or an owner that seems dead, behind somebody's large file.
-
-This file must not know sockets or seals, nor what an ask is about.
+Messages are sent in two lanes, *urgent* and *ordered*. Long messages always use the ordered lane and are split
+into parts, so a journal entry of many megabytes cannot delay a lease renewal.
 """
 
 from __future__ import annotations
@@ -20,26 +17,29 @@ from sidecar.peers.packing import Malformed, Packed, Plain, Text, Whole, decoded
 from sidecar.sizes import ANSWER_BYTES_CEILING
 
 PART_BYTES = 64 << 10
-"""Larger messages are cut. Smaller: less delay for what travels beside them on a slow line, and more overhead."""
+"""Messages above this size are split. A smaller value delays other traffic less but adds overhead."""
 
 FRAME_BYTES_MAX = 4 * PART_BYTES + (4 << 10)
-"""What one frame may hold: less than two parts' worth of each lane, and what is around them."""
+"""Maximum frame size: under two parts per lane, plus encoding overhead."""
 
 MESSAGES_MAX = 16384
-"""Messages in one frame."""
+"""Maximum number of messages in one frame."""
 
 MESSAGE_BYTES_MAX = 2 * ANSWER_BYTES_CEILING + (96 << 20)
-"""One message. The largest begins the journal of an adopted task: it holds the first message, the whole Task and
-the row for reads."""
+"""Maximum message size.
+
+The largest message starts the journal of an adopted task: it holds the first message, the whole Task and the task
+view.
+"""
 
 PIECES_AHEAD = 4
-"""What a subscription may be sent before its subscriber has taken any of it."""
+"""Flow-control window of a subscription: items that may be sent before the subscriber consumes any."""
 
 Kind = Annotated[str, Meta(pattern=r"\A[a-z_]+\Z", max_length=32)]
 
 
 class Ask(Packed, tag=1):
-    """Something is asked; ``body`` is as its kind says."""
+    """A request. ``kind`` determines the format of ``body``."""
 
     id: Whole
     kind: Kind
@@ -47,18 +47,18 @@ class Ask(Packed, tag=1):
 
 
 class Answer(Packed, tag=2):
-    """It is answered; the end of a subscription too."""
+    """A successful reply, which also marks the end of a subscription."""
 
     id: Whole
     body: Raw
 
 
 class Failed(Packed, tag=3):
-    """It is not answered: the outcome is unknown.
+    """An error reply. The request's outcome is unknown.
 
     Attributes:
-        code: why: of ``errors``, or one of the few that the port gives itself.
-        text: for people.
+        code: a code from ``errors``, or one of the few that the peer port generates itself.
+        text: human-readable description.
     """
 
     id: Whole
@@ -67,26 +67,26 @@ class Failed(Packed, tag=3):
 
 
 class Pushed(Packed, tag=4):
-    """A piece of what was subscribed to."""
+    """One item of a subscription."""
 
     id: Whole
     body: Raw
 
 
 class Credit(Packed, tag=5):
-    """The subscriber has taken a piece, another may be sent."""
+    """Flow-control credit: the subscriber has consumed an item, so another may be sent."""
 
     id: Whole
 
 
 class Stop(Packed, tag=6):
-    """The asker does not want the answer any more."""
+    """Cancellation of a request or subscription by its sender."""
 
     id: Whole
 
 
 class Part(Packed, tag=7):
-    """A piece of a long message of the ordered lane; ``more`` follow."""
+    """One part of a long message in the ordered lane. ``more`` is false on the last part."""
 
     more: bool
     data: bytes
@@ -103,41 +103,41 @@ _message_decoder: Decoder[Ask | Answer | Failed | Pushed | Credit | Stop] = Deco
 
 
 def ask(ask_id: int, kind: str, body: object) -> bytes:
-    """An ask as bytes; ``body`` is what a codec has packed."""
+    """Encodes a request. ``body`` is already packed by a codec."""
     return _encode((1, ask_id, kind, body))
 
 
 def answer(ask_id: int, body: object) -> bytes:
-    """An answer as bytes."""
+    """Encodes a successful reply."""
     return _encode((2, ask_id, body))
 
 
 def failed(ask_id: int, code: str, text: str) -> bytes:
-    """A failure as bytes."""
+    """Encodes an error reply."""
     return _encode((3, ask_id, code, text[:1000]))
 
 
 def pushed(ask_id: int, body: object) -> bytes:
-    """A piece of a subscription as bytes."""
+    """Encodes a subscription item."""
     return _encode((4, ask_id, body))
 
 
 def credit(ask_id: int) -> bytes:
-    """A credit as bytes."""
+    """Encodes a flow-control credit."""
     return _encode((5, ask_id))
 
 
 def stop(ask_id: int) -> bytes:
-    """The end of an ask, from its asker, as bytes."""
+    """Encodes the cancellation of a request."""
     return _encode((6, ask_id))
 
 
 class Queued(NamedTuple):
-    """A message that waits to be sent.
+    """A message waiting to be sent.
 
     Attributes:
-        data: its bytes.
-        sent: called once all of it was given to the connection.
+        data: the encoded message.
+        sent: called once the whole message has been handed to the connection.
     """
 
     data: bytes
@@ -145,10 +145,10 @@ class Queued(NamedTuple):
 
 
 class Outbox:
-    """Messages that wait to be sent, in two lanes.
+    """The send queue, with an urgent and an ordered lane.
 
     Attributes:
-        bytes_queued: how much waits.
+        bytes_queued: number of bytes waiting.
     """
 
     def __init__(self) -> None:
@@ -158,19 +158,19 @@ class Outbox:
         self.bytes_queued = 0
 
     def put(self, data: bytes, *, urgent: bool = False, sent: Callable[[], None] | None = None) -> None:
-        """Queue a message.
+        """Queues a message.
 
         Args:
-            data: its bytes.
-            urgent: it may overtake ordered ones; a long message is not urgent.
-            sent: called once all of it was given to the connection.
+            data: the encoded message.
+            urgent: lets it overtake ordered messages; ignored for a message longer than one part.
+            sent: called once the whole message has been handed to the connection.
         """
         lane = self._urgent if urgent and len(data) <= PART_BYTES else self._ordered
         lane.append(Queued(data, sent))
         self.bytes_queued += len(data)
 
     def frame(self) -> tuple[bytes, list[Queued]] | None:
-        """The next frame's payload and the messages that end in it; None where nothing waits."""
+        """Returns the next frame's payload and the messages that it completes, or None if nothing is queued."""
         if not self._urgent and not self._ordered:
             return None
         picked: list[bytes] = []
@@ -200,10 +200,10 @@ class Outbox:
 
 
 class Inbox:
-    """Frames' payloads on their way to being messages.
+    """Decodes frame payloads and reassembles long messages.
 
     Attributes:
-        part_bytes: received so far in parts, that is, of large messages.
+        part_bytes: bytes received so far as parts of long messages.
     """
 
     def __init__(self, message_bytes_max: int = MESSAGE_BYTES_MAX) -> None:
@@ -213,10 +213,10 @@ class Inbox:
         self.part_bytes = 0
 
     def messages(self, payload: bytes) -> list[Message]:
-        """The messages that a frame completes, in order.
+        """Returns the messages that a frame completes, in order.
 
         Raises:
-            Malformed: it is no frame's payload, or a message grows beyond the limit.
+            Malformed: the payload is invalid, or a message exceeds the size limit.
         """
         complete: list[Message] = []
         for each in decoded(_frame_decoder, payload):
@@ -235,5 +235,5 @@ class Inbox:
 
 
 def _array_head(count: int) -> bytes:
-    # MessagePack's array headers: the messages behind are encoded already.
+    # Write the MessagePack array header by hand, because the elements are already encoded.
     return bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")

@@ -1,11 +1,9 @@
-"""Gossip on the wire: gives the rules of ``bridge.gossip`` time, chance and messages, and does what they want.
+"""I/O driver for ``bridge.gossip``: feeds it time, randomness and messages, and carries out its effects.
 
-A message goes over the line that leads to its member, and over one that is dialled for it where none does; what is
-said to it at once rides on the answer. A message that cannot leave is lost, which the rules expect. A peer of an
-earlier version refuses the question, never gossips itself, and so is nobody whom gossip could take for dead.
-
-Nothing here decides who owns what, or whether somebody's lease has run out. The failure this prevents: rules that
-are right in virtual time and never hear that theirs has passed.
+A message uses an existing link to its recipient, or else a temporary one; an immediate response is piggybacked on
+the reply. A message that cannot be sent is dropped, which the protocol tolerates. A peer of an older version
+refuses gossip and never gossips itself, so gossip never declares it dead. Gossip does not decide ownership or
+lease expiry.
 """
 
 from __future__ import annotations
@@ -38,16 +36,16 @@ log = logging.getLogger(__name__)
 
 FACTS_S = 0.5
 LEAVE_S = 0.5
-"""How long whoever leaves waits until its good-bye was passed on."""
+"""How long a departing sidecar waits for its leave announcement to spread."""
 
 
 class Ways(NamedTuple):
-    """How messages leave.
+    """The transport for gossip messages.
 
     Attributes:
-        lines: to peers, whichever there are.
-        visits: dials whom no line leads to.
-        observer: counts.
+        lines: returns the existing links to peers.
+        visits: dials peers to which no link exists.
+        observer: records metrics.
     """
 
     lines: Callable[[], Iterable[PeerLink]]
@@ -55,28 +53,28 @@ class Ways(NamedTuple):
     observer: Observer
 
     def to(self, member: str) -> PeerLink | None:
-        """The line that leads to a member now."""
+        """Returns the connected link to a member, or None."""
         return next((line for line in self.lines() if line.member == member), None)
 
     def leading(self, send: Send) -> PeerLink | None:
-        """The line for a message, perhaps one that is not connected."""
+        """Returns the link for a message, by member name or URL. It may be disconnected."""
         return self.to(send.to or "?") or next((line for line in self.lines() if line.url == send.url), None)
 
 
 class Gossiping:
-    """One sidecar's. Belongs to the running event loop.
+    """Runs one sidecar's gossip protocol. Bound to the running event loop.
 
     Args:
-        me: what this sidecar is now; its name and life do not change.
-        seeds: addresses of peers that may know others.
-        ways: how messages leave.
-        keeping: this sidecar's own store.
-        now_ms: a monotonic clock's.
+        me: returns this sidecar's current description; its name and incarnation never change.
+        seeds: peer addresses from which to discover other members.
+        ways: the transport.
+        keeping: the local store.
+        now_ms: a monotonic clock.
 
     Attributes:
-        rules: of this member: to be read.
-        on_moved: told of members that stand otherwise.
-        on_owner: told of handoffs whose owner is known anew.
+        rules: the protocol's state; read-only for callers.
+        on_moved: callbacks for a member's change of state.
+        on_owner: callbacks for new information about a handoff's owner.
     """
 
     def __init__(
@@ -92,7 +90,7 @@ class Gossiping:
         self._taken = ""
 
     async def run_forever(self) -> None:
-        """Let time pass, until cancelled."""
+        """Drives the protocol's timers until cancelled."""
         try:
             while True:
                 self._due.clear()
@@ -106,12 +104,12 @@ class Gossiping:
             self._ways.visits.close()
 
     def heard(self, member: str, payload: bytes) -> bytes:
-        """A message of another member came; what is said to it at once, b"" if nothing.
+        """Handles a member's gossip message and returns the immediate response, or b"" if there is none.
 
         Raises:
-            MalformedGossip: it is none.
-            ForeignGossip: it is for somebody else.
-            PeerUnavailable: it speaks in another one's name.
+            MalformedGossip: the message is invalid.
+            ForeignGossip: the message is addressed to another member.
+            PeerUnavailable: the message names a sender other than ``member``.
         """
         value = parse(payload)
         if not isinstance(value, dict) or value.get("from") != member:
@@ -120,30 +118,30 @@ class Gossiping:
         return self._carry_out(self.rules.receive(value, self._now_ms(), _drawn()), member)
 
     def announce(self, task: str, fence: Fence, tenure: Tenure) -> None:
-        """This sidecar owns a handoff, or does no more."""
+        """Announces that this sidecar owns a handoff, or no longer does."""
         self.rules.announce(task, fence, tenure)
         self._due.set()
 
     def owner_of(self, task: str) -> str:
-        """Name of the sidecar that is said to own a handoff, "" if nobody is: a hint."""
+        """Returns the name of a handoff's owner according to gossip, or "". It is only a hint."""
         record = self.rules.owners.of(task)
         return record.owner if record is not None and record.tenure is Tenure.OWNS else ""
 
     async def leave(self) -> None:
-        """Say good-bye, so that nobody has to find out."""
+        """Announces this sidecar's departure, so that peers need not detect it as a failure."""
         self.rules.leave()
         self._due.set()
         with suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_S):
-                while not self.rules.quiet:  # noqa: ASYNC110 - whether it is, changes with time
+                while not self.rules.quiet:  # noqa: ASYNC110 - ``quiet`` changes with time, not on an event
                     await asyncio.sleep(0.02)
 
     def members(self) -> list[tuple[Member, State]]:
-        """Every member that was heard of, and how it stands."""
+        """Returns every known member with its state."""
         return self.rules.roster.all()
 
     def standing(self, state: State) -> int:
-        """How many stand so, this one among those that live."""
+        """Returns the number of members in a state. This sidecar counts as alive."""
         return sum(each is state for _, each in self.members())
 
     def _tick(self) -> None:
@@ -198,13 +196,13 @@ class Gossiping:
         except (BridgeError, PeerUnavailable) as error:
             log.debug("what %s answers to gossip is none: %s", member, error)
             return
-        if said:  # to an answer nothing can be answered: it is a message of its own
+        if said:  # a reply cannot be replied to, so send a new request
             line = self._ways.to(member)
             if line is not None:
                 line.ask(kinds.GOSSIP, said).add_done_callback(partial(self._answered, member))
 
     def _refused(self, seq: int) -> None:
-        if seq:  # later: the rules are in the middle of something
+        if seq:  # deferred, to avoid re-entering the rules
             asyncio.get_running_loop().call_soon(self._told_refused, seq)
 
     def _told_refused(self, seq: int) -> None:
@@ -232,7 +230,7 @@ class Gossiping:
             )  # fmt: skip
 
     async def _keep_life(self) -> None:
-        """Others know of a later life of this sidecar than its store does: the next one is to be above it."""
+        """Stores a higher incarnation of this sidecar that peers report, so that the next start exceeds it."""
         if not self._life:
             return
         try:

@@ -1,10 +1,9 @@
-"""The cards of agents that a gateway stands for, as its peers keep them: fetched into its own file.
+"""Replication of agent cards to a gateway's local store.
 
-A gateway has no agent and, among peers, a file of its own: what the sidecars of its group know of their agents'
-card has to reach it. It asks one of them now and then and says which card it has, so that a card travels only
-where it is another one. Kept, it also serves while everybody else is away. A peer of an earlier version does not
-know the question: the next one is asked. The failure this prevents: a gateway that can read every task and does
-not know under which path anybody asks for one.
+A gateway has no agent and no shared store, but needs each group's card to know which paths to serve. It polls a
+sidecar of the group with the digest of its cached card, so a card is transferred only when it has changed. The
+cached card is served even while all peers are down. If a peer of an older version does not support the request,
+the next peer is tried.
 """
 
 from __future__ import annotations
@@ -33,32 +32,32 @@ _ANYWHERE = "http://sidecar.invalid"
 
 
 class Sessions(Protocol):
-    """Who is there (``ClusterSessions``)."""
+    """The source of the session list (``ClusterSessions``)."""
 
     async def list(self) -> Sequence[SessionRow]:
-        """All sessions."""
+        """Returns all sessions."""
         ...
 
 
 class Lines(Protocol):
-    """Whom one leads to (``Guests``)."""
+    """The source of links to sessions (``Guests``)."""
 
     def leading_to(self, session: str) -> PeerLink | None:
-        """The line to a session."""
+        """Returns the link to a session, or None."""
         ...
 
     def need(self, session: str) -> bool:
-        """Have one made."""
+        """Requests a link to a session and returns whether one may be available shortly."""
         ...
 
 
 class GroupCards:
-    """Keeps the card of every group that somebody of the cluster has an agent of.
+    """Caches the agent card of every group that has an agent in the cluster.
 
     Args:
-        lines: to the peers, and to whom one is needed.
-        sessions: tells which group each of them is of.
-        keeping: this sidecar's own store.
+        lines: finds or dials links to peers.
+        sessions: gives each peer's group.
+        keeping: the local store.
     """
 
     def __init__(self, lines: Lines, sessions: Sessions, keeping: Keeping) -> None:
@@ -67,7 +66,7 @@ class GroupCards:
         self._told: set[str] = set()
 
     async def run_forever(self) -> None:
-        """Look until cancelled."""
+        """Polls for cards until cancelled."""
         while True:
             try:
                 whole = await self.look()
@@ -77,10 +76,10 @@ class GroupCards:
             await asyncio.sleep(LOOK_S if whole else LOOK_MISSING_S)
 
     async def look(self) -> bool:
-        """Ask for the card of each group once; whether every group's is known.
+        """Requests each group's card once and returns whether all are known.
 
         Raises:
-            StoreError: one could not be kept.
+            StoreError: a card could not be stored.
         """
         groups: dict[str, list[SessionRow]] = {}
         for row in sorted(await self._sessions.list(), key=lambda row: (not row.ready, row.name)):
@@ -96,8 +95,8 @@ class GroupCards:
         return bool(known) and all(known)
 
     def _dialled(self, rows: Sequence[SessionRow]) -> bool:
-        """Have a line made to one of a group; whether it may be there next time."""
-        first = self._drawn % max(1, len(rows))  # by chance: what many gateways ask for is not asked of one
+        """Requests a link to one sidecar of a group and returns whether it may be up by the next poll."""
+        first = self._drawn % max(1, len(rows))  # random, to spread the gateways' requests over the group
         return any(self._lines.need(row.session) for row in (*rows[first:], *rows[:first]))
 
     async def _known(self, group: str, links: Sequence[PeerLink]) -> bool:
@@ -111,7 +110,7 @@ class GroupCards:
                 continue
             if card is None:
                 return True
-            if not card:  # none was read there yet
+            if not card:  # that peer has not read its agent's card yet
                 continue
             if (problem := problem_of(card)) is None:
                 await self._keeping.keep(of_group(group), card.decode())
@@ -126,9 +125,9 @@ class GroupCards:
 
 
 def problem_of(card: bytes) -> str | None:
-    """Why a card cannot be served to clients; None if it can."""
+    """Returns why a card cannot be served to clients, or None if it can."""
     try:
         write(rewrite(parse(card), _ANYWHERE).card)
-    except Exception as fault:  # noqa: BLE001 - whatever stands in it
+    except Exception as fault:  # noqa: BLE001 - a peer's card may contain anything
         return repr(fault)
     return None

@@ -1,14 +1,11 @@
-"""Lines to sidecars that nobody configured here: those without a vote, and hosts that came to the cluster later.
+"""Links to sidecars that are not configured here: non-voters, and hosts that joined the cluster later.
 
-Each tells its own address with every renewal. They come and go: what comes for a handoff that one of them owns
-is brought to it, and none of them is asked for anything that counts, until it is a member. Then the line to it is
-kept like a configured one, so that no host has to be restarted for another one's sake.
+Each sidecar advertises its address in its lease renewals. These guest links carry input to the handoffs that a
+guest owns; a guest's vote does not count until it is a member. From then on its link is kept like a configured
+one, so adding a host requires no restart of the others.
 
-A member keeps a line to each of them. Those without a vote keep none among themselves: one is dialled when there
-is something to tell it, and left when nothing was asked over it for a while.
-
-The failures it prevents: a client's answer that waits at a voter for an owner which only ever asks; a member that
-only the hosts which it dials can reach; and a connection from everybody to everybody.
+A member keeps a link to every guest. Non-voters dial each other only on demand and close idle links, which avoids
+a full mesh.
 """
 
 from __future__ import annotations
@@ -32,19 +29,19 @@ ARRIVES_S = 1.0
 
 
 class Guests:
-    """One sidecar's.
+    """Manages one sidecar's links to guests.
 
     Args:
-        configured: lines to voters; a guest that becomes a member joins them.
-        rows: who is there.
+        configured: links to the voters; a guest's link is added when it becomes a member.
+        rows: returns the live sessions.
         own: this sidecar's session.
-        dial: makes a line.
-        members: who has a vote.
+        dial: creates a link to a URL.
+        members: returns the ids of the voters.
 
     Attributes:
-        links: to those that are there.
-        wanted: addresses that are dialled although nobody who is heard of has them.
-        keeps: whether a line is kept to somebody; all others are dialled when one is needed.
+        links: the current guest links.
+        wanted: addresses to dial although no known session advertises them.
+        keeps: returns whether to keep a permanent link to a session; the others are dialled on demand.
     """
 
     def __init__(
@@ -66,7 +63,7 @@ class Guests:
         self._kept: dict[PeerLink, asyncio.Task[None]] = {}
 
     async def run_forever(self) -> None:
-        """Look who is there, until cancelled."""
+        """Opens and closes guest links as sessions come and go, until cancelled."""
         try:
             while True:
                 self._due.clear()
@@ -80,18 +77,18 @@ class Guests:
 
     @property
     def lines(self) -> Sequence[PeerLink]:
-        """All of this sidecar's, the configured ones too."""
+        """All of this sidecar's links, configured and guest."""
         return (*self._configured, *self.links)
 
     def leading_to(self, session: str) -> PeerLink | None:
-        """The line to a session; None where there is none, or it is this sidecar's."""
+        """Returns the link to a session, or None if there is none or the session is this sidecar's."""
         return next((each for each in self.lines if each.leads_to(session)), None)
 
     def need(self, session: str) -> bool:
-        """Somebody is to be told something, and no line leads there: it is dialled now.
+        """Dials a session on demand, if no link leads to it.
 
         Returns:
-            Whether a line may be there in a moment.
+            Whether a link may be available shortly.
         """
         url = next((row.address for row in self._unled() if row.session == session), "")
         if not url or (url in self._dialling and url not in self._needed):
@@ -105,19 +102,19 @@ class Guests:
         return not vain and now - self._needed[url] < ARRIVES_S
 
     def take_up(self) -> None:
-        """Whoever is a member now is asked like every other."""
+        """Moves the links of guests that have become members to the configured links."""
         members = self._members()
         for link in [each for each in self.links if each.voter in members]:
             self.links.remove(link)
             self._kept[link] = self._dialling.pop(link.url)
             self._configured.append(link)
         own = [link.voter for link in self._configured if link not in self._kept and link.voter]
-        for link in [each for each in self._kept if each.voter in own]:  # it is that host by another address
+        for link in [each for each in self._kept if each.voter in own]:  # the same host under another address
             self._configured.remove(link)
             self._kept.pop(link).cancel()
 
     def _unled(self) -> list[SessionRow]:
-        """Who is there and is reached over no configured line."""
+        """Returns the live sessions that no configured link leads to."""
         addresses = {link.url for link in self._configured}
         sessions = {link.peer.identity.session for link in self._configured if link.peer is not None}
         known = (*sessions, self._own)
@@ -143,7 +140,7 @@ class Guests:
         self.links[:] = [link for link in self.links if link.url in self._dialling]
 
     def _leave_idle(self, living: set[str]) -> None:
-        """Whoever was needed is needed no more, if it is gone or nothing was asked of it for a while."""
+        """Forgets on-demand links whose peer is gone or that have been idle for ``IDLE_S``."""
         since, asked = time.monotonic() - IDLE_S, {link.url: link.asked_at for link in self.links}
         self._needed = {
             url: begun
@@ -152,5 +149,5 @@ class Guests:
         }
 
 
-def _everybody(row: SessionRow) -> bool:  # noqa: ARG001 - whoever it is
+def _everybody(row: SessionRow) -> bool:  # noqa: ARG001 - the default keeps every link
     return True

@@ -1,11 +1,8 @@
-"""One handoff that this sidecar wants or owns: a proposer, and what carries its wishes out.
+"""Replication of one handoff's journal.
 
-Effects go out as requests to voters, answers come back as news, and what the runtime has chained becomes the
-journal. The failures that a shell can add and that this one must not: an append that is answered before it is
-committed, and a second journal under one fence.
-
-This file must not contain a rule about journals (``bridge.proposer`` has them) and must not know what an entry
-means, but for those that say whether its owner has given up.
+Sends the proposer's requests to the voters and feeds their replies back; ``bridge.proposer`` has the rules. An
+append is acknowledged only after it is committed, and one fence never has two different journals. Entries are
+opaque here, except for those that claim or give up the ownership.
 """
 
 from __future__ import annotations
@@ -50,23 +47,23 @@ _WRITING = (Stage.ADOPTED, Stage.OPENING, Stage.OWNING)
 
 
 class Hand:
-    """A candidacy, and the ownership that may come of it.
+    """The replicator of one handoff under one fence: first a candidate, then possibly the owner.
 
     Args:
-        circle: who can be asked, in whose name.
-        task: which handoff.
-        fence: that is claimed.
-        sets: whose majorities it needs, as far as is known without the journal.
-        dropped: told once it is over.
+        circle: the sidecar's voters, session and clock.
+        task: the handoff's task id.
+        fence: the fence to claim.
+        sets: the voter sets whose majorities are needed, as far as known without the journal.
+        dropped: called once when this replicator ends.
 
     Attributes:
-        proposer: the rules.
-        standing: with its voters.
-        baggage: what travels beside the entries.
-        adopted: resolves once the journal is adopted, to the refusal if it never is.
-        only_new: it is wanted only if nobody has begun it.
-        parting: when it may be forgotten.
-        lost: why this fence is over for this sidecar, once it is.
+        proposer: the protocol's state machine.
+        standing: each voter's progress under this fence.
+        baggage: metadata sent along with the entries.
+        adopted: resolves to the grant once the journal is adopted, or to the refusal.
+        only_new: the claim is wanted only if the journal is empty.
+        parting: decides when to evict this replicator.
+        lost: the refusal that ended this fence; None while it is active.
     """
 
     def __init__(
@@ -88,7 +85,7 @@ class Hand:
         self._moved_at = self._loop.time()
         self._known = self._adopted_to = 0
 
-    # --- what it is -------------------------------------------------------------------------------------------
+    # --- state ------------------------------------------------------------------------------------------------
 
     @property
     def log(self) -> list[Entry]:
@@ -97,57 +94,57 @@ class Hand:
 
     @property
     def committed(self) -> int:
-        """Up to where it may be shown."""
+        """The commit position; entries up to it may be shown to clients."""
         return self.proposer.committed
 
     @property
     def owner(self) -> bool:
-        """Its claim is committed: it may act."""
+        """Whether the claim is committed, which makes this sidecar the owner."""
         return self.proposer.stage is Stage.OWNING
 
     @property
     def settled(self) -> bool:
-        """All that it wrote is committed."""
+        """Whether this sidecar is the owner and all its entries are committed."""
         return self.owner and self.committed == len(self.log)
 
     @property
     def complete(self) -> bool:
-        """Every voter has all of it, and there is nothing left to tell any of them."""
+        """Whether every voter has the whole journal and nothing remains to be sent."""
         settled = self.settled and not self._waits
         return settled and self.standing.complete(self.proposer.voters, len(self.log))
 
     @property
     def readable(self) -> int:
-        """Up to where its own sidecar may read: as adopted, and once it owns what is committed."""
+        """The position up to which this sidecar may read: the adopted tip, or once owner the commit position."""
         return self.committed if self.owner else self._adopted_to
 
     @property
     def transfer_s(self) -> float:
-        """How long a slow voter may need for the bytes that are not committed yet."""
+        """Seconds that a slow voter may need to receive the uncommitted entries."""
         return sum(len(entry.body or b"") for entry in self.log[self.committed :]) / SLOWEST_BYTES_PER_S
 
     def fresh(self) -> bool:
-        """Whether effects may begin and reads are fresh."""
+        """Returns whether the owner may start effects and its reads are fresh."""
         if not self.owner or self.lost is not None or self.standing.given_up:
             return False
         return self._circle.life.may_act(self.proposer.sets, self.standing.proven_ms)
 
     def hopeless(self) -> bool:
-        """Whether it should be claimed anew: see ``Standing.hopeless``."""
+        """Returns whether the handoff should be claimed again with a higher fence (``Standing.hopeless``)."""
         proposer, life = self.proposer, self._circle.life
         fresh = life.may_act(proposer.sets, self.standing.proven_ms) or not life.may_write(proposer.sets)
         well = fresh and self.settled and not self.standing.behind(proposer.voters, len(proposer.log))
         return self.owner and self.standing.hopeless(self._circle.now_ms(), well=well)
 
-    # --- what is wanted of it ---------------------------------------------------------------------------------
+    # --- requests ---------------------------------------------------------------------------------------------
 
     def offer(
         self, append: Append, view: TaskView | None, keys: Sequence[KeyRow] = (), inbox: Sequence[int] = ()
     ) -> Answer:
-        """Continue the journal; what is there already is not written twice.
+        """Appends to the journal. Entries that are already present are not written twice.
 
         Returns:
-            The answer, once a majority has it.
+            A future that resolves when a majority has the entries or the append is refused.
         """
         answer: Answer = self._loop.create_future()
         if self.lost is not None:
@@ -162,7 +159,7 @@ class Hand:
         if ready:
             self._write(ready, answer, view, keys, inbox)
         elif self.committed < len(self.log):
-            self._sending.again(hasten=True)  # whoever offers it again has waited
+            self._sending.again(hasten=True)  # the caller is retrying, so skip the backoff
         self._waits.committed(self.committed)
         self.arm()
         return answer
@@ -190,15 +187,15 @@ class Hand:
         self._carry_out(own_last(effects, self._circle.own), pipelined=not first)
 
     def contact(self, voter: str) -> None:
-        """A voter stands by the session again."""
+        """Resumes replication to a voter that has confirmed the session's lease again."""
         if self.lost is None and voter in self.proposer.voters:
             self._sending.contact(voter)
             self.arm()
 
-    # --- news -------------------------------------------------------------------------------------------------
+    # --- events -----------------------------------------------------------------------------------------------
 
     def tell(self, news: Event) -> None:
-        """News for the rules; what they want is carried out in order."""
+        """Passes an event to the proposer and carries out the resulting effects in order."""
         if self.lost is not None:
             return
         if isinstance(news, PrefixRead) and news.entries:
@@ -216,7 +213,7 @@ class Hand:
         self._carry_out(effects)
 
     def heard(self, voter: str, sent_ms: int, answer: Appended | Granted | Refused) -> None:
-        """A voter has answered what was sent then."""
+        """Records a voter's reply to a request that was sent at ``sent_ms``."""
         self.standing.answered(voter, sent_ms, answer)
         if isinstance(answer, Granted):
             self._known = max(self._known, answer.committed)
@@ -251,10 +248,10 @@ class Hand:
             self._circle.taken_in(taken)
         self._waits.committed(seq)
 
-    # --- time -------------------------------------------------------------------------------------------------
+    # --- timers -----------------------------------------------------------------------------------------------
 
     def arm(self) -> None:
-        """See to it that what is unanswered is looked at again; whoever waits for nothing costs nothing."""
+        """Starts the retry timer if anything is outstanding. An idle replicator has no timer."""
         if self._timer is None and self.lost is None:
             pause = self._due_in()
             if pause is not None:
@@ -284,14 +281,14 @@ class Hand:
         self.arm()
 
     def give_up(self, error: StoreError) -> None:
-        """Nothing is known, and nobody here waits for it any more."""
+        """Fails all waiters with ``error`` and ends this replicator. Their outcome is unknown."""
         self._waits.fail(error)
         if not self.adopted.done():
             self.adopted.set_exception(error)
         self.drop(self.standing.refusal("fenced", self.fence))
 
     def drop(self, refused: Refused) -> None:
-        """It is over here: nothing more is written under this fence."""
+        """Ends this replicator. Nothing more is written under its fence."""
         if self.lost is not None:
             return
         self.lost = refused

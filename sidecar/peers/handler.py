@@ -1,8 +1,8 @@
-"""What a sidecar does for its peers: the port calls this, the parts that know journals and owners provide it.
+"""The interface through which the peer port serves requests from other sidecars.
 
-Requests of one connection begin in the order in which they came, if what they must not be overtaken by is done
-before their first ``await``; ``append_soon`` does not await at all, so that the appends of one frame reach the
-writer together and share a disk write. ``SidecarError`` is told to the asker by its code, as an unknown outcome.
+Requests on one connection start in arrival order, so a handler must do any order-sensitive work before its first
+``await``. ``append_soon`` never awaits, so that the appends of one frame reach the writer together and share a
+disk write. A ``SidecarError`` is returned to the peer by its code and means that the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -24,94 +24,94 @@ from sidecar.store import HandoffRow
 
 
 class Handler(Protocol):
-    """One sidecar, as its peers may use it. ``to`` is the id of the voter that is meant (``bridge.voterid``)."""
+    """The operations that a sidecar offers its peers. ``to`` is the target voter's id (``bridge.voterid``)."""
 
     async def pre_vote(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
-        """What would be answered to this claim; nothing is changed."""
+        """Returns the reply that this claim would get, without changing any state."""
         ...
 
     async def claim(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
-        """A claim."""
+        """Grants or refuses a claim."""
         ...
 
     async def read_prefix(self, peer: Peer, to: str, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
-        """The next chunk of the prefix that ends in exactly this tip; None if it is gone."""
+        """Returns the next chunk of the journal prefix that ends exactly at ``tip``, or None if it is gone."""
         ...
 
     def append_soon(
         self, peer: Peer, to: str, append: Append, riders: Riders
     ) -> asyncio.Future[Appended | Refused]:
-        """An append, queued before this returns."""
+        """Queues an append before returning, and returns a future for the result."""
         ...
 
     async def renew(self, peer: Peer, to: str, renewal: Renewal, card: SessionCard) -> bool:
-        """A session lives; whether the voter stands by it."""
+        """Renews a session's lease and returns whether the voter accepted the renewal."""
         ...
 
     async def release(self, peer: Peer, to: str, renewal: Renewal) -> None:
-        """A session lets go of everything."""
+        """Releases a session's lease, and with it all its handoffs."""
         ...
 
     async def deliver(self, peer: Peer, task: str, kind: str, body: bytes) -> bytes:
-        """Something for the handoff's owner, who is believed to be here."""
+        """Delivers input to a handoff's owner, which the peer believes to be this sidecar."""
         ...
 
     async def row(self, peer: Peer, task: str) -> HandoffRow | None:
-        """What the store knows of a handoff."""
+        """Returns the store's row for a handoff."""
         ...
 
     async def view(self, peer: Peer, task: str) -> TaskView | None:
-        """The row that reads use."""
+        """Returns a task's view."""
         ...
 
     async def keys(self, peer: Peer, key_hash: str) -> list[KeyRow]:
-        """Dispatches under a message key."""
+        """Returns the dispatches recorded under a message key."""
         ...
 
     async def entries(self, peer: Peer, task: str, after: int, limit: int, bytes_max: int) -> Sequence[Entry]:
-        """Committed entries after a position, at least one if there is any."""
+        """Returns committed entries after a position; at least one if any exists."""
         ...
 
     async def list_tasks(self, peer: Peer, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
-        """One page of a caller's tasks."""
+        """Returns one page of a caller's tasks."""
         ...
 
     async def count(self, peer: Peer, asked: TaskCount) -> int:
-        """How many of a caller's tasks this voter counts."""
+        """Returns this voter's share of the count of a caller's tasks."""
         ...
 
     async def card(self, peer: Peer, group: str, digest: bytes) -> bytes | None:
-        """The card of a group's agents; None if it is the one whose digest this is, b"" if none is known here."""
+        """Returns a group's agent card: None if it matches ``digest``, b"" if none is known here."""
         ...
 
     async def behind(self, peer: Peer, stands: Sequence[Stand]) -> list[str]:
-        """Of which of these handoffs this host has more committed."""
+        """Returns those of the given tasks that this host has committed further."""
         ...
 
     async def begun(self, peer: Peer, after: int) -> Sequence[Begun]:
-        """What this host has heard of since a number of its own, oldest first."""
+        """Returns the handoffs whose local sequence number is above ``after``, oldest first."""
         ...
 
     async def sessions(self, peer: Peer) -> Sequence[Told]:
-        """The sessions that this host has heard of, its own included."""
+        """Returns the sessions that this host knows, including its own."""
         ...
 
     async def at_work(self, peer: Peer, but_of: Sequence[str], promised: str, after: str) -> Sequence[HandoffRow]:
-        """What a sweep looks at of what is committed here, but what these sessions own, after a task by its id."""
+        """Returns active, committed handoffs with ids above ``after``, except those that ``but_of`` own."""
         ...
 
     def tail(self, peer: Peer, task: str, after: int) -> AsyncIterator[Sequence[Entry]]:
-        """Committed entries after a position, and all that follow, until it ends or is closed."""
+        """Streams committed entries after a position, existing and future, until the stream is closed."""
         ...
 
     def news(self, peer: Peer) -> AsyncIterator[str]:
-        """What a sidecar without a vote should look at, now and whenever it changes (``listeners.TOPICS``)."""
+        """Streams change notifications to a non-voter, starting with every topic (``listeners.TOPICS``)."""
         ...
 
     async def gossip(self, peer: Peer, payload: bytes) -> bytes:
-        """A message of the gossip, and what is to be said to it."""
+        """Handles a gossip message and returns the response."""
         ...
 
     async def other(self, peer: Peer, kind: str, payload: bytes) -> bytes:
-        """Anything else that the two sidecars know of."""
+        """Handles an extension request, identified by ``kind``."""
         ...

@@ -1,8 +1,7 @@
-"""How a connection between sidecars begins: hello, hello and proof, proof, and the first sealed frame.
+"""The handshake between sidecars: hello, hello with proof, proof, then the first sealed frame.
 
-The side that was dialled proves itself first. Nothing is told to a side that has not proven itself but a hello and
-the code of a refusal. The failure this prevents: a stranger, an older version or another cluster's sidecar that is
-taken for a peer.
+The server proves itself first. An unauthenticated side receives only the handshake messages and a refusal code.
+The handshake rejects hosts without the secret, incompatible versions and sidecars of another cluster.
 """
 
 from __future__ import annotations
@@ -35,14 +34,14 @@ from sidecar.peers.sealing import (
 )
 
 WITHIN_S = 5.0
-"""For all of it: four times back and forth, over the slowest line that is of use."""
+"""Timeout for the whole handshake: four round trips on the slowest usable link."""
 
 MEMBER_SHOWN = 64
 EMPTY_FRAME = b"\x90"
 
 
 def _nothing(member: str) -> None:
-    """Who has no voter is never declared lost."""
+    """Does nothing: a sidecar without a voter cannot be declared lost."""
 
 
 class _Offer(Struct, frozen=True):
@@ -60,14 +59,14 @@ _encode = Encoder().encode
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """What one end brings to a handshake.
+    """One end's inputs to a handshake.
 
     Attributes:
-        identity: what it says of itself.
-        secret: the cluster's, b"" among sidecars of one host.
-        versions: oldest and newest that it speaks.
-        lives: whom it has met in which life; None where that does not matter.
-        stops: told by whom this side's own voter was declared lost.
+        identity: the identity that it presents.
+        secret: the cluster secret; b"" among sidecars of one host.
+        versions: the oldest and newest protocol version that it supports.
+        lives: the newest known incarnation of each peer; None disables that check.
+        stops: called with the name of a peer whose member list declares this side's voter lost.
     """
 
     identity: Identity
@@ -77,10 +76,10 @@ class Side:
     stops: Callable[[str], None] = _nothing
 
     def hears(self, other: Hello) -> None:
-        """The other side is proven, and perhaps one of the two is declared lost by the other's list.
+        """Checks whether either side's member list declares the other's voter lost. Call after authentication.
 
         Raises:
-            Rejected: one is.
+            Rejected: one of the two voters is declared lost.
         """
         mine = self.identity
         refused, over = refuses(mine.lost, other.lost, mine.voter, other.voter)
@@ -90,10 +89,10 @@ class Side:
             raise Rejected(Rejection.LOST, f"that of {other.member if refused else mine.member}")
 
     def meets(self, other: Hello) -> None:
-        """The other side is proven.
+        """Records an authenticated peer's incarnation.
 
         Raises:
-            Rejected: it is known in a later life.
+            Rejected: the peer's store was already seen in a later incarnation.
         """
         if self.lives is not None:
             self.lives.met(other.identity())
@@ -101,12 +100,12 @@ class Side:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Who is at the other end, proven.
+    """The authenticated other end of a connection.
 
     Attributes:
-        identity: what it said of itself.
-        version: of the protocol that is spoken with it.
-        address: where its bytes come from.
+        identity: the identity that it presented.
+        version: the negotiated protocol version.
+        address: its source address.
     """
 
     identity: Identity
@@ -115,11 +114,11 @@ class Peer:
 
 
 async def dialled(ws: Socket, side: Side) -> tuple[Peer, Channel]:
-    """The handshake of the side that has dialled.
+    """Performs the client side of the handshake.
 
     Raises:
-        Rejected: one side does not want the other.
-        Broken: the connection is gone.
+        Rejected: either side refused the other.
+        Broken: the connection was lost.
     """
     try:
         async with asyncio.timeout(WITHIN_S):
@@ -131,11 +130,11 @@ async def dialled(ws: Socket, side: Side) -> tuple[Peer, Channel]:
 
 
 async def accepted(ws: Socket, side: Side, address: str) -> tuple[Peer, Channel]:
-    """The handshake of the side that was dialled, from this address.
+    """Performs the server side of the handshake with a client at ``address``.
 
     Raises:
-        Rejected: one side does not want the other.
-        Broken: the connection is gone.
+        Rejected: either side refused the other.
+        Broken: the connection was lost.
     """
     try:
         async with asyncio.timeout(WITHIN_S):
@@ -186,7 +185,7 @@ async def _accepted(ws: Socket, side: Side, address: str) -> tuple[Peer, Channel
 
 @contextmanager
 def _by(other: Hello) -> Iterator[None]:
-    """Whatever is wrong from here on is told with the name that the other side has given."""
+    """Attaches the name that the other side gave to any ``Rejected`` raised in the block."""
     try:
         yield
     except Rejected as why:
@@ -195,12 +194,12 @@ def _by(other: Hello) -> Iterator[None]:
 
 
 def host_of(peername: object) -> str:
-    """The host in a transport's ``peername``, "" where there is none."""
+    """Returns the host in a transport's ``peername``, or "" if there is none."""
     return str(peername[0]) if isinstance(peername, tuple) and peername else ""
 
 
 def is_loopback(host: str) -> bool:
-    """Whether an address is of this host alone."""
+    """Returns whether ``host`` is a loopback IP address."""
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:

@@ -1,10 +1,11 @@
-"""What this host has heard of other sidecars: how long ago they lived, what they say of themselves, who is gone.
+"""This host's table of sessions: their leases, their cards and which of them have ended.
 
-The rules are ``bridge.session``'s, for which the voter of this host answers; beside them stands each sidecar's
-card, for whoever routes or takes over. Times are by this host's own monotonic clock and count from receipt only.
-Two kinds of silence mean nothing: of a sidecar that owns nothing and listens here, for as long as its line stands;
-and of all others where this host has no vote and a voter tells it when somebody is gone. This file must not send
-anything. The failure it prevents: a sidecar that looks alive here because another says so.
+``bridge.session`` has the lease rules that the local voter enforces. Each session's card is kept alongside, for
+routing and takeover. Ages use this host's monotonic clock and count from receipt. A session that a peer merely
+reports never counts as renewed at the local voter.
+
+Silence does not age a session in two cases: while an idle sidecar holds a subscription here, and while this host
+is a non-voter that a voter notifies of every departure.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from sidecar.records import SessionCard
 from sidecar.store.sessionrow import SessionRow
 
 KEPT_MS = 3_600_000
-"""Sessions that are gone are shown for an hour: as evidence, and for people."""
+"""How long ended sessions stay listed, as takeover evidence and for operators."""
 
 KEPT_MAX = 1_000
 
@@ -35,13 +36,13 @@ class _Known:
 
 
 class Heard:
-    """The sessions that this host knows, its own included. Made for one event loop; ``blocks`` is for any thread.
+    """The sessions that this host knows, including its own. Single event loop; only ``blocks`` is thread-safe.
 
     Args:
         now_ms: this host's monotonic clock, in milliseconds.
         ttl_ms: how long a renewal lasts.
-        margin_ms: what is added to it here, and subtracted by the owner.
-        refused_is_dead: who listens no more at its address is gone (``lease.may_claim``).
+        margin_ms: safety margin that the voter adds to the TTL and the owner subtracts.
+        refused_is_dead: treat a refused connection as proof that the session has ended (``lease.may_claim``).
     """
 
     def __init__(
@@ -63,7 +64,7 @@ class Heard:
         self._as_told_ms: int | None = None
 
     def renewed(self, renewal: Renewal, card: SessionCard) -> bool:
-        """A session has renewed; whether the voter of this host stands by it."""
+        """Records a renewal and returns whether the local voter accepts it."""
         now = self.now_ms()
         stands = self._rules.renewed(renewal, now)
         if stands:
@@ -71,7 +72,7 @@ class Heard:
         return stands
 
     def released(self, renewal: Renewal) -> None:
-        """A session let go of everything."""
+        """Records that a session has released its lease."""
         self._rules.released(renewal, self.now_ms())
         known = self._known.get(renewal.session)
         if known is not None and not known.released:
@@ -79,26 +80,26 @@ class Heard:
             self._tell()
 
     def blocks(self, holder: str, candidate: str) -> bool:
-        """Whether a session stands in the way of another's claim."""
+        """Returns whether the lease of session ``holder`` blocks a claim by ``candidate``."""
         known = self._known.get(holder)
         evidence = Evidence.REFUSED if known is not None and known.refused else None
         return self._rules.blocks(holder, candidate, self.now_ms(), evidence)
 
     def refused(self, session: str) -> None:
-        """Nobody listens at the address where this session was; if the operator says so, that proves its end."""
+        """Records a refused connection to a session's address, which ends it if ``refused_is_dead`` is set."""
         known = self._known.get(session)
         if known is not None and self._refused_is_dead and not known.refused:
             known.refused = True
             self._tell()
 
     def told(self, card: SessionCard, age_ms: int, *, released: bool = False) -> None:
-        """Another host has heard of a session: worth knowing, and nothing that this host's voter answers for."""
+        """Records a session that a peer reports. This does not renew its lease at the local voter."""
         known = self._known.get(card.session)
         at = self.now_ms() - age_ms
         if known is None or known.heard_ms < at:
             self._note(card, at)
         elif age_ms >= self.ttl_ms + self.margin_ms:
-            # An earlier answer that was long on its way has made it look younger, and this is told only once.
+            # A delayed earlier reply made the session look younger, and its expiry is reported only once.
             known.heard_ms = at
         known = self._known.get(card.session)
         if released and known is not None and not known.released:
@@ -107,7 +108,7 @@ class Heard:
 
     @contextmanager
     def listening(self, session: str) -> Iterator[None]:
-        """A session listens here: while it does and says that it is idle, it need not renew."""
+        """Marks a session as subscribed here. While it is subscribed and idle, it need not renew."""
         self._listening[session] += 1
         try:
             yield
@@ -116,29 +117,29 @@ class Heard:
             if known is not None and self._lasts(known):
                 known.heard_ms = self.now_ms()
             self._listening[session] -= 1
-            self._listening += Counter()  # without those that are gone
+            self._listening += Counter()  # drops zero counts
 
     def stands(self, *, told: bool) -> None:
-        """What was told a moment ago goes on to be so until more is told; or silence counts from now on."""
+        """Freezes session ages while a voter pushes changes (``told``); otherwise lets them grow again."""
         self._as_told_ms = self.now_ms() if told else None
 
     def on_news(self, listener: Callable[[], None]) -> None:
-        """Have a listener called when a session is new, says something else of itself, or is known to be over."""
+        """Registers a callback for when a session appears, changes its card or is known to have ended."""
         self._news.append(listener)
 
     def on_end(self, listener: Callable[[], None]) -> None:
-        """Have a listener called when a session is known to be over, before its lease has run out."""
+        """Registers a callback for when a session is known to have ended before its lease expires."""
         self._listeners.append(listener)
 
     def card(self, session: str) -> SessionCard | None:
-        """What a session says of itself, for as long as it lives."""
+        """Returns a session's card, or None if the session is not alive."""
         known = self._known.get(session)
         if known is None or known.fenced or known.released:
             return None
         return known.card if self._silent_ms(known) < self.ttl_ms + self.margin_ms else None
 
     def rows(self) -> list[SessionRow]:
-        """All that is known, by name and life."""
+        """Returns all known sessions, sorted by name and incarnation."""
         known = sorted(self._known.values(), key=lambda each: (each.card.name, each.card.incarnation))
         return [_row(each, self._silent_ms(each)) for each in known]
 
@@ -159,7 +160,7 @@ class Heard:
             self._forget()
             self._tell_news()
         else:
-            before = replace(known.card, idle=card.idle)  # that is between it and its voters
+            before = replace(known.card, idle=card.idle)  # ``idle`` concerns only the session and its voters
             known.refused = known.refused and at_ms <= known.heard_ms
             known.card, known.heard_ms = card, max(known.heard_ms, at_ms)
             if card != before:
@@ -177,7 +178,7 @@ class Heard:
             self._tell()
 
     def _forget(self) -> None:
-        """Memory does not grow with every restart of a member."""
+        """Evicts old sessions, so that memory does not grow with every restart of a member."""
         kept = [each for each in self._known.values() if self._silent_ms(each) <= KEPT_MS]
         kept = sorted(kept, key=self._silent_ms)[:KEPT_MAX]
         if len(kept) < len(self._known):

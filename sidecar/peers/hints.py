@@ -1,8 +1,7 @@
-"""What gossip is good for: who is there for people, an owner to try first, a look at the right moment.
+"""Uses of gossip: a member overview for operators, an owner to try first, and well-timed sweeps.
 
-Each of these may be wrong or missing: then a message takes a detour, a takeover begins at the next look, a page
-shows yesterday's news. This file must not let a wait be skipped. The failure it prevents: something that counts
-and rests on hearsay.
+Any hint may be wrong or missing. The only cost is a detour for a message, a takeover that starts at the next
+sweep, or a stale status page. A hint never shortens a lease or skips a wait.
 """
 
 from __future__ import annotations
@@ -27,28 +26,28 @@ from sidecar.ports import Gauge, Observer
 from sidecar.records import Json
 
 ROOM, ROOM_STEP = 1_000, 100
-"""No option limits what a sidecar takes: how much room there is, is a measure to compare by, and told in steps."""
+"""Nominal capacity, and the step in which it is advertised. It is only for comparison and limits nothing."""
 
 AFTER_MS = 5
 KEPT_MAX = 500
 
 
 class Store(Keeping, Protocol):
-    """What reads and writes (``ClusterStore``)."""
+    """The part of ``ClusterStore`` that gossip uses."""
 
     said_owner: Callable[[str], str]
 
     def let_go_elsewhere(self, task: str) -> None:
-        """Somebody is said to have given a handoff up."""
+        """Reacts to gossip that a handoff's owner has released it."""
         ...
 
     def look(self) -> None:
-        """Something may have to be done now."""
+        """Triggers a sweep now."""
         ...
 
 
 class Here(NamedTuple):
-    """The parts of a sidecar that gossip tells of, and that are told."""
+    """The parts of a sidecar that gossip reads from or notifies."""
 
     config: Config
     circle: Circle
@@ -59,12 +58,12 @@ class Here(NamedTuple):
 
 
 class Hints:
-    """One sidecar's.
+    """Connects the gossip protocol to the rest of the sidecar.
 
     Args:
-        here: the parts of it.
-        lines: to peers, whichever there are.
-        side: what this sidecar says of itself where it dials.
+        here: the sidecar's parts.
+        lines: returns the existing links to peers.
+        side: returns this sidecar's handshake inputs, for new links.
     """
 
     def __init__(self, here: Here, lines: Callable[[], Iterable[PeerLink]], side: Callable[[], Side]) -> None:
@@ -81,7 +80,7 @@ class Hints:
         here.store.said_owner = self._gossip.owner_of
 
     def _told(self) -> Told:
-        """What this sidecar says of itself."""
+        """Returns this sidecar's current description for gossip."""
         config, card = self._here.config, self._here.sessions.card
         role = Role.VOTER if not config.join else Role.GATEWAY if config.gateway else Role.STANDBY
         room = max(0, ROOM - len(self._here.quorum.hands)) // ROOM_STEP * ROOM_STEP
@@ -91,12 +90,12 @@ class Hints:
         )  # fmt: skip
 
     def votes(self, name: str) -> bool:
-        """Whether a sidecar is said to have a vote."""
+        """Returns whether gossip lists a sidecar as a voter."""
         member = self._gossip.rules.roster.of(name)
         return member is not None and member.told.role is Role.VOTER
 
     def _moved(self, name: str, after: State | None) -> None:
-        """Somebody is suspected: this sidecar looks the moment that its lease has run out, and no earlier."""
+        """Schedules a sweep for the moment when a suspected member's lease expires, and no earlier."""
         if after is not State.SUSPECT:
             return
         lease = self._here.config.lease
@@ -110,7 +109,7 @@ class Hints:
             self._here.store.let_go_elsewhere(record.task)
 
     def shown(self) -> Json:
-        """What was heard, for people."""
+        """Returns the gossip state for the status report."""
         rules = self._gossip.rules
         return {
             "members": [
@@ -129,7 +128,7 @@ class Hints:
         }  # fmt: skip
 
     def gauges(self) -> Sequence[Gauge]:
-        """What is watched all the time."""
+        """Returns the gossip gauges."""
         standing, rules = self._gossip.standing, self._gossip.rules
         rows = (
             ("alive", "members that live as gossip has it, this one included", lambda: standing(State.ALIVE)),

@@ -1,9 +1,9 @@
-"""By which member lists a sidecar dispatches: the one in force, and those that repeats may have been placed by.
+"""Tracking of the member list versions that apply to a dispatch.
 
-A list that is committed is not used at once, and the one before it is asked for a while (``bridge.placement``).
-The rules are there; this file keeps what they need: which lists there were, who is known to hold the newest, and
-what was in force in earlier lives. This file must not ask anybody. The failure it prevents: one
-message that is dispatched twice, at two sidecars that know different lists.
+A committed list does not come into force at once, and its predecessor's voters are still consulted for a while,
+because a retried message may have been placed by it. This keeps two sidecars with different lists from dispatching
+one message twice. ``bridge.placement`` has the rules; this module holds their state: the committed lists, the
+version that each voter holds, and the version in force.
 """
 
 from __future__ import annotations
@@ -19,25 +19,24 @@ from sidecar.records import Json
 from sidecar.sections import JournalOptions
 
 SLACK_MS = 60_000
-"""Hosts' clocks on the wall differ: by so much longer than a message may be repeated the list before is asked, and
-never by more than twice as long."""
+"""Allowance for wall-clock skew, added to the retry window. It at most doubles the window."""
 
 
 def repeated_s(journal: JournalOptions) -> float:
-    """For how long a message that was placed by an older list may be repeated."""
+    """Returns how long a client may retry a message that an older list placed."""
     return max(journal.idempotency_window_s, journal.unacknowledged_s)
 
 
 class InForce:
-    """One sidecar's.
+    """The committed member lists, and which of them are in force.
 
     Args:
-        clock: says when a list was replaced, for as long as repeats of older messages may come.
-        window_ms: how long those may.
+        clock: wall time, to tell how long ago a list was replaced.
+        window_ms: how long clients may retry a message.
 
     Attributes:
-        lists: all that are committed, oldest first.
-        version: of the newest that is known to be in force; 0 for none.
+        lists: all committed lists, oldest first.
+        version: the newest version known to be in force; 0 for none.
     """
 
     def __init__(self, clock: Clock, window_ms: int) -> None:
@@ -49,12 +48,12 @@ class InForce:
 
     @property
     def settled(self) -> bool:
-        """The newest list is in force."""
+        """Whether the newest list is in force."""
         return not self.lists or self.version >= self.lists[-1].version
 
     @property
     def lacking(self) -> Voters:
-        """Members of the list before that are not known to hold the newest, while that is not in force."""
+        """Members of the previous list not known to hold the newest one; empty once that is in force."""
         if self.settled:
             return ()
         before, newest = self.lists[-2:]
@@ -65,40 +64,40 @@ class InForce:
 
     @property
     def repeated(self) -> tuple[int, ...]:
-        """Versions of older lists whose voters are asked before anything is dispatched, because of repeats."""
+        """Versions of older lists whose voters must still be consulted before a dispatch, to detect retries."""
         return tuple(each.version for each in self._repeated())
 
     def read(self, entries: Sequence[Entry]) -> None:
-        """Take in the committed journal of the list."""
+        """Loads the lists from the committed entries of the member list's journal."""
         self.lists = lists_of(entries, entries[-1].seq)
         self._named_ms = {entry.seq: entry.at for entry in entries}
         if len(self.lists) == 1:
             self.version = max(self.version, self.lists[0].version)
 
     def holds(self, voter: str, version: int) -> None:
-        """A voter has said which version it holds."""
+        """Records the list version that a voter reports holding."""
         self._held[voter] = max(version, self._held.get(voter, 0))
 
     def look(self) -> bool:
-        """Whether the newest list has come in force since the last look."""
+        """Updates ``version`` and returns whether the newest list has just come into force."""
         if self.settled or in_force(in_question(self.lists), self._held)[-1] != self.lists[-1]:
             return False
         self.version = self.lists[-1].version
         return True
 
     def names(self, task: str) -> Json:
-        """What a ``dispatched`` of this task says of its voters."""
+        """Returns the voter fields for this task's ``dispatched`` entry."""
         used = self._order()[-1]
         return {"voters": [*chosen(task, used.members)], "list": used.version}
 
     def placed(self, task: str) -> Sequence[Voters]:
-        """The sets to claim at where no journal is known; the last is the one that is named."""
+        """Returns the voter sets to claim at if no journal is known. ``dispatched`` names the last set."""
         order, lost = self._order(), self.lists[-1].lost
         named = chosen(task, order[-1].members)
         return (*(each for each in placed(task, order[:-1], lost) if each != named), named)
 
     def hides(self, said: Sequence[str]) -> bool:
-        """Whether a journal may be committed although these know nothing of it."""
+        """Returns whether a journal could be committed although the voters in ``said`` do not know it."""
         return hidden([*self._repeated(), *in_question(self.lists)], said, self.lists[-1].lost)
 
     def _order(self) -> list[MemberList]:
@@ -107,7 +106,7 @@ class InForce:
         return [*(each for each in self._repeated() if each not in now), *now]
 
     def _repeated(self) -> list[MemberList]:
-        """Lists within whose time a message may have come that is repeated now."""
+        """Returns the replaced lists that are still within the retry window."""
         now = self._clock.wall_ms()
         after = pairwise(self.lists)
         return [each for each, then in after if now < self._named_ms.get(then.version, 0) + self._window_ms]

@@ -1,9 +1,8 @@
-"""A sidecar that belongs to a cluster without a vote, put together: a gateway, or a standby.
+"""Wiring of a non-voting cluster node: a gateway or a standby.
 
-It writes at the voters as they do and reads at one of them; what it knows of others it asks for, whenever they say
-that there is news. So it costs them next to nothing while it has nothing to do, however many there are. It has a
-port, too, so that voters can bring what comes for a handoff that it owns. Nothing is decided here. The failure it
-prevents: a fourth file that counts in a majority of three.
+It writes to the voters like a member and reads from one of them; its own store never counts towards a majority. It
+fetches the session list only when a voter notifies it of a change, so idle non-voters cost the voters almost
+nothing. It also runs a peer port, so that voters can deliver input for the handoffs that it owns.
 """
 
 from __future__ import annotations
@@ -30,11 +29,11 @@ from sidecar.store import Session
 log = logging.getLogger(__name__)
 
 HEAR_MISSING_S, HEAR_TOLD_S = 0.1, 60.0
-"""How often it is asked who is there: while nobody answers, and where news of it is told."""
+"""Polling intervals for the session list: while no voter replies, and while a voter pushes changes."""
 
 
 class Joined(Cluster):
-    """One sidecar's part of a cluster whose voters are others; see ``Cluster``."""
+    """A cluster node without a vote; see ``Cluster``."""
 
     store: JoinedStore
     members: JoinedMembers
@@ -47,7 +46,7 @@ class Joined(Cluster):
         self._listening = Listening(self.links, self._told)
 
     async def begin(self, role: str) -> Session:
-        """See ``Cluster.begin``; lines are kept to who has a vote only, however many others there are."""
+        """See ``Cluster.begin``. Permanent links are kept to voters only."""
         session = await super().begin(role)
         self._guests.keeps = lambda row: self.gossip is not None and self.gossip.votes(row.name)
         self._sessions.owns = lambda: bool(self._quorum.hands)
@@ -66,7 +65,7 @@ class Joined(Cluster):
     def _parts(self) -> Sequence[Coroutine[Any, Any, None]]:
         return [self._hear_forever(), self._listening.run_forever()]
 
-    def _look_behind(self, in_s: float = 0.0) -> None:  # noqa: ARG002 - who came or went is asked for at once
+    def _look_behind(self, in_s: float = 0.0) -> None:  # noqa: ARG002 - a non-voter refreshes its sessions at once
         self._listening.look()
         self._news.set()
 
@@ -79,11 +78,11 @@ class Joined(Cluster):
             self.members.news()
 
     def _url(self) -> str:
-        """Where it listens everywhere, as the voters see it: by the way to them."""
+        """Returns the peer URL; for a wildcard listener, with the local address of a connection to a voter."""
         return url_of(self._listener, next((link.from_host for link in self.links if link.from_host), ""))
 
     async def _hear_forever(self) -> None:
-        """Ask a voter who is there: it hears of them itself."""
+        """Keeps the session table up to date from a voter, which receives the renewals directly."""
         while True:
             pause = HEAR_MISSING_S
             self._news.clear()
@@ -102,7 +101,7 @@ class Joined(Cluster):
                     self.store.others.near.leave(link)
             self._heard.stands(told=told)
             if told:
-                self.store.look()  # whose silence counts has changed with what was told
+                self.store.look()  # the set of live sessions may have changed
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):
                     await self._news.wait()

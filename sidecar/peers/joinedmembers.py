@@ -1,7 +1,6 @@
-"""The member list as a sidecar without a vote has it: the newest that a member tells, kept in memory.
+"""A non-voter's copy of the member list: the newest one that a member reports, kept in memory.
 
-It forms no list and is on none. The failure it prevents: a gateway that is given addresses of no voter, or of too
-few of them, and seems to be one of a cluster that takes no work.
+A non-voter never forms a list and is on none. It reports a problem if --join leads to no voter or too few.
 """
 
 from __future__ import annotations
@@ -19,25 +18,28 @@ from sidecar.ports import Voter
 log = logging.getLogger(__name__)
 
 LOOK_AGAIN_S, LOOK_TOLD_S = 5.0, 60.0
-"""Everybody is asked for the whole list: a change of it is no matter of seconds. Less often where that is told."""
+"""Polling intervals for the member list, without and with change notifications.
+
+They are long because each poll fetches the whole list from every peer.
+"""
 
 
 class JoinedMembers(Members):
-    """Which voters there are, as those tell; see ``Members``.
+    """The member list as the voters report it; see ``Members``.
 
     Attributes:
-        told: whether they say when the list has changed (``Listening``).
+        told: returns whether the voters push notifications of list changes (``Listening``).
     """
 
     told: Callable[[], bool]
 
     @property
     def formed(self) -> bool:
-        """There is a list."""
+        """Whether a member list is known."""
         return bool(self.list.members)
 
-    async def run_forever(self, voter: Voter) -> None:  # noqa: ARG002 - this one writes no list
-        """Ask for the list, soon where there is none or it changes, until cancelled."""
+    async def run_forever(self, voter: Voter) -> None:  # noqa: ARG002 - a non-voter never writes the list
+        """Polls for the list until cancelled; more often while it is missing or changing."""
         while True:
             self._news.clear()
             try:
@@ -55,7 +57,7 @@ class JoinedMembers(Members):
         await self.look()
 
     async def look(self) -> None:
-        """Ask the configured peers for it."""
+        """Fetches the list from the configured peers."""
         held = [(link.name, link.voter, said) for link, said in await self._reach.lists()]
         told = [said for _, voter, said in held if said.list is not None and voter in said.list.members]
         clusters = {said.cluster for said in told} | ({self.cluster} if self.cluster else set())

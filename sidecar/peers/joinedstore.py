@@ -1,8 +1,7 @@
-"""The store of a sidecar that belongs to a cluster and has no vote: its own file keeps no journal.
+"""The ``Store`` of a non-voter, whose local store holds no journals.
 
-In the own file are its number of lives, its inbox and the cards of its group; everything about tasks is read at a
-voter and written at a majority of them. The failure it prevents: *not found*, said by one voter that has not heard
-of a task, for what a majority has.
+The local store holds only the incarnation number, the inbox and the group's cards. Tasks are read from a voter and
+written to a majority. One voter's ignorance of a task is not enough to report it as *not found*.
 """
 
 from __future__ import annotations
@@ -19,14 +18,14 @@ from sidecar.store.recent import cut
 
 
 class JoinedStore(ClusterStore):
-    """A store that asks voters. ``join`` completes it."""
+    """A store that reads from the voters. It is usable only after ``join``."""
 
     # --- reads ------------------------------------------------------------------------------------------------
 
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
-        """Committed entries: of what is owned here from memory, else from a voter."""
+        """Returns committed entries: from memory for a handoff owned here, otherwise from a voter."""
         hand = self.quorum.owned(task)
         if hand is not None and hand.committed > after:
             return cut(hand.log[after : min(hand.committed, after + limit)], bytes_max)
@@ -39,45 +38,45 @@ class JoinedStore(ClusterStore):
         return found
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
-        """Somebody waits for what follows a position of a task."""
+        """Subscribes at a voter to a task's entries after a position."""
         return self.tails.waiting(task, after)
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
-        """A voter's row of a handoff."""
+        """Returns a handoff's row from a voter."""
         return await self.others.find(task, f"task {task}", lambda peer: peer.row(task))
 
     async def keys(self, key_hash: str) -> list[KeyRow]:
-        """Dispatches under a message key."""
+        """Returns the dispatches recorded under a message key."""
         return await self.others.keys(key_hash, ())
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
-        """One page of a caller's tasks: as one voter has them, or out of all files where none has all."""
+        """Returns one page of a caller's tasks: from one voter, or merged from all if none has every task."""
         if self.others.scattered:
             return await self.others.list_tasks(query, caller, body_max, None)
         return await self.others.near.ask("the list", lambda peer: peer.list_tasks(query, caller, body_max))
 
     async def open_handoffs(self) -> list[HandoffRow]:
-        """None: what is open is at the voters."""
+        """Returns an empty list, because only voters store handoffs."""
         return []
 
     async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
-        """What a sweep looks at, as voters have it; what waits costs nothing.
+        """Returns the handoffs to sweep, as the voters report them. Suspended tasks are not fetched.
 
         Raises:
-            StoreUnavailable: no voter answers.
+            StoreUnavailable: no voter replies.
         """
         if self.others.scattered:
             return self._work.rows(but_of, promised)
         return await self._work.at_one(but_of, promised)
 
     def look_elsewhere(self) -> None:
-        """A voter says that something is at work."""
+        """Triggers a sweep that queries the voters, after one of them has reported unowned work."""
         self._work.due()
         self.look()
 
     def told_of_work(self, told: Callable[[], bool], idle: Callable[[], bool]) -> None:
-        """Voters say when something is at work, while this is so: see ``WorkElsewhere``."""
+        """Sets the ``told`` and ``idle`` callbacks of ``WorkElsewhere``."""
         self._work.told, self._work.idle = told, idle
 
-    async def _own_view(self, task: str) -> TaskView | None:  # noqa: ARG002 - its own file has none
+    async def _own_view(self, task: str) -> TaskView | None:  # noqa: ARG002 - the local store holds no views
         return None

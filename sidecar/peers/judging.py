@@ -1,8 +1,4 @@
-"""What an operator is told of a member list that is missing, or that does not fit whom this sidecar meets.
-
-Words only: this file must not change anything. The failure it prevents: a cluster that takes no work, or a file
-that has no vote, and nobody who is told why.
-"""
+"""Operator messages about a member list that is missing or does not match the configured peers."""
 
 from __future__ import annotations
 
@@ -16,7 +12,7 @@ REMOVED = "the voter of this store ({}) was removed from cluster {}: it has no v
 
 
 def unformed(reach: Reach, met: Sequence[str] | None, failed: str = "") -> str:
-    """Why there is no list yet."""
+    """Returns why no member list exists yet."""
     if reach.alone:
         return "--peers names only this sidecar itself: give every sidecar the addresses of all members"
     if met is None:
@@ -25,7 +21,7 @@ def unformed(reach: Reach, met: Sequence[str] | None, failed: str = "") -> str:
 
 
 def no_member(voter: str, cluster: str) -> str:
-    """A file that the list does not know."""
+    """Returns the message for a store whose voter is not on the member list."""
     return (
         f"the voter of this store ({voter[:ID_SHOWN]}) is not a member of cluster {cluster[:ID_SHOWN]}: its file "
         "is new or a copy; start it on the file that it had; if that is lost, the other members go on without it, "
@@ -34,7 +30,7 @@ def no_member(voter: str, cluster: str) -> str:
 
 
 def doubt(reach: Reach, met: Sequence[str], lists: Sequence[MemberList]) -> str:
-    """What of the configured peers does not fit the newest list; "" if nothing."""
+    """Returns how the configured peers differ from the newest list, or "" if they match."""
     members = lists[-1].members
     left = {voter for each in lists for voter in each.members}
     others = [each for each in met if each not in members and each not in left]
@@ -44,7 +40,7 @@ def doubt(reach: Reach, met: Sequence[str], lists: Sequence[MemberList]) -> str:
             "a copy: it votes on nothing, and what its old file kept is at the other members alone"
         )
     known = {*met, *(link.voter for link in reach.others)}
-    # Who came later is found by its own word; whoever was there from the beginning was forgotten here.
+    # A member added later advertises its own address; only a founding member must be configured here.
     first = lists[0].members
     left_out = [each[:ID_SHOWN] for each in members if each not in (met if each in first else known)]
     if left_out:

@@ -1,8 +1,4 @@
-"""Where a sidecar among peers keeps the little that it has to know again after a restart.
-
-This file must not know what is kept. The failure it prevents: parts that need one value each, and know a whole
-store for it.
-"""
+"""Key-value interface for the few values that a cluster node must remember across restarts."""
 
 from __future__ import annotations
 
@@ -10,18 +6,18 @@ from typing import Protocol
 
 
 class Keeping(Protocol):
-    """Small values that outlive the process (``store.kept``)."""
+    """A durable store of small values (``store.kept``)."""
 
     async def keep(self, name: str, value: str) -> None:
-        """Keep a value; durable once this returns."""
+        """Stores a value. It is durable when this returns."""
         ...
 
     async def kept(self, name: str) -> str | None:
-        """The value that was kept under a name."""
+        """Returns the value stored under a name, or None."""
         ...
 
 
 class OwnFile(Keeping, Protocol):
-    """And which file they are in (``bridge.voterid``)."""
+    """A ``Keeping`` that also exposes its store's voter id (``bridge.voterid``)."""
 
     voter_id: str

@@ -1,8 +1,7 @@
-"""Everything that one sidecar may ask another, by name: what is asked, what is answered, and in which lane.
+"""The table of peer RPC methods: name, request codec, reply codec and lane.
 
-One table for both ends, so that they cannot differ. A name that the other side does not know is answered with
-*unsupported* and changes nothing, so a later version may ask for more and find out. Kinds may be added; what one
-means may not be changed.
+Client and server share this table. An unknown method gets the reply *unsupported* and has no effect, so newer
+versions can probe for features. Methods may be added, but the meaning of an existing one must not change.
 """
 
 from __future__ import annotations
@@ -59,7 +58,7 @@ from sidecar.records import KeyRow, Riders, SessionCard, TaskView
 from sidecar.store import HandoffRow
 
 CARD_BYTES_MAX = 4 << 20
-"""Four times what is taken from an agent: numbers may be longer as they are kept."""
+"""Four times the limit on a card read from an agent, because numbers may grow when they are re-encoded."""
 
 ShortDigest = Annotated[bytes, Meta(max_length=32)]
 AgentCard = Annotated[bytes, Meta(max_length=CARD_BYTES_MAX)]
@@ -69,14 +68,14 @@ B = TypeVar("B")
 
 
 class ClaimAsk(NamedTuple):
-    """A claim, or what would be answered to it; of the voter whose id is ``to``."""
+    """Request for a claim or pre-vote at the voter with id ``to``."""
 
     to: str
     claim: Claim
 
 
 class AppendAsk(NamedTuple):
-    """An append and what travels with it."""
+    """Request to append entries, with their accompanying metadata."""
 
     to: str
     append: Append
@@ -84,7 +83,7 @@ class AppendAsk(NamedTuple):
 
 
 class PrefixAsk(NamedTuple):
-    """The next chunk of a journal's prefix that ends in exactly this tip."""
+    """Request for the next chunk of the journal prefix that ends exactly at ``tip``."""
 
     to: str
     task: str
@@ -93,7 +92,7 @@ class PrefixAsk(NamedTuple):
 
 
 class RenewAsk(NamedTuple):
-    """A sidecar lives, and how it is."""
+    """Request to renew a session's lease, with the session's current card."""
 
     to: str
     renewal: Renewal
@@ -101,14 +100,14 @@ class RenewAsk(NamedTuple):
 
 
 class ReleaseAsk(NamedTuple):
-    """A sidecar lets go of everything."""
+    """Request to release a session's lease."""
 
     to: str
     renewal: Renewal
 
 
 class EntriesAsk(NamedTuple):
-    """Committed entries after a position."""
+    """Request for committed entries after a position."""
 
     task: str
     after: int
@@ -117,14 +116,14 @@ class EntriesAsk(NamedTuple):
 
 
 class TailAsk(NamedTuple):
-    """Committed entries after a position, and all that follow."""
+    """Request to subscribe to committed entries after a position."""
 
     task: str
     after: int
 
 
 class Delivery(NamedTuple):
-    """Something for a handoff's owner: an input, a cancel, the word that a response was written out."""
+    """Input for a handoff's owner: a message, a cancellation, or notice that a response was sent."""
 
     task: str
     kind: str
@@ -132,14 +131,14 @@ class Delivery(NamedTuple):
 
 
 class CardAsk(NamedTuple):
-    """The card of a group's agents, unless it is the one whose digest this is (b"" for none)."""
+    """Request for a group's agent card, unless it matches ``digest`` (b"" if the requester has none)."""
 
     group: str
     digest: bytes
 
 
 class WorkAsk(NamedTuple):
-    """Handoffs at work, but those of these sessions; see ``Reads.handoffs_at_work``."""
+    """Request for active handoffs, except those owned by ``but_of``; see ``Reads.handoffs_at_work``."""
 
     but_of: Sequence[str]
     promised: str
@@ -147,7 +146,7 @@ class WorkAsk(NamedTuple):
 
 
 class Other(NamedTuple):
-    """Anything else between two sidecars that know it."""
+    """An extension request with an opaque payload."""
 
     kind: str
     payload: bytes
@@ -217,14 +216,14 @@ class _Other(Packed):
 
 
 class Kind(NamedTuple, Generic[A, B]):
-    """One thing that may be asked.
+    """One RPC method.
 
     Attributes:
-        name: as it travels.
-        asked: what is asked.
-        answered: what is answered, or pushed.
-        urgent: it may overtake others; if not, asks arrive in their order.
-        bulky: its answer may be long.
+        name: its name on the wire.
+        asked: codec of the request.
+        answered: codec of the reply, or of each pushed item.
+        urgent: the request may overtake others; non-urgent requests arrive in order.
+        bulky: the reply may be large.
     """
 
     name: str

@@ -1,9 +1,7 @@
-"""A line to one peer: one connection, dialled for ever, over which everything is asked.
+"""A persistent client connection to one peer, redialled with backoff for ever.
 
-A peer that is away costs a dial now and then and nothing else: what is asked meanwhile fails at once with
-``PeerUnavailable``, because whoever asks repeats by its own rules. The failures this prevents: a queue that grows
-while a host is down, a host that is looked for no more once it is back, and a log that tells the same thing twice
-a second.
+While the peer is down, requests are not queued: they fail at once with ``PeerUnavailable``, and each caller
+retries by its own rules.
 """
 
 from __future__ import annotations
@@ -35,39 +33,38 @@ B = TypeVar("B")
 
 PATH = "/dhp/peer"
 DIAL_AGAIN_S = (0.05, 2.0)
-"""The first and the longest pause between two dials, each drawn from the upper half: a cluster that starts at once
-does not dial in step."""
+"""Initial and maximum redial backoff. Each pause is jittered to 50-100 %, so that hosts do not dial in step."""
 
 WANTED_AGAIN_S = 0.25
-"""The same while something is asked: whoever waits must not hear that a peer is away that is back already."""
+"""Maximum redial backoff while requests are being made, so that a recovered peer is not reported as down."""
 
 ITSELF_AGAIN_S = 60.0
-"""An address that leads back here may lead to another host later."""
+"""Redial interval for an address that leads to this sidecar itself; it may lead to another host later."""
 
 CONNECT_WITHIN_S = 2.0
 LASTED_S = 1.0
 
 
 class Line:
-    """A connection to one peer that is kept up.
+    """A connection to one peer that reconnects automatically.
 
     Args:
-        url: of the peer's port.
-        side: what this side says of itself, asked for each connection.
-        observer: counts.
-        timeout_s: how long an answer may take, from when its ask was sent.
-        ssl_context: for TLS, if the URL says https.
-        on_change: called when it is connected, when it is not any more, and when nobody listens there.
+        url: URL of the peer's port.
+        side: returns this sidecar's handshake inputs; called for each connection.
+        observer: records metrics.
+        timeout_s: reply timeout, counted from when the request was sent.
+        ssl_context: TLS settings for an https URL.
+        on_change: called on connect, on disconnect, and when the peer's host starts refusing connections.
 
     Attributes:
         url: as given.
-        peer: who answered last, None before the first contact.
-        problem: why it is not connected, "" while it is.
-        itself: it led back to this sidecar.
-        deserted: nobody listened there when it was dialled last.
-        refused: one side did not want the other when it was dialled last.
-        from_host: this machine's address on the last connection, "" before the first.
-        asked_at: when something was asked last, by this host's monotonic clock; 0 before the first.
+        peer: the peer of the last successful handshake; None before the first.
+        problem: why the link is down; "" while it is connected.
+        itself: the URL leads to this sidecar.
+        deserted: the last dial got "connection refused".
+        refused: the last dial ended in a rejection by either side.
+        from_host: this machine's address on the last connection; "" before the first.
+        asked_at: monotonic time of the last request; 0 before the first.
     """
 
     def __init__(
@@ -94,17 +91,17 @@ class Line:
 
     @property
     def connected(self) -> bool:
-        """Whether something can be asked now."""
+        """Whether requests can be sent now."""
         return self._calls is not None
 
     @property
     def part_bytes(self) -> int:
-        """How much of large messages this connection has received; it grows while one arrives."""
+        """Bytes of large messages received on this connection. It grows while such a message is arriving."""
         return self._calls.part_bytes if self._calls is not None else 0
 
     @property
     def voter(self) -> str:
-        """The voter that is asked: as set, or whichever is there."""
+        """Id of the voter that requests are addressed to: the one set explicitly, or else the peer's."""
         return self._voter or (self.peer.identity.voter if self.peer is not None else "")
 
     @voter.setter
@@ -113,31 +110,31 @@ class Line:
 
     @property
     def name(self) -> str:
-        """For messages."""
+        """The peer's name and URL, for messages."""
         return (
             f"peer {self.peer.identity.member} at {self.url}" if self.peer is not None else f"peer at {self.url}"
         )
 
     def hurry(self) -> None:
-        """It is likely to be there: do not wait for the next dial's turn."""
+        """Skips the current backoff and redials now."""
         self._hurry.set()
 
     def needed(self) -> None:
-        """Somebody waits for it: it may be back, and its turn to be dialled far away."""
+        """Cuts a long backoff short because a caller is waiting for this peer."""
         if time.monotonic() - self._pausing_since > WANTED_AGAIN_S and not (self.refused or self.itself):
             self.hurry()
 
     async def run_forever(self) -> None:
-        """Be connected, or try to be, until cancelled."""
+        """Keeps the connection up, redialling as needed, until cancelled."""
         failures = brief = 0
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_WITHIN_S)
         connector = aiohttp.TCPConnector(ttl_dns_cache=1, resolver=RememberingResolver())
         async with aiohttp.ClientSession(connector=connector, timeout=timeout, trust_env=False) as session:
             while True:
-                self._hurry.clear()  # what comes during the attempt may be of somebody who listens only now
+                self._hurry.clear()  # before the attempt, so that a hurry() during it triggers a redial
                 lasted_s = await self._attempt(session)
-                # Who was there a moment ago is dialled soon, however long it had been away before: others wait to
-                # hear that nobody listens any more. Who comes and goes all the time is dialled ever less often.
+                # A stable connection resets the backoff: takeover may be waiting for a refused connection as
+                # evidence. A flapping peer is dialled less and less often.
                 brief = 0 if lasted_s is None or lasted_s > LASTED_S else brief + 1
                 failures = failures + 1 if lasted_s is None else brief
                 self._pausing_since = time.monotonic()
@@ -147,15 +144,15 @@ class Line:
                 self._pausing_since = math.inf
 
     def ask(self, kind: Kind[A, B], asked: A, timeout_s: float | None = None) -> asyncio.Future[B]:
-        """Ask; queued before this returns.
+        """Queues a request before returning.
 
         Args:
-            kind: what kind of thing.
-            asked: of that kind.
-            timeout_s: instead of the link's own.
+            kind: the RPC method.
+            asked: the request.
+            timeout_s: overrides the link's timeout.
 
         Returns:
-            The answer. It fails with ``PeerUnavailable`` if there is none, and then the outcome is unknown.
+            A future for the reply. If it fails with ``PeerUnavailable``, the request's outcome is unknown.
         """
         if self._calls is None:
             self.needed()
@@ -164,7 +161,7 @@ class Line:
         return self._calls.ask(kind, asked, self._timeout_s if timeout_s is None else timeout_s)
 
     def subscribe(self, kind: Kind[A, B], asked: A) -> AsyncIterator[B]:
-        """Pieces as they are pushed, until the other side ends it.
+        """Returns an iterator over the items that the peer pushes, until the peer ends the subscription.
 
         Raises:
             PeerUnavailable: there is no connection.
@@ -174,7 +171,7 @@ class Line:
         return self._calls.subscribe(kind, asked)
 
     async def _attempt(self, session: aiohttp.ClientSession) -> float | None:
-        """One connection: how long it lasted, None if there was none."""
+        """Runs one connection and returns how long it lasted, or None if it failed or was rejected."""
         loop = asyncio.get_running_loop()
         begun = loop.time()
         try:
@@ -269,7 +266,7 @@ class Line:
 
 
 def _unconnected(error: aiohttp.ClientConnectorError) -> str:
-    """Why there is no connection, without what only the library's authors want to read."""
+    """Describes a failed connection attempt without the library's internal details."""
     if isinstance(error, aiohttp.ClientConnectorDNSError):
         return f"the name {error.host} is not known"
     if isinstance(error.os_error, ConnectionRefusedError):
@@ -279,7 +276,7 @@ def _unconnected(error: aiohttp.ClientConnectorError) -> str:
 
 
 def pause(failures: int) -> float:
-    """How long to wait after so many dials in a row that were of no use."""
+    """Returns the jittered backoff, in seconds, after this many consecutive failed dials."""
     first, longest = DIAL_AGAIN_S
     longest = min(longest, first * (1 << min(failures, 10)))
-    return longest * random.uniform(0.5, 1)  # noqa: S311 - no secret
+    return longest * random.uniform(0.5, 1)  # noqa: S311 - jitter, not cryptography

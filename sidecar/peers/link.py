@@ -1,7 +1,7 @@
-"""One peer, as the rest of this sidecar uses it: a remote voter, and reads, deliveries and gossip.
+"""Typed RPC client for one peer: voter operations, reads, deliveries and gossip.
 
-Every method may raise ``PeerUnavailable``: no answer came, and nobody knows what became of what was asked. That is
-never a refusal. The failure this prevents: a silent peer that is counted as one that said no, or yes.
+Every method may raise ``PeerUnavailable``, which means that the request's outcome is unknown. Callers must treat
+it as neither a refusal nor a success.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from sidecar.store import HandoffRow
 
 
 class PeerLink(Line):
-    """One peer; see ``Line`` for how it is made and kept."""
+    """RPC client for one peer. ``Line`` manages the connection."""
 
     def leads_to(self, session: str) -> bool:
-        """Whether this session is at the other end."""
+        """Returns whether the link is connected to this session."""
         return self.connected and self.peer is not None and self.peer.identity.session == session
 
     @property
@@ -35,99 +35,99 @@ class PeerLink(Line):
         return self.peer.identity.member if self.connected and self.peer is not None else ""
 
     async def pre_vote(self, claim: Claim) -> Granted | Refused:
-        """What it would answer to this claim."""
+        """Returns the reply that the peer's voter would give to this claim."""
         return await self.ask(kinds.PRE_VOTE, kinds.ClaimAsk(self.voter, claim))
 
     async def claim(self, claim: Claim) -> Granted | Refused:
-        """Claim a handoff there."""
+        """Claims a handoff at the peer's voter."""
         return await self.ask(kinds.CLAIM, kinds.ClaimAsk(self.voter, claim))
 
     async def read_prefix(self, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
-        """The next chunk of the prefix that ends in exactly this tip; None if it is gone."""
+        """Returns the next chunk of the journal prefix that ends exactly at ``tip``, or None if it is gone."""
         return await self.ask(kinds.READ_PREFIX, kinds.PrefixAsk(self.voter, task, tip, after))
 
     def append_soon(self, append: Append, riders: Riders = NO_RIDERS) -> asyncio.Future[Appended | Refused]:
-        """Continue a journal there; queued before this returns, in order."""
+        """Sends an append. It is queued before this returns, so appends keep their order."""
         return self.ask(kinds.APPEND, kinds.AppendAsk(self.voter, append, riders))
 
     async def renew(self, renewal: Renewal, card: SessionCard) -> bool:
-        """Say that a session lives; whether the voter stands by it."""
+        """Renews a session's lease and returns whether the voter accepted the renewal."""
         return await self.ask(kinds.RENEW, kinds.RenewAsk(self.voter, renewal, card))
 
     async def release(self, renewal: Renewal) -> None:
-        """Say that a session lets go of everything."""
+        """Releases a session's lease."""
         await self.ask(kinds.RELEASE, kinds.ReleaseAsk(self.voter, renewal))
 
     async def deliver(self, task: str, kind: str, body: bytes) -> bytes:
-        """Give the owner, who is believed to be there, something for a handoff."""
+        """Delivers input for a handoff to the peer, which is believed to own it."""
         return await self.ask(kinds.DELIVER, kinds.Delivery(task, kind, body))
 
     async def row(self, task: str) -> HandoffRow | None:
-        """What its store knows of a handoff."""
+        """Returns the peer's row for a handoff."""
         return await self.ask(kinds.ROW_OF, task)
 
     async def view(self, task: str) -> TaskView | None:
-        """Its row for reads."""
+        """Returns the peer's view of a task."""
         return await self.ask(kinds.VIEW_OF, task)
 
     async def keys(self, key_hash: str) -> list[KeyRow]:
-        """What it knows of a message key."""
+        """Returns the dispatches that the peer has recorded under a message key."""
         return await self.ask(kinds.KEYS_OF, key_hash)
 
     async def entries(self, task: str, after: int = 0, limit: int = 1000, bytes_max: int = 1 << 20) -> list[Entry]:
-        """Committed entries after a position; fewer than ``limit`` do not mean the end, none do."""
+        """Returns committed entries after a position. Only an empty result, not a short one, marks the end."""
         return await self.ask(kinds.ENTRIES_OF, kinds.EntriesAsk(task, after, limit, bytes_max))
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
-        """One page of a caller's tasks, as its store has them."""
+        """Returns one page of a caller's tasks from the peer's store."""
         return await self.ask(kinds.LIST, TaskQuery(query, caller, body_max))
 
     async def count(self, asked: TaskCount) -> int:
-        """How many of a caller's tasks it counts."""
+        """Returns the peer's share of the count of a caller's tasks."""
         return await self.ask(kinds.COUNT_OF, asked)
 
     async def card(self, group: str, digest: bytes) -> bytes | None:
-        """The card of a group's agents; None if it is the one whose digest this is, b"" if none is known there."""
+        """Returns a group's agent card: None if it matches ``digest``, b"" if the peer has none."""
         return await self.ask(kinds.CARD, kinds.CardAsk(group, digest))
 
     async def behind(self, stands: Sequence[Stand]) -> list[str]:
-        """Of which of these handoffs it has more committed."""
+        """Returns those of the given tasks that the peer has committed further."""
         return await self.ask(kinds.BEHIND, stands)
 
     async def begun(self, after: int) -> Sequence[Begun]:
-        """What it has heard of since a number of its own, oldest first; as much as one answer takes."""
+        """Returns one page of the peer's handoffs with a sequence number above ``after``, oldest first."""
         return await self.ask(kinds.BEGUN, after)
 
     async def sessions(self) -> list[Told]:
-        """The sessions that it has heard of, its own included."""
+        """Returns the sessions that the peer knows, including its own."""
         return await self.ask(kinds.SESSIONS, None)
 
     async def at_work(self, but_of: Sequence[str], promised: str, after: str = "") -> list[HandoffRow]:
-        """See ``Reads.handoffs_at_work``: of its file, after a task by its id, as many as one answer takes."""
+        """Returns one page of the peer's ``Reads.handoffs_at_work``, starting after the task id ``after``."""
         return await self.ask(kinds.AT_WORK, kinds.WorkAsk(but_of, promised, after))
 
     def tail(self, task: str, after: int) -> AsyncIterator[list[Entry]]:
-        """Committed entries after a position, and all that follow.
+        """Streams committed entries after a position, existing and future.
 
-        Pieces are sent only as fast as they are taken. Close it (``aclosing``) to end the subscription; it raises
-        where the connection breaks, and goes on elsewhere from the last position that was taken.
+        The peer sends only as fast as the caller consumes. Close the iterator (``aclosing``) to unsubscribe. It
+        raises if the connection breaks; the caller can resume at another peer from the last position.
         """
         return self.subscribe(kinds.TAIL, kinds.TailAsk(task, after))
 
     def news(self) -> AsyncIterator[str]:
-        """What is to be looked at, now and whenever it changes; see ``tail`` for how it ends."""
+        """Streams change notifications, starting with every topic. It ends like ``tail``."""
         return self.subscribe(kinds.NEWS, None)
 
     async def gossip(self, payload: bytes, timeout_s: float | None = None) -> bytes:
-        """A message of the gossip, and what is said to it."""
+        """Sends a gossip message and returns the response."""
         return await self.ask(kinds.GOSSIP, payload, timeout_s)
 
     async def call(self, kind: str, payload: bytes, timeout_s: float | None = None) -> bytes:
-        """Anything else; *unsupported* where the peer does not know it."""
+        """Sends an extension request, which fails if the peer does not know ``kind``."""
         return await self.ask(kinds.OTHER, kinds.Other(kind, payload), timeout_s)
 
 
 def by_voter(links: Sequence[PeerLink]) -> dict[str, PeerLink]:
-    """Lines by the voters that they lead to; of two to the same one that which is connected."""
+    """Indexes links by voter id, preferring a connected link if two lead to the same voter."""
     known = [link for link in links if link.voter and not link.itself]
     return {link.voter: link for link in sorted(known, key=lambda link: link.connected)}

@@ -1,9 +1,8 @@
-"""Who wants to hear when there is something to look at: sidecars without a vote, that would have to ask otherwise.
+"""Change notifications from a voter to non-voters, which would otherwise have to poll.
 
-Each is told what to look at, not what is there: it asks for that. What happens several times while a line is busy
-is told once. While somebody listens here and owns nothing, its line shows that it lives (``Heard.listening``). The
-failures this prevents: a member that has more to say the more sidecars stand idle, and an orphan that waits for
-somebody's next look.
+A notification names only a topic; the subscriber then fetches the data. Repeated changes are coalesced while the
+link is busy. An idle subscriber's open subscription replaces its lease renewals (``Heard.listening``). The other
+end is ``listening``.
 """
 
 from __future__ import annotations
@@ -18,33 +17,33 @@ from sidecar.peers.heard import Heard
 from sidecar.store import HandoffRow
 
 WHO: Final = "who"
-"""Somebody came, is gone, or is otherwise than before."""
+"""Topic: a session has started, ended or changed."""
 
 WORK: Final = "work"
-"""A handoff is at work, and nobody living owns it."""
+"""Topic: an active handoff has no live owner."""
 
 LIST: Final = "list"
-"""The member list is another one."""
+"""Topic: the member list has changed."""
 
 TOPICS: Final = (WHO, WORK, LIST)
 
 
 class Sweeping(Protocol):
-    """A store that a sidecar looks through for what is at work (``ClusterStore``)."""
+    """The part of ``ClusterStore`` that reports sweeps and writes."""
 
     swept: Callable[[Collection[str], Sequence[HandoffRow]], None]
 
     def on_change(self, listener: Callable[[frozenset[str] | None, bool], None]) -> None:
-        """Have a listener told which tasks have changed."""
+        """Registers a callback that receives the ids of changed tasks."""
         ...
 
 
 class Listeners:
-    """Those of one voter. Belongs to one event loop.
+    """One voter's notification subscribers. Bound to one event loop.
 
     Args:
-        heard: what this host has heard of sessions.
-        store: its own.
+        heard: this host's session table.
+        store: the local store.
     """
 
     def __init__(self, heard: Heard, store: Sweeping) -> None:
@@ -57,7 +56,7 @@ class Listeners:
         store.swept = self._swept
 
     async def news(self, session: str) -> AsyncIterator[str]:
-        """What a session should look at: everything, and then whatever has changed."""
+        """Yields every topic once, then each topic again whenever it changes."""
         changed, due = asyncio.Event(), {*TOPICS}
         self._due[changed] = due
         try:
@@ -80,7 +79,7 @@ class Listeners:
             self._tell(LIST)
 
     def _swept(self, living: Collection[str], rows: Sequence[HandoffRow]) -> None:
-        """This host has looked: that a session is over may show by its silence only."""
+        """Notifies subscribers of expired sessions and new orphans, which only a sweep detects."""
         before, orphans = self._living, self._orphans
         self._living = frozenset(living)
         self._orphans = frozenset(

@@ -1,8 +1,7 @@
-"""Hearing from voters when there is something to look at, for a sidecar that keeps no journal itself.
+"""A non-voter's subscriptions to change notifications, one at each connected voter.
 
-One subscription at each voter, kept up as the lines are. A voter of an earlier version tells nothing, and is asked
-all the time as before. This file must not know what follows from news; the other side is ``listeners``. The
-failure it prevents: news that came between a look and the subscription.
+A voter of an older version sends none and is polled instead. A subscription starts by reporting every topic, so no
+change is lost between a poll and the subscription. The other end is ``listeners``.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ log = logging.getLogger(__name__)
 
 
 class Listening:
-    """One sidecar's.
+    """Maintains a notification subscription at each voter.
 
     Args:
-        links: to voters.
-        news: told what is to be looked at (``listeners.TOPICS``).
+        links: links to the voters.
+        news: called with each notified topic (``listeners.TOPICS``).
 
     Attributes:
-        voters: ids of those that tell.
+        voters: ids of the voters with a working subscription.
     """
 
     def __init__(self, links: Sequence[PeerLink], news: Callable[[str], None]) -> None:
@@ -40,16 +39,16 @@ class Listening:
 
     @property
     def everywhere(self) -> bool:
-        """Whoever could be asked tells."""
+        """Whether at least one voter is connected and every connected voter has a working subscription."""
         reached = [link.voter for link in self._links if link.connected and link.voter]
         return bool(reached) and self.voters.issuperset(reached)
 
     def look(self) -> None:
-        """A line has come up, or is gone."""
+        """Re-checks the subscriptions after a link has connected or disconnected."""
         self._changed.set()
 
     async def run_forever(self) -> None:
-        """Listen wherever a line leads, until cancelled."""
+        """Subscribes at every connected voter, until cancelled."""
         try:
             while True:
                 self._changed.clear()

@@ -1,10 +1,9 @@
-"""Writing in the journal of the member list: it is begun, brought to its end, and changed.
+"""Writes to the member list's journal: forming the list, changing it and completing interrupted changes.
 
-The journal is claimed like any handoff's, but nobody's lease keeps others from it (``placement.leased``): whoever
-comes next adopts what stands there, and with its own ``claimed`` all of that is committed. So a change whose
-carrier dies half-way is completed by the next that claims, or was never there. This file must not decide what a
-list should be. The failures it prevents: a change that is carried out on another list than it was decided for, and
-one that is told to have failed and comes to be.
+The journal is claimed like any handoff's, but no lease protects its owner (``placement.leased``). The next
+claimant adopts the existing entries and commits them with its own ``claimed`` entry. So if a sidecar dies during a
+change, the next claimant either completes the change or it never happened. A change applies only to the list
+version that it was decided for, and a change reported as refused never takes effect.
 """
 
 from __future__ import annotations
@@ -25,21 +24,21 @@ from sidecar.records import Json
 
 AGAIN_S = 0.1
 WITHIN_S = 10.0
-"""An operator waits."""
+"""Timeout for each phase of a change; short because an operator is waiting."""
 
 _NO_INTENT = "0" * 64
-"""The list is dispatched by nobody's message."""
+"""Placeholder intent hash, since no client message dispatches the member list."""
 
 _Opened = tuple[Fence, Tip]
 
 
 class Listing:
-    """The list's journal, as one sidecar writes in it.
+    """One sidecar's writer for the member list's journal.
 
     Args:
-        name: of this sidecar.
-        session: boot nonce of this life.
-        clock: for people.
+        name: this sidecar's name.
+        session: this sidecar's session.
+        clock: supplies the entries' timestamps.
     """
 
     def __init__(self, name: str, session: str, clock: Clock) -> None:
@@ -47,10 +46,10 @@ class Listing:
         self._n = 0
 
     async def form(self, voter: Voter, me: str, ids: Voters) -> None:
-        """Begin the journal with these members, or bring it to its end where somebody has begun it.
+        """Starts the journal with these members, or completes it if another member has started it.
 
         Raises:
-            StoreError: nobody knows whether it came to be.
+            StoreError: the outcome is unknown.
         """
         log = await self._claim(voter)
         if log is None or (log and me not in lists_of(log, log[-1].seq)[-1].members):
@@ -62,7 +61,7 @@ class Listing:
         await self._append(voter, tip_of(MEMBERS, log), drafts)
 
     async def complete(self, voter: Voter) -> None:
-        """Have all that stands there committed, and known to everybody who is reached.
+        """Commits all existing entries and replicates them to every reachable member.
 
         Raises:
             StoreError: no majority answers.
@@ -72,17 +71,17 @@ class Listing:
             await self._append(voter, tip_of(MEMBERS, log), [self._claimed("behind")])
 
     async def change(self, voter: Voter, version: int, body: Json, read: Read) -> None:
-        """Append a change to the list of this version, and wait until it is committed.
+        """Appends a change to the list and waits until it is committed.
 
         Args:
-            voter: writes to majorities.
-            version: of the list that it was decided for.
-            body: of the ``voters`` entry.
-            read: committed entries from this host's own file.
+            voter: writes to a majority.
+            version: the list version that the change was decided for.
+            body: body of the ``voters`` entry.
+            read: reads committed entries from the local store.
 
         Raises:
-            MembersUnchanged: another change came first, or no majority answers; nothing of this one comes to be.
-            StoreError: whether it comes to be is not known.
+            MembersUnchanged: another change came first, or no majority replies. This change never takes effect.
+            StoreError: the outcome is unknown.
         """
         opened = await self._open(voter, version)
         reach("members.before_change")
@@ -98,7 +97,7 @@ class Listing:
         reach("members.after_change")
 
     async def _open(self, voter: Voter, version: int) -> _Opened:
-        """Own the journal, if it still ends with that version."""
+        """Takes ownership of the journal, provided that the list is still at ``version``."""
         loop = asyncio.get_running_loop()
         end, why = loop.time() + WITHIN_S, "its journal is contended"
         while loop.time() < end:
@@ -116,7 +115,7 @@ class Listing:
         raise MembersUnchanged("no_majority", f"the member list cannot be written, nothing was changed: {why}")
 
     async def _outdone(self, change: Entry, read: Read) -> None:
-        """Another sidecar has claimed the journal: it has adopted this change, or nobody ever will."""
+        """Waits to learn whether the sidecar that took over the journal adopted this change; raises if not."""
         loop = asyncio.get_running_loop()
         end = loop.time() + WITHIN_S
         while not (stands := await read(MEMBERS, change.seq - 1, 1)):
@@ -137,7 +136,7 @@ class Listing:
         return await voter.read(MEMBERS, 0, answer.tip.seq)
 
     async def _append(self, voter: Voter, tip: Tip, drafts: Sequence[Draft]) -> list[Entry]:
-        """What was appended; nothing where another one has claimed since."""
+        """Appends the drafts and returns the entries, or [] if another sidecar has claimed the journal."""
         fence = Fence(self._n, self._session)
         entries = chain(tip, fence, self._clock.wall_ms(), drafts)
         answer = await voter.append(Append(MEMBERS, fence, tip.seq, tip.hash, entries, 0))

@@ -1,11 +1,9 @@
-"""The newest life in which each voter's file was met: one that comes in an older life has forgotten something.
+"""Detection of rolled-back stores, by remembering the newest incarnation of each peer's voter.
 
-A file numbers its lives, durably, before anybody hears of a new one. So where a disk was set back in place (a
-snapshot, a backup written over the file), which the file itself cannot notice (``bridge.voterid``), it comes under
-a number that was used already. Whoever remembers that refuses it: what it promised or stored since is gone, and
-its votes count for nothing. A file that was set back within one life is not noticed.
-
-The failure this prevents: an acknowledged entry that a majority "has" while one of them has lost it.
+A store records each new incarnation number durably before announcing it. A store that was rolled back in place
+(from a snapshot or backup) cannot detect that itself (``bridge.voterid``), but it reuses a number. Peers that
+remember the number refuse it, because it has lost promises and entries that it acknowledged. A rollback within one
+incarnation is not detected.
 """
 
 from __future__ import annotations
@@ -24,26 +22,26 @@ AGAIN_S = 1.0
 
 
 class Keeping(Protocol):
-    """Small values that outlive the process (``store.kept``)."""
+    """A durable store of small values (``store.kept``)."""
 
     async def keep(self, name: str, value: str) -> None:
-        """Keep a value; durable once this returns."""
+        """Stores a value. It is durable when this returns."""
         ...
 
     async def kept(self, name: str) -> str | None:
-        """The value that was kept under a name."""
+        """Returns the value stored under a name, or None."""
         ...
 
     async def kept_names(self, prefix: str) -> set[str]:
-        """What follows a prefix in the names under which something was kept."""
+        """Returns the stored names that start with ``prefix``, with the prefix removed."""
         ...
 
 
 class Lives:
-    """Whom one sidecar has met.
+    """The newest incarnation in which this sidecar has met each voter.
 
     Args:
-        keeping: its own store.
+        keeping: the local store.
     """
 
     def __init__(self, keeping: Keeping) -> None:
@@ -53,7 +51,7 @@ class Lives:
         self._news = asyncio.Event()
 
     async def recall(self) -> None:
-        """Remember what earlier processes have met.
+        """Loads the incarnations that earlier processes recorded.
 
         Raises:
             StoreError: the store cannot be read.
@@ -64,10 +62,10 @@ class Lives:
                 self._newest[voter] = int(life), session
 
     def met(self, peer: Identity) -> None:
-        """A peer has proven itself.
+        """Records an authenticated peer's incarnation.
 
         Raises:
-            Rejected: its voter's file is older than itself.
+            Rejected: the peer's store was rolled back.
         """
         known = self._newest.get(peer.voter)
         life = peer.incarnation, peer.session
@@ -80,7 +78,7 @@ class Lives:
         self._news.set()
 
     async def run_forever(self) -> None:
-        """Keep what is new: one small write for each start of a peer."""
+        """Persists new incarnations until cancelled: one small write for each start of a peer."""
         while True:
             await self._news.wait()
             self._news.clear()

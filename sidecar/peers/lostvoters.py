@@ -1,12 +1,9 @@
-"""Voters that an operator has declared lost, and this sidecar's own among them.
+"""Enforcement of an operator's decision that voters are lost (``bridge.forcing``).
 
-Whoever holds the list that says so refuses them: at the next handshake, and on connections that are open still.
-Who meets such a list and is named by it stops: its cluster has gone on without it, and whatever it would do from
-then on, alone or with others that are lost as well, would be another journal of the same tasks. It is stopped each
-time that it is started, for as long as it meets that list, and its file stays as it is.
-
-This file must not decide who is lost (``bridge.forcing``). The failure it prevents: a host that was cut off, is
-back, and goes on with tasks that others have finished meanwhile.
+A sidecar whose member list declares a voter lost refuses it at the handshake and closes its open connections. A
+sidecar that learns that its own voter is lost stops: the cluster has continued without it, so any further write
+would fork the journals. It stops again on every start at which it meets that list, and its store is left
+untouched.
 """
 
 from __future__ import annotations
@@ -23,11 +20,11 @@ LOOK_S = 1.0
 
 
 class LostVoters:
-    """One sidecar's.
+    """Disconnects lost voters, and stops this sidecar if its own voter is lost.
 
     Args:
-        me: id of its own voter.
-        lost: who is declared lost by the list that it holds.
+        me: id of this sidecar's voter.
+        lost: returns the voters that the local member list declares lost.
     """
 
     def __init__(self, me: str, lost: Callable[[], Voters]) -> None:
@@ -35,7 +32,7 @@ class LostVoters:
         self._over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def stops(self, member: str) -> None:
-        """A member that has proven itself holds a list that declares this sidecar's own voter lost."""
+        """Stops this sidecar, because an authenticated member's list declares its voter lost."""
         if not self._over.done():
             self._over.set_exception(
                 DeclaredLost(
@@ -47,10 +44,10 @@ class LostVoters:
             )
 
     async def unless(self, work: asyncio.Task[None]) -> None:
-        """Wait for the work of this sidecar among its peers.
+        """Waits for ``work``, unless this sidecar's voter is declared lost first.
 
         Raises:
-            DeclaredLost: there is to be none any more.
+            DeclaredLost: this sidecar's voter was declared lost.
         """
         await asyncio.wait((work, self._over), return_when=asyncio.FIRST_COMPLETED)
         if self._over.done():
@@ -58,7 +55,7 @@ class LostVoters:
         await asyncio.shield(work)
 
     async def part_forever(self, port: PeerPort) -> None:
-        """Close connections of who is lost, until cancelled; who is there all the same hears why when it dials."""
+        """Closes lost voters' connections until cancelled. They learn the reason when they redial."""
         while True:
             port.part(self._lost())
             await asyncio.sleep(LOOK_S)

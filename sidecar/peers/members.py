@@ -1,12 +1,8 @@
-"""The member list as this host holds it: formed once when all configured voters have met, and used to place.
+"""This host's copy of the member list, and the placement of handoffs on voters.
 
-The list is a journal of its own, kept by the members' voters like any handoff's (``bridge.placement``). Whoever
-has met everybody claims it and begins it, one after the other in the order of their ids; where one dies half-way,
-the next brings it to its end, as it does with a change. Nothing is placed before it is committed here.
-
-This file must not know how a claim or an append travels. The failures it prevents: two lists of one cluster,
-formed by hosts that had met different ones; a list that a host forms with members of another cluster; and a
-handoff that is placed by a list that was heard of and is not held.
+The list is a journal that the members' voters replicate like any handoff's (``bridge.placement``). Once all
+configured voters have met, they take turns in id order to claim and start it. If one dies while forming or
+changing the list, the next completes the work. No handoff is placed by a list before that list is committed here.
 """
 
 from __future__ import annotations
@@ -36,35 +32,34 @@ log = logging.getLogger(__name__)
 LOOK_S = 0.1
 LOOK_FORMED_S = 1.0
 HEAR_S = 5.0
-"""Everybody is asked which list it holds, in case this host has missed a change; more often during one."""
+"""Interval for asking peers for their list, to detect a missed change. Shorter during a change."""
 COMPLETE_AFTER_S = 1.0
 
 TOLD_AFTER_S = 5.0
-"""All hosts of a cluster may be started at once: not before then is it told that there is no list, or who is on it
-that was not met."""
+"""Grace period before logging a missing list or unmet members, since all hosts may be starting at once."""
 
 UNFORMED = MemberList(0, ())
 IN_FORCE = "list in force"
 
 
 class Members:
-    """Which voters there are, and which of them a handoff has.
+    """The cluster's voters, and which of them each handoff is placed on.
 
     Args:
-        own: who this sidecar is.
-        sources: where journals are read.
-        reach: who is met, this host's voter among them, and what they tell.
-        clock: for people.
-        used: which lists are in force.
+        own: this sidecar's identity.
+        sources: reads journals and stored values.
+        reach: the peers met so far and the lists that they hold.
+        clock: wall and monotonic time.
+        used: tracks which list versions are in force.
 
     Attributes:
-        list: as it is committed here.
-        cluster: names the cluster, "" before the list is formed.
-        problem: why this sidecar should get no work, for operators; "" if nothing.
-        doubt: what does not fit and keeps nobody from working, for operators; "" if nothing.
-        used: which lists are in force.
-        listing: writes in the list's journal.
-        giving_up: who never votes again, while that is being written down.
+        list: the list as committed here.
+        cluster: the cluster id; "" before the list is formed.
+        problem: why this sidecar should get no work, for operators; "" if it may.
+        doubt: a mismatch that does not block work, for operators; "" if there is none.
+        used: as given.
+        listing: writes to the list's journal.
+        giving_up: the voters being declared lost, while a forced change is being written.
     """
 
     def __init__(self, own: Own, sources: Sources, reach: Reach, clock: Clock, used: InForce) -> None:
@@ -87,11 +82,11 @@ class Members:
 
     @property
     def formed(self) -> bool:
-        """There is a list, and this host's voter is on it."""
+        """Whether a list exists and this host's voter is on it."""
         return self._me in self.list.members
 
     def names(self, task: str) -> Json:
-        """What a ``dispatched`` of this task says of its voters.
+        """Returns the voter fields for this task's ``dispatched`` entry.
 
         Raises:
             StoreUnavailable: there is no list yet.
@@ -100,7 +95,7 @@ class Members:
         return self.used.names(task)
 
     def placed(self, task: str) -> Sequence[Voters]:
-        """The sets to claim at where no journal is known.
+        """Returns the voter sets to claim at if no journal is known.
 
         Raises:
             StoreUnavailable: there is no list yet.
@@ -111,10 +106,12 @@ class Members:
         return self.used.placed(task)
 
     async def known(self, task: str) -> Sequence[Voters]:
-        """The sets to claim at, by a copy of the journal; as placed where there is none, or where that is as good.
+        """Returns the voter sets to claim at, according to a copy of the task's journal.
+
+        It falls back to ``placed`` if there is no journal or the member list has never changed.
 
         Raises:
-            StoreError: nobody can say whether there is one.
+            StoreError: too few voters reply to tell whether a journal exists.
         """
         given = self.placed(task)
         if task == MEMBERS or len(self.used.lists) == 1:
@@ -122,20 +119,20 @@ class Members:
         return await sets_of(given, task, self._sources.entries)
 
     def lost(self, task: str) -> Voters:
-        """Which voters never vote again, as far as a task goes: for a handoff only once that is committed."""
+        """Returns the voters declared lost. An uncommitted declaration applies only to the list's own journal."""
         return (self.giving_up if task == MEMBERS else ()) or self.list.lost
 
     def hides(self, said: Sequence[str]) -> bool:
-        """Whether a journal may be committed although these voters know nothing of it."""
+        """Returns whether a journal could be committed although the voters in ``said`` do not know it."""
         return self.used.hides(said)
 
     async def refused(self) -> None:
-        """A dispatch was refused because it was placed by another list than is held: that is looked for now."""
+        """Refreshes the list after a voter refused a dispatch as placed by a different list version."""
         await self.look()
         await self._hear()
 
     async def votes_for(self, link: PeerLink, task: str) -> bool:
-        """Whether this host has a voter of a handoff: as it is placed; if the list has changed, by its journal."""
+        """Returns whether this host is a voter of a handoff: by placement or, after a list change, by journal."""
         if task == MEMBERS:
             return False
         given = self.placed(task)
@@ -144,12 +141,12 @@ class Members:
         return self._me in everyone(given)
 
     def news(self) -> None:
-        """The list's journal has moved, or somebody has come who may know more of it."""
+        """Triggers a refresh, because the list's journal has changed or a peer may have a newer version."""
         self._heard_at = float("-inf")
         self._news.set()
 
     async def run_forever(self, voter: Voter) -> None:
-        """Look at this host's copy of the list, form it where there is none, and complete what stands still."""
+        """Refreshes the list, forms it if there is none, and completes stalled changes, until cancelled."""
         while True:
             self._news.clear()
             try:
@@ -172,15 +169,15 @@ class Members:
 
     def _formed(self) -> MemberList:
         if not self.list.members or not self.used.lists:
-            # Clients read this: who is missing, and where, is for operators.
+            # Clients see this message, so it names no hosts.
             raise StoreUnavailable("This cluster takes no work yet: it is not formed", "ask again in a moment")
         return self.list
 
     async def recall(self) -> None:
-        """Know the list of earlier lives.
+        """Loads the list and the version in force from the local store, at start-up.
 
         Raises:
-            StoreError: it cannot be read.
+            StoreError: the store cannot be read.
         """
         self.used.version = int(await self._sources.kept(IN_FORCE) or 0)
         await self.look()
@@ -205,7 +202,7 @@ class Members:
             self.used.holds(self._me, self.list.version)
 
     async def _hear(self) -> None:
-        """Ask who is reached which list it holds."""
+        """Asks every reachable peer which list it holds."""
         self._heard_at = self._clock.monotonic()
         best: Sequence[Entry] = ()
         for link, said in await self._reach.lists():
@@ -216,7 +213,7 @@ class Members:
             if told and (not best or said.entries[-1].seq > best[-1].seq):
                 best = said.entries
         if best and self._me not in member_list(best, best[-1].seq).members:
-            self._take(best)  # it left the list: nobody brings it to this host's file any more
+            self._take(best)  # this host was removed, so the list is no longer replicated to it
             best = ()
         self._behind = bool(best)
         await self._use()
@@ -227,7 +224,7 @@ class Members:
             log.info("version %d of the member list is in force here", self.used.version)
 
     async def _keep_up(self, voter: Voter) -> None:
-        """Find out what was missed and what stands still, and have it brought to its end."""
+        """Detects a missed or stalled change of the list and completes it."""
         now = self._clock.monotonic()
         if self.used.settled and now - self._heard_at < HEAR_S:
             return
@@ -238,7 +235,7 @@ class Members:
             self._torn_since = None
             return
         self._torn_since = now if self._torn_since is None else self._torn_since
-        # Whoever carries the change out comes first, then the members in their order.
+        # The sidecar that started the change goes first, then the members in list order.
         if now - self._torn_since > COMPLETE_AFTER_S + self.list.members.index(self._me) * TURN_S:
             self._torn_since = now
             await self.listing.complete(voter)
@@ -262,7 +259,7 @@ class Members:
             self.doubt = doubt(self._reach, met, self.used.lists)
 
     def _tell(self) -> None:
-        """The log hears who the members are, once, and what is wrong, in time."""
+        """Logs the members once per list version, and any problem that persists."""
         now = self._clock.monotonic()
         if not self.list.members:
             lasted = self._unformed.wrong(self.problem, now)

@@ -1,9 +1,8 @@
-"""What peers ask for that does not belong here: counted each time, and told once for each life of a peer.
+"""Reporting of requests from misconfigured peers: counted every time, logged once per peer session.
 
-The voter's rules refuse another voter's requests and other lists' placings. One thing is turned away before the
-voter sees it: another cluster's member list, which differs from what is committed here, so that the voter would
-have to stop. The failure this prevents: a cluster that a wrongly configured peer can stop, or that it bothers and
-nobody learns which peer that is.
+The voter itself refuses requests meant for another voter or placed by another list version. Another cluster's
+member list is rejected here, before it reaches the voter: it conflicts with committed entries and would force the
+voter to stop.
 """
 
 from __future__ import annotations
@@ -32,12 +31,12 @@ _WORDS = {
 
 
 class Misfits:
-    """One sidecar's.
+    """Detects, counts and logs requests from misconfigured peers.
 
     Args:
-        voter: id of its voter.
-        cluster: which cluster it belongs to, "" as long as it knows none.
-        observer: counts.
+        voter: id of this sidecar's voter.
+        cluster: returns the cluster id, or "" while it is unknown.
+        observer: records metrics.
     """
 
     def __init__(self, voter: str, cluster: Callable[[], str], observer: Observer) -> None:
@@ -45,7 +44,7 @@ class Misfits:
         self._told: set[tuple[str, str]] = set()
 
     def foreign(self, peer: Peer, append: Append) -> asyncio.Future[Appended | Refused] | None:
-        """The answer to an append that begins the member list of another cluster; None if it does not."""
+        """Returns a failed future if the append starts another cluster's member list, otherwise None."""
         first = append.entries[0] if append.entries and append.task == MEMBERS else None
         mine = self._cluster()
         if first is None or first.seq != 1 or not mine or first.hash[:CLUSTER_ID] == mine:
@@ -57,12 +56,12 @@ class Misfits:
         return answer
 
     def answered(self, peer: Peer, done: asyncio.Future[Appended | Refused]) -> None:
-        """An append was answered by the voter."""
+        """Inspects the voter's reply to a finished append."""
         if not done.cancelled() and done.exception() is None:
             self.seen(peer, done.result())
 
     def seen(self, peer: Peer, answer: T) -> T:
-        """The answer of the voter to anything, as it is."""
+        """Reports the voter's reply if it indicates a misconfigured peer, and returns it unchanged."""
         if isinstance(answer, Refused) and answer.reason in _WORDS:
             self._tell(peer, str(answer.reason), _WORDS[answer.reason].format(mine=self._voter[:ID_SHOWN]))
         return answer

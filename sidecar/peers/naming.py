@@ -1,8 +1,7 @@
-"""Which other voters an owner names for a handoff, now that the members are others.
+"""The ``voters`` entry with which an owner moves a handoff after the member list has changed.
 
-Where some of those that it had are declared lost its journal says so, and who asked for that: whoever reads it
-later finds the place behind which entries may be missing. This file must not write. The failure it prevents: a
-journal that went on without a majority of its voters, and looks like any other.
+If some previous voters were declared lost, the entry records them and the operator who forced the change. Readers
+of the journal can then see the point at which entries may be missing.
 """
 
 from __future__ import annotations
@@ -15,10 +14,10 @@ from sidecar.records import Json
 
 
 def named_anew(hand: Hand | None, members: AnyMembers) -> Json | None:
-    """The body of the ``voters`` entry that is due; None where none is, or none can be written now."""
+    """Returns the body of the next ``voters`` entry, or None if none is needed or can be written now."""
     if hand is None or isinstance(members, Pair) or not members.formed:
         return None
-    if hand.proposer.changing or len(hand.proposer.sets) != 1:  # one change of it after the other
+    if hand.proposer.changing or len(hand.proposer.sets) != 1:  # one voter change at a time
         return None
     held, named = members.list, VoterSets(hand.proposer.sets).follow(hand.log).newest
     voters = moved(hand.task, named, held.members)

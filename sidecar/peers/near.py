@@ -1,9 +1,8 @@
-"""Which voter is asked for a handoff of which the own file keeps no copy: the same one, for as long as it answers.
+"""Sticky choice of the voter to read from, for handoffs that the local store does not hold.
 
-Voters hear of a commit at slightly different moments. Who asks now this one and now that one sees a task go
-backwards; who stays with one does not. So there is one order of preference for everything, drawn by chance, and
-of the voters that a handoff has the first in it is asked. The failure this prevents: a task that goes backwards,
-and a sidecar that goes on asking a voter which does not answer.
+Voters learn of a commit at slightly different times, so alternating between them could make a task appear to go
+backwards. Each sidecar therefore keeps one random preference order and reads from the first of a handoff's voters
+in it. A voter that fails or is slow moves to the end.
 """
 
 from __future__ import annotations
@@ -21,16 +20,16 @@ T = TypeVar("T")
 
 ELSEWHERE_KEPT = 10_000
 SLOW_S = 0.75
-"""Then the next voter is asked too: longer than a trip round the world, and twice is far from a client's 5 s."""
+"""Delay before the next voter is tried too: above any global round trip, well below a client's 5 s timeout."""
 
 
 class Near:
-    """One sidecar's choice.
+    """One sidecar's preference order of voters.
 
     Args:
-        links: to the configured peers.
-        members: who has a vote.
-        placed: which of them a handoff has; everybody where this is not given.
+        links: links to the configured peers.
+        members: returns the ids of all voters.
+        placed: returns the voters of a task; by default, all voters.
     """
 
     def __init__(
@@ -41,25 +40,25 @@ class Near:
     ) -> None:
         self._links, self._members = links, members
         self._placed = placed or (lambda _: members())
-        # Drawn, so that those who ask spread over those who answer.
+        # Random, to spread the readers over the voters.
         self._order: dict[PeerLink, float] = {}
         self._first, self._last = 0.0, 1.0
         self._elsewhere: dict[str, str] = {}
 
     def link(self, task: str = "") -> PeerLink | None:
-        """The voter to ask, of a handoff or of any; None while none is reached."""
+        """Returns the preferred voter of a task (without a task, of all voters), or None if none is connected."""
         reached = self.reached(task)
         return reached[0] if reached else None
 
     def reached(self, task: str = "") -> list[PeerLink]:
-        """The voters that can be asked, the preferred one first."""
+        """Returns the connected voters, in order of preference."""
         wanted: Collection[str] = self._members()
         if task:
             wanted = [*self._placed(task), *filter(None, [self._elsewhere.get(task)])]
         return sorted((link for link in self._links if link.connected and link.voter in wanted), key=self._place)
 
     def leave(self, link: PeerLink, to: PeerLink | None = None) -> None:
-        """It does not answer, or knows less than others: another one is asked from now on."""
+        """Moves a failed or lagging voter to the end of the order, and ``to``, if given, to the front."""
         self._last += 1
         self._order[link] = self._last
         if to is not None:
@@ -67,17 +66,17 @@ class Near:
             self._order[to] = self._first
 
     def found(self, task: str, link: PeerLink) -> None:
-        """A handoff is kept where it would not be placed now: the member list has changed since it began."""
+        """Remembers a voter that holds a handoff outside its current placement, after a member list change."""
         if link.voter not in self._placed(task):
             self._elsewhere[task] = link.voter
             if len(self._elsewhere) > ELSEWHERE_KEPT:
                 del self._elsewhere[next(iter(self._elsewhere))]
 
     async def ask(self, what: str, ask: Callable[[PeerLink], Awaitable[T]], task: str = "") -> T:
-        """The answer of the voter that is asked, or of another one where that is silent or slow.
+        """Returns the preferred voter's reply, or another voter's if that one fails or is slow.
 
         Raises:
-            StoreUnavailable: nobody answers.
+            StoreUnavailable: no voter replies.
         """
         why, last = "no voter of it is reached" if task else "no voter is reached", ""
         tried: set[PeerLink] = set()
@@ -104,11 +103,11 @@ class Near:
         raise StoreUnavailable(f"{what} cannot be read: {why}{last}", "ask again in a moment")
 
     def _place(self, link: PeerLink) -> float:
-        return self._order.setdefault(link, random.random())  # noqa: S311 - spreads, hides nothing
+        return self._order.setdefault(link, random.random())  # noqa: S311 - load spreading, not cryptography
 
 
 async def _answers(asked: Mapping[asyncio.Future[T], PeerLink]) -> set[asyncio.Future[T]]:
-    """Wait for an answer, or until another voter should be asked: not while a large answer keeps arriving."""
+    """Waits for a reply, or for ``SLOW_S`` in which no part of a large reply arrives."""
     while True:
         before = [link.part_bytes for link in asked.values()]
         done, _ = await asyncio.wait(asked, timeout=SLOW_S, return_when=asyncio.FIRST_COMPLETED)

@@ -1,7 +1,7 @@
-"""What of an offered append is new to a journal.
+"""Deduplication of retried appends.
 
-Whoever was not answered offers the same again, alone or with what came since. The failure this prevents: an entry
-that is written twice, or another one in its place.
+A caller that got no reply offers the same entries again, possibly followed by new ones. No entry may be written
+twice or replaced.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from bridge.quorum import Append, Appended
 
 
 def new_part(task: str, log: Sequence[Entry], append: Append) -> Sequence[Entry] | None:
-    """The entries of an append that a journal does not have; None where it is not a continuation of it."""
+    """Returns the append's entries that the journal lacks, or None if the append does not continue it."""
     after, entries = append.after_seq, append.entries
     if after > len(log) or (log[after - 1].hash if after else genesis(task).hash) != append.after_hash:
         return None
@@ -24,6 +24,6 @@ def new_part(task: str, log: Sequence[Entry], append: Append) -> Sequence[Entry]
 
 
 def acknowledged(append: Append) -> Appended:
-    """The answer to an append that is committed."""
+    """Returns the reply to give once the append is committed."""
     end = append.after_seq + len(append.entries)
     return Appended(append.fence, end, append.entries[-1].hash if append.entries else append.after_hash, end)

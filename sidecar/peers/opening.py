@@ -1,8 +1,4 @@
-"""The store of a sidecar and its session in it: alone, among peers, in a pair, or joined to peers.
-
-This file must not know what any of the four does. The failure it prevents: a store that is opened on
-other terms than the options say.
-"""
+"""Opening of a sidecar's store and session: standalone, as a cluster member, in a pair, or as a non-voter."""
 
 from __future__ import annotations
 
@@ -22,10 +18,10 @@ from sidecar.store import Session, Store
 async def opened(
     config: Config, observer: Observer, clock: Clock, listener: socket.socket | None
 ) -> tuple[Store, Session, Cluster | None]:
-    """The store of a sidecar, alone or among peers, and its session in it.
+    """Opens the configured store and returns it with a new session and the cluster node (None if standalone).
 
     Raises:
-        StoreError: it cannot be opened; among peers also where another process uses it.
+        StoreError: the store cannot be opened or, in a cluster, another process is using it.
     """
     ttl_ms, margin_ms, role = config.lease.ttl_ms, config.lease.margin_ms, role_of(config)
     if listener is None:

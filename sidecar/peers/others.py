@@ -1,12 +1,9 @@
-"""What the files of other hosts hold, for whoever keeps no copy: of one handoff, of one message, of all tasks.
+"""Reads from other hosts' stores: one handoff, one message key, or a listing of all tasks.
 
-A handoff has three voters, and a cluster may have more members: none of them holds everything. One handoff is
-asked for at its voters, one after the other, the next one also where an answer takes long. What is at several
-places is asked for everywhere, and counts once so many have answered that nothing which is committed can be
-missing: what no majority of the possible voters has heard of was never committed.
-
-This file must not know what is asked. The failures it prevents: *not found*, said by those that answer, for what
-is known to those that do not; and a task that goes backwards, because the voter that showed most of it is away.
+A handoff has three voters, so in a larger cluster no store holds everything. A handoff is requested from its
+voters in turn, without waiting for a slow one. Data that is spread over hosts is requested from all of them. A
+result, including *not found*, counts only when enough voters have replied that nothing committed can be missing. A
+read never ends before a position that this sidecar has already returned.
 """
 
 from __future__ import annotations
@@ -32,27 +29,27 @@ from sidecar.store.reads import Reads
 T = TypeVar("T")
 
 NEXT_S = 0.05
-"""Whoever has not answered by then is not waited for alone."""
+"""Delay before the next voter is queried in parallel."""
 
 ALL_S = 0.1
-"""How much longer those that answer slowly are waited for, once enough have."""
+"""Extra wait for slow peers once enough have replied."""
 
 BACK_S = 1.5
-"""How long those that are missing may take to be back; a client with it waits for five seconds in all."""
+"""How long to wait for missing peers to reconnect. A client waits five seconds in total."""
 
 FIRST_LIST = 1
 SHOWN_KEPT = 20_000
 
 
 class Others:
-    """One sidecar's.
+    """Reads from the peers' stores.
 
     Args:
-        near: which voter is asked.
-        members: which voters there are.
-        links: to the configured peers.
-        own: id of this host's voter, "" where it has none.
-        name: of this sidecar.
+        near: chooses the voter to read from.
+        members: the member list.
+        links: links to the configured peers.
+        own: id of this host's voter, or "" if it has none.
+        name: this sidecar's name.
     """
 
     def __init__(self, near: Near, members: AnyMembers, links: Sequence[PeerLink], own: str, name: str) -> None:
@@ -61,25 +58,25 @@ class Others:
 
     @property
     def scattered(self) -> bool:
-        """No file of the cluster holds everything, because there are more members than voters of a handoff."""
+        """Whether there are more members than voters per handoff, so that no store holds every task."""
         return len(self._members.list.members) > VOTERS_PER_HANDOFF
 
     def keepers(self, task: str) -> list[str]:
-        """Names of the sidecars whose files have a handoff, as far as they were ever met."""
+        """Returns the names of the sidecars that store a handoff, omitting those never met."""
         voters = everyone(self._members.placed(task))
         met = [(link.voter, link.peer.identity.member) for link in self._links if link.peer is not None]
         return [name for voter, name in (*met, (self._own, self._name)) if voter in voters]
 
     async def find(self, task: str, what: str, ask: Callable[[PeerLink], Awaitable[T]]) -> T | None:
-        """What a peer knows of a handoff that the own file knows nothing of.
+        """Returns a peer's data about a handoff that the local store lacks, or None if it does not exist.
 
         Args:
-            task: which handoff.
-            what: for people.
-            ask: asks one of them; anything false means that it knows nothing.
+            task: the handoff's task id.
+            what: describes the data, for error messages.
+            ask: queries one peer; a falsy result means that the peer has nothing.
 
         Raises:
-            StoreUnavailable: too few answer to tell.
+            StoreUnavailable: too few voters reply to rule out that the handoff exists.
         """
         clock = asyncio.get_running_loop().time
         until = clock() + BACK_S
@@ -87,7 +84,7 @@ class Others:
             said, keepers = [*self._mine], self.near.reached(task)
             found = await self._first(task, keepers, ask, said, NEXT_S)
             if found is None and not self._told(task, said):
-                asked = {*said, *(link.voter for link in keepers)}  # a silent one is not waited for twice
+                asked = {*said, *(link.voter for link in keepers)}  # do not wait twice for a silent voter
                 more = [link for link in self._links if link.connected and link.voter and link.voter not in asked]
                 found = await self._first(task, more, ask, said, 0.0)
             if found is not None or self._told(task, said):
@@ -101,23 +98,23 @@ class Others:
         raise StoreUnavailable(told, "ask again later")
 
     def shown(self, task: str, entries: Sequence[Entry]) -> None:
-        """Remember how far a journal was read here; no later read ends before that."""
+        """Records how far a journal has been read here, so that no later read ends earlier."""
         if entries and entries[-1].seq > self._shown.get(task, 0):
             if len(self._shown) >= SHOWN_KEPT:
                 self._shown.clear()
             self._shown[task] = entries[-1].seq
 
     def has_shown(self, task: str, after: int) -> bool:
-        """Whether more than this was read here: a file that ends there is behind what its reader knows."""
+        """Returns whether entries beyond ``after`` were already read here, so a store ending there is stale."""
         return self._shown.get(task, 0) > after
 
     async def entries(
         self, task: str, what: str, after: int, ask: Callable[[PeerLink], Awaitable[list[Entry]]]
     ) -> list[Entry]:  # fmt: skip
-        """Committed entries of a journal after a position, from the voter that is asked or one that has more.
+        """Returns committed entries after a position, from the preferred voter or one that has more.
 
         Raises:
-            StoreUnavailable: nobody answers, or nobody has as much as was shown here.
+            StoreUnavailable: no voter replies, or none has the entries that were already read here.
         """
         found = await self.near.ask(what, ask, task)
         behind = self.has_shown(task, after)
@@ -131,16 +128,18 @@ class Others:
     async def every(
         self, what: str, ask: Callable[[PeerLink], Awaitable[T]], *, missing: int, of: Sequence[str] = ()
     ) -> dict[str, T]:
-        """What each member says, or each of these; whoever takes long is left out where so many may be missing.
+        """Queries all other members, or those in ``of``, and returns the replies by voter id.
+
+        Up to ``missing`` slow or unreachable members are left out.
 
         Raises:
-            StoreUnavailable: more do not answer.
+            StoreUnavailable: more than ``missing`` members do not reply.
         """
         if not self._members.list.members:
             raise StoreUnavailable(f"{what} cannot be read: the cluster has not formed", "ask again in a moment")
         members = [each for each in of or self._members.list.members if each != self._own]
         clock, answers = asyncio.get_running_loop().time, dict[str, T]()
-        # Those that are named have answered a moment ago.
+        # The members in ``of`` have just replied, so there is no reconnect to wait for.
         until = clock() + (0.0 if of else BACK_S)
         while True:
             await self._collect(ask, members, answers, missing)
@@ -150,11 +149,11 @@ class Others:
             if clock() >= until:
                 total = len(self._members.list.members)
                 raise StoreUnavailable(f"{what}: {silent} of {total} members do not answer", "ask again later")
-            # One is on its way back, or was lost while it was asked: no client should have to ask again for that.
+            # A member may be reconnecting. Retry here so that the client does not have to.
             await self._back()
 
     async def _back(self) -> None:
-        """Give those that are missing a moment, and have them dialled."""
+        """Redials the disconnected peers and waits briefly."""
         self._dial()
         await asyncio.sleep(NEXT_S)
 
@@ -169,7 +168,7 @@ class Others:
     async def _collect(
         self, ask: Callable[[PeerLink], Awaitable[T]], members: Sequence[str], answers: dict[str, T], missing: int
     ) -> None:
-        """Ask those that have not answered yet, once each: who is reached, and who is back while others hang."""
+        """Queries once each connected member that has not replied, including any that reconnect meanwhile."""
         clock = asyncio.get_running_loop().time
         asked, waiting, until = dict[asyncio.Future[T], str](), set[asyncio.Future[T]](), clock() + BACK_S
         try:
@@ -198,9 +197,9 @@ class Others:
                 each.cancel()
 
     async def keys(self, key_hash: str, own: Sequence[KeyRow]) -> list[KeyRow]:
-        """Dispatches under a message key: each generation is a task, which has voters of its own.
+        """Returns the dispatches under a message key. Each generation is a task with its own voters.
 
-        Where some members are silent one may be left out: its journal refuses to begin again.
+        A dispatch may be missed while members are down. That is safe, because its journal cannot be started twice.
         """
         missing = (len(self._members.list.members) - 1) // 2
         there = await self.every("what became of this message", lambda peer: peer.keys(key_hash), missing=missing)
@@ -209,16 +208,16 @@ class Others:
     async def list_tasks(
         self, query: ListQuery, caller: Caller, body_max: int | None, reads: Reads | None
     ) -> Page:
-        """One page out of all files.
+        """Returns one page of tasks, merged from all stores.
 
         Args:
-            query: filters.
-            caller: whose.
+            query: the filters.
+            caller: the caller whose tasks are listed.
             body_max: see ``Reads.list_tasks``.
-            reads: of the own file, where that is a voter's.
+            reads: reads the local store; None on a non-voter.
 
         Raises:
-            StoreUnavailable: so many are silent that a task may be known to them alone.
+            StoreUnavailable: so many members are down that a task could be known only to them.
         """
         missing = (VOTERS_PER_HANDOFF - 1) // 2
         pages = await self.every(
@@ -232,13 +231,13 @@ class Others:
         return page[0], max(page[1], await self._counted(query, caller, sorted(pages), reads)), page[2]
 
     async def _counted(self, query: ListQuery, caller: Caller, at: Sequence[str], reads: Reads | None) -> int:
-        """How many match in all: each is counted by the first of its voters that answers."""
+        """Returns the total number of matching tasks. Each is counted by the first of its voters in ``at``."""
         members = self._members.list.members
         asked = TaskCount(query, caller, members, at)
         try:
-            # Nobody counts for another one: what a slow one had to count would be missing.
+            # Every participant must reply, because each counts a distinct share.
             counted = await self.every("the list", lambda peer: peer.count(asked), missing=0, of=at)
-        except StoreUnavailable:  # those of an earlier version do not count: the page stands for itself
+        except StoreUnavailable:  # older versions cannot count; the caller falls back to the page's total
             return 0
         if reads is not None:
             counted[self._own] = await count(reads, asked, self._own)
@@ -289,7 +288,7 @@ class Others:
         return (self._own,) if self._own else ()
 
     def _told(self, task: str, said: Sequence[str]) -> bool:
-        # What began by an earlier list is where that one placed it, or where it was moved to since.
+        # After a list change, a handoff may be where an earlier list placed it or where it was moved since.
         if self._members.list.version > FIRST_LIST:
             return not self._members.hides(said)
         return has_majority(self._possible(task), said)

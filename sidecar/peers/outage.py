@@ -1,9 +1,8 @@
-"""What the log is told of one line to a peer: that it is up, that it was lost, why it is not used; each once.
+"""Logging of one link's state changes, each reported once.
 
-A connection that is closed and made anew at once is one line; a peer that dies is one line, too: how it was lost
-and why it cannot be dialled. Who was never met in this life gets a moment, as a whole cluster may start at once.
-The failures this prevents: an alarm for every start, two alarms for one death, and a sentence that does not say
-who it is about and what to do.
+An immediate reconnect produces one log line. So does a peer's death, combining how the connection was lost with
+why redialling fails. A peer that has never been met gets a grace period, because the whole cluster may be
+starting. Each warning names the peer and what to do.
 """
 
 from __future__ import annotations
@@ -16,16 +15,16 @@ from sidecar.peers.sealing import Rejected, Rejection
 log = logging.getLogger("sidecar.peers.line")
 
 GRACE_S = 5.0
-"""How long a peer that was never met may be away before that is told."""
+"""Grace period before logging that a peer that was never met is unreachable."""
 
 
 class Fault(NamedTuple):
-    """Why a line is not up.
+    """The reason why a link is down.
 
     Attributes:
-        kind: a word for machines; who is away for the same kind of reason as before is not told of again.
-        problem: a sentence's end that begins with a verb; the peer's name goes before it.
-        todo: what an operator can do, "" where nothing has to be done.
+        kind: machine-readable category; consecutive faults of one kind are logged once.
+        problem: a phrase that starts with a verb and follows the peer's name.
+        todo: the operator's remedy, or "" if none is needed.
     """
 
     kind: str
@@ -36,7 +35,7 @@ class Fault(NamedTuple):
 SILENT, AWAY = "silent", "unreachable"
 _DIALLED = "it is dialled until it answers"
 
-# The first half of a sentence fits both ends: who finds that something does not fit, and who is told.
+# (reason, remedy) for each code. The reason is worded to fit both the refusing and the refused side.
 _WORDS = {
     Rejection.SECRET: (
         "the two have different cluster secrets",
@@ -70,7 +69,7 @@ _DETAILED = (Rejection.VERSION, Rejection.CLUSTER, Rejection.LOOPBACK_ONLY, Reje
 
 
 def reason(why: Rejected) -> str:
-    """Why a connection is refused, for people; with the detail that only one side may know."""
+    """Returns a human-readable reason for a refusal, with details that only one side may know."""
     words, _ = _WORDS.get(why.code, ("", ""))
     if not words:
         return str(why)
@@ -81,16 +80,16 @@ def reason(why: Rejected) -> str:
 
 
 def remedy(why: Rejected) -> str:
-    """What an operator can do about a refusal, "" where nobody knows."""
+    """Returns the operator's remedy for a refusal, or "" if none is known."""
     return _WORDS.get(why.code, ("", ""))[1]
 
 
 class Outage:
-    """One line's.
+    """Logs the outages of one link.
 
     Args:
-        url: of the peer, as configured.
-        now: seconds, by the clock that all calls use.
+        url: the peer's URL, as configured.
+        now: the current time in seconds, on the clock that all later calls use.
     """
 
     def __init__(self, url: str, now: float) -> None:
@@ -101,7 +100,7 @@ class Outage:
         self._told = ""
 
     def up(self, name: str, now: float, *, anew: bool) -> None:
-        """It is connected; ``anew``: to another life of the peer than last time."""
+        """Logs a connection. ``anew`` means that the peer has restarted since the last one."""
         life = ": it was started anew" if anew else ""
         if self._told:
             again = "again " if self._met else ""
@@ -113,7 +112,7 @@ class Outage:
         self._met, self._lost, self._told = True, "", ""
 
     def lost(self, name: str, fault: Fault, now: float) -> None:
-        """It was connected. What it was lost by is told with what the next dial shows; silence is told now."""
+        """Records a disconnect. Silence is logged now; other causes are logged with the next dial's result."""
         self._since = now
         if fault.kind == SILENT:
             self._told = SILENT
@@ -122,7 +121,7 @@ class Outage:
             self._lost = fault.problem
 
     def down(self, name: str, fault: Fault, now: float, *, refused: bool = False) -> None:
-        """A dial was of no use. A refusal is told at once: waiting does not mend it."""
+        """Logs a failed dial unless it repeats the last one. A refusal gets no grace period."""
         if fault.kind == self._told or (self._told == SILENT and fault.kind == AWAY):
             return
         if not refused and not self._met and now - self._since < GRACE_S:
@@ -132,7 +131,7 @@ class Outage:
         self._say(logging.WARNING, fault.kind, f"{name} {before}{fault.problem}; {fault.todo or _DIALLED}")
 
     def itself(self, now: float) -> None:
-        """It leads back to this sidecar: nothing is wrong."""
+        """Logs once that the URL leads to this sidecar itself, which is not an error."""
         if self._told != Rejection.ITSELF:
             self._say(logging.INFO, str(Rejection.ITSELF), f"{self._url} in --peers is this sidecar itself")
         self._told, self._since = str(Rejection.ITSELF), now

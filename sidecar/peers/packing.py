@@ -1,7 +1,7 @@
-"""How anything travels between sidecars: a shape with types and bounds, and the way from a record to it and back.
+"""MessagePack codecs with typed, bounded fields: the basis of all peer wire formats.
 
-Whatever does not fit its shape raises ``Malformed`` and has become nothing. The failure this prevents: a number
-that no store can hold, or a name that would break an entry's header, met deep inside instead of at the door.
+Input that does not match its schema raises ``Malformed`` at decoding, so an oversized number or an unsafe name
+never reaches a store or an entry header.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from msgspec import Meta, MsgspecError, Raw, Struct
 from msgspec.msgpack import Decoder, Encoder
 
 Whole = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-"""A count or a position, as large as a store can hold."""
+"""A count or position that fits a store's 64-bit integer."""
 
 Plain = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9._:-]*\Z", max_length=256)]
-"""A name that stands in an entry's header or in a fence: nothing in it needs an escape."""
+"""A name that is safe in an entry header or a fence without escaping."""
 
 Text = Annotated[str, Meta(max_length=8192)]
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -28,11 +28,11 @@ _encode = Encoder().encode
 
 
 class Malformed(Exception):
-    """Bytes that are not what they should be. Nothing was done with them.
+    """Input that does not match its schema. It had no effect.
 
     Args:
-        code: what is wrong with them, stable: it labels a metric.
-        detail: for people.
+        code: stable error code, used as a metric label.
+        detail: human-readable description.
     """
 
     def __init__(self, code: str, detail: str) -> None:
@@ -41,12 +41,12 @@ class Malformed(Exception):
 
 
 class Codec(Generic[T]):
-    """One thing that travels.
+    """Encoder and decoder for one type.
 
     Args:
-        shape: its fields and their bounds.
-        pack: a record as something of that shape.
-        unpack: and back; may raise ``Malformed`` for what no field shows by itself.
+        shape: the wire schema, with field types and bounds.
+        pack: converts a record to a value of that schema.
+        unpack: converts a decoded value to a record; may raise ``Malformed`` for checks that span fields.
     """
 
     def __init__(self, shape: Any, pack: Callable[[T], object], unpack: Callable[[Any], T]) -> None:
@@ -54,23 +54,23 @@ class Codec(Generic[T]):
         self._decoder: Decoder[Any] = Decoder(shape)
 
     def write(self, record: T) -> bytes:
-        """The record as bytes."""
+        """Encodes a record."""
         return _encode(self.pack(record))
 
     def read(self, data: bytes | Raw) -> T:
-        """The record that these bytes are.
+        """Decodes a record.
 
         Raises:
-            Malformed: they are none.
+            Malformed: the data does not match the schema.
         """
         return self.unpack(decoded(self._decoder, data))
 
 
 def decoded(decoder: Decoder[Shape], data: bytes | Raw) -> Shape:
-    """What a decoder reads, whatever it may stumble over.
+    """Decodes data, translating every decoder error to ``Malformed``.
 
     Raises:
-        Malformed: the bytes have another shape.
+        Malformed: the data does not match the schema.
     """
     try:
         return decoder.decode(data)
@@ -79,12 +79,12 @@ def decoded(decoder: Decoder[Shape], data: bytes | Raw) -> Shape:
 
 
 def as_it_is(record: T) -> T:
-    """For shapes that are records."""
+    """Returns its argument; for types that need no packing or unpacking."""
     return record
 
 
 class Packed(Struct, array_like=True, gc=False):
-    """Base of all shapes."""
+    """Base class of the wire structs, which are encoded as arrays."""
 
 
 NAME: Codec[str] = Codec(Text, as_it_is, as_it_is)

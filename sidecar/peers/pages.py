@@ -1,8 +1,6 @@
-"""One list out of those of several files, none of which holds everything.
+"""Merging of task listings from several stores, none of which holds every task.
 
-A task is on the list of each of its voters, and they hear of what happens at slightly different moments: of
-several rows of one task the newest counts. Nothing is asked here. The failures this prevents: a task that is
-listed three times, and one that is on no page because it is on another page elsewhere.
+A task appears in the listing of each of its voters, which may lag one another. The newest view of each task wins.
 """
 
 from __future__ import annotations
@@ -18,10 +16,10 @@ _OVER = frozenset(map(str, FINAL))
 
 
 def merged(pages: Sequence[Page], query: ListQuery) -> tuple[Page, bool]:
-    """One page out of those that several files have for the same question.
+    """Merges the pages that several stores returned for the same query.
 
     Returns:
-        The page, and whether its total is right: it is where the page holds everything.
+        The page, and whether its total is exact, which it is only if the page holds every match.
     """
     newest: dict[str, TaskView] = {}
     for views, _, _ in pages:
@@ -36,7 +34,7 @@ def merged(pages: Sequence[Page], query: ListQuery) -> tuple[Page, bool]:
 
 
 def merged_keys(rows: Iterable[Sequence[KeyRow]]) -> list[KeyRow]:
-    """All dispatches under one message key, oldest first: whoever knows that one was answered is right."""
+    """Merges the dispatches under one message key, oldest first. A row marked as answered wins."""
     known: dict[int, KeyRow] = {}
     for row in (row for some in rows for row in some):
         if row.generation not in known or row.answered:
@@ -45,17 +43,17 @@ def merged_keys(rows: Iterable[Sequence[KeyRow]]) -> list[KeyRow]:
 
 
 def counts(task: str, members: Sequence[str], at: Collection[str], voter: str) -> bool:
-    """Whether this voter is the one that counts a task: the first of its voters among those that count."""
+    """Returns whether ``voter`` counts this task: it must be the first of the task's voters that is in ``at``."""
     return next((each for each in chosen(task, members) if each in at), "") == voter
 
 
 def settled(view: TaskView) -> bool:
-    """Whether a row says what its task's client has been told, or will be: before that it is of a dispatch."""
+    """Returns whether a view holds a state that the client has seen or will see, not just the dispatch."""
     return view.listed or view.state in _OVER
 
 
 def newer(one: TaskView | None, other: TaskView | None) -> TaskView | None:
-    """Of two rows of a task the one that was made of more."""
+    """Returns the more advanced of two views of a task."""
     if one is None or other is None:
         return one or other
     return other if _age(one) < _age(other) else one

@@ -1,8 +1,8 @@
-"""Two hosts, each the only voter of what the other one dispatches (``bridge.placement.paired``).
+"""Membership for two hosts, each the only voter of the tasks that the other dispatches.
 
-There is no list to form: the pair is this host and the one that was met at the other address. Its voter's id is
-kept, because what this host dispatched can be told of only by that file. This file must not know how a claim or an
-append travels. The failure it prevents: two hosts that each take the other for gone and go on with the same task.
+See ``bridge.placement.paired``. With one voter per task, the hosts cannot both continue a task during a partition.
+There is no member list: the pair is this host and the host at the other address. That host's voter id is stored,
+because only its store holds the tasks dispatched here.
 """
 
 from __future__ import annotations
@@ -27,28 +27,28 @@ log = logging.getLogger(__name__)
 
 LOOK_S = 0.1
 TOLD_AFTER_S = 5.0
-"""Both hosts may be started at once: not before then is it told that one of them is missing."""
+"""Grace period before logging that the other host is missing, since both may be starting at once."""
 
 KEPT = "pair.other"
 UNMET = MemberList(0, ())
 
 
 class Pair:
-    """Which voters there are, and which of them a handoff has; it has the surface of ``members.Members``.
+    """The voters of a pair and the placement of handoffs, with the interface of ``members.Members``.
 
     Args:
         me: id of this host's voter.
-        urls: both addresses, as they are configured.
-        reach: who is met.
-        keeping: small values that outlive the process.
-        read: committed entries from this host's own file.
-        clock: to measure.
+        urls: both addresses, as configured.
+        reach: the peers met so far.
+        keeping: durable store for the other host's voter id.
+        read: reads committed entries from the local store.
+        clock: measures the grace period.
 
     Attributes:
-        list: this host and the other one, once that was ever met; there is no version of it.
-        cluster: names the pair by its addresses: who was told others is not of it.
-        problem: why this sidecar should get no work, for operators; "" if nothing.
-        doubt: what does not fit and keeps nobody from working, for operators; "" if nothing.
+        list: both voters, once the other host has been met. Its version is always 0.
+        cluster: the pair's id, derived from its addresses; a host configured with other addresses is refused.
+        problem: why this sidecar should get no work, for operators; "" if it may.
+        doubt: a mismatch that does not block work, for operators; "" if there is none.
     """
 
     def __init__(
@@ -63,27 +63,27 @@ class Pair:
 
     @property
     def formed(self) -> bool:
-        """The other host is known."""
+        """Whether the other host is known."""
         return bool(self._other)
 
     async def recall(self) -> None:
-        """Know the other host of earlier lives.
+        """Loads the other host's voter id from the local store.
 
         Raises:
-            StoreError: it could not be read.
+            StoreError: the store cannot be read.
         """
         self._known(await self._keeping.kept(KEPT) or "")
 
     def names(self, task: str) -> Json:
-        """What a ``dispatched`` of this task says of its voters.
+        """Returns the voter fields for this task's ``dispatched`` entry.
 
         Raises:
             StoreUnavailable: the other host is not known yet.
         """
         return {"voters": [*self.placed(task)[-1]]}
 
-    def placed(self, task: str) -> Sequence[Voters]:  # noqa: ARG002 - all are placed alike
-        """The sets to claim at where no journal is known.
+    def placed(self, task: str) -> Sequence[Voters]:  # noqa: ARG002 - all tasks are placed alike
+        """Returns the voter sets to claim at if no journal is known.
 
         Raises:
             StoreUnavailable: the other host is not known yet.
@@ -94,26 +94,26 @@ class Pair:
         return paired(self._me, (self._me, self._other))
 
     async def known(self, task: str) -> Sequence[Voters]:
-        """The sets to claim at, by this host's copy of the journal.
+        """Returns the voter sets to claim at, according to the local copy of the journal.
 
-        What the other host dispatched is committed here alone: this one takes it over alone.
+        A task that the other host dispatched is committed only here, so this host can take it over alone.
         """
         first = await self._read(task, 0, 1)
         return VoterSets(self.placed(task)).follow(first).needed(len(first))
 
-    def lost(self, task: str) -> Voters:  # noqa: ARG002 - neither is given up
+    def lost(self, task: str) -> Voters:  # noqa: ARG002 - a pair never declares a voter lost
         """See ``Members.lost``."""
         return ()
 
     def hides(self, said: Sequence[str]) -> bool:
-        """See ``Members.hides``: of a pair each host may be the only voter."""
+        """See ``Members.hides``. In a pair, either host may be a task's only voter."""
         return any(voter not in said for voter in self.list.members)
 
     async def refused(self) -> None:
-        """See ``Members.refused``: there is no list."""
+        """Does nothing, since a pair has no list to refresh; see ``Members.refused``."""
 
-    async def run_forever(self, voter: Voter) -> None:  # noqa: ARG002 - nothing is to be formed
-        """Look who is there, until cancelled."""
+    async def run_forever(self, voter: Voter) -> None:  # noqa: ARG002 - a pair forms no list
+        """Tracks the other host's identity and reachability until cancelled."""
         while True:
             try:
                 await self._look()
@@ -132,7 +132,7 @@ class Pair:
         other = others[0].voter if len(others) == 1 and others[0].connected else ""
         if other and other != self._other:
             await self._meet(other)
-        self.problem = problem  # who is ready before the other one is known refuses the first messages
+        self.problem = problem  # set last: reporting ready before the peer is known would fail requests
 
     async def _meet(self, other: str) -> None:
         if self._other:

@@ -1,10 +1,8 @@
-"""The store of one of two hosts: a host keeps what the other one dispatched, and of its own only how it began.
+"""The ``Store`` of one host of a pair.
 
-So whatever this host has committed in its file is whole and is told from there. Of what it dispatched itself the
-session that owns it knows the newest, and the other host all. What the own file has of those is their first
-entries, which are never told: they only keep a message from being dispatched twice.
-
-This file must not decide who owns what. The failure it prevents: a task that is told as it was when it began.
+Each host stores the complete journals of the tasks that the other host dispatched, and serves those locally. Of
+the tasks that it dispatched itself it stores only the first entries, which prevent a duplicate dispatch and are
+never served. Those tasks are read from the owning session's memory or from the other host.
 """
 
 from __future__ import annotations
@@ -32,11 +30,11 @@ from sidecar.store.sessions import AnySessions
 T = TypeVar("T")
 
 ASKED_S = 0.3
-"""How long a look for orphans waits for the other host: far below a lease."""
+"""How long a sweep for orphans waits for the other host; far shorter than a lease."""
 
 
 class PairStore(ClusterStore):
-    """A store of one of two hosts. ``join`` completes it."""
+    """The store of one host of a pair. It is usable only after ``join``."""
 
     def join(
         self, voter: QuorumVoter, sessions: AnySessions, members: AnyMembers, links: Mapping[str, PeerLink],
@@ -52,11 +50,11 @@ class PairStore(ClusterStore):
         await super().close()
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
-        """What this host keeps is noticed by itself; what the other one keeps is followed there."""
+        """Watches a task locally if this host stores it, otherwise through a subscription at the other host."""
         return super().watch(task, after) if task in self._here else self._tails.watch(task, after)
 
     def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:  # noqa: ARG002
-        """Nobody but the host that has all of it in its file."""
+        """Returns no names: in a pair, only one host stores a task's complete journal."""
         return ()
 
     # --- one handoff ------------------------------------------------------------------------------------------
@@ -64,7 +62,7 @@ class PairStore(ClusterStore):
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
-        """Committed entries: of the session that owns it, of the own file, of the other host."""
+        """Returns committed entries from the local owner's memory, the local store or the other host."""
         hand = self._driven(task)
         if hand is not None:
             return cut(hand.log[after : min(hand.committed, after + limit)], bytes_max)
@@ -74,7 +72,7 @@ class PairStore(ClusterStore):
         return await self._there(f"task {task}", lambda peer: peer.entries(task, after, limit, size)) or []
 
     async def view(self, task: str) -> TaskView | None:
-        """The row that reads use."""
+        """Returns the task's view from the local owner's memory, the local store or the other host."""
         hand = self._driven(task)
         if hand is not None and hand.baggage.view is not None:
             return hand.baggage.view
@@ -87,19 +85,19 @@ class PairStore(ClusterStore):
         return found
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
-        """Its only voter's row; where that has none, how far its dispatch has come here."""
+        """Returns the row from the task's only voter or, if that has none, the local row of its dispatch."""
         own = await self.reads.handoff_row(task)
         if own is not None and own.voter.committed:
             return own
         return await self._there(f"task {task}", lambda peer: peer.row(task)) or own
 
     async def in_reach(self, task: str) -> None:
-        """See ``Store.in_reach``: where its only voter is the other host, that answers."""
+        """See ``Store.in_reach``. If the other host is the task's only voter, that host must reply."""
         await super().in_reach(task)
         await self.handoff_row(task)
 
     async def keys(self, key_hash: str) -> list[KeyRow]:
-        """Dispatches under a message key: both hosts know of each, and its voter whether it was answered."""
+        """Returns the dispatches under a message key. Both hosts record each; only its voter marks it answered."""
         rows: dict[int, KeyRow] = {}
         own = await self.reads.keys(key_hash)
         try:
@@ -114,12 +112,12 @@ class PairStore(ClusterStore):
         return [rows[generation] for generation in sorted(rows)]
 
     def _driven(self, task: str) -> Hand | None:
-        """The hand that knows the newest. One that has given up is not told what the other host goes on with."""
+        """Returns the local owner's replicator, or None once it has given the task up and may be out of date."""
         hand = self.quorum.owned(task)
         return None if hand is None or hand.standing.given_up else hand
 
     async def _kept_here(self, task: str) -> bool:
-        """Whether the own file is the voter's: only there anything is known to be committed."""
+        """Returns whether this host is the task's voter. Only the voter's store has committed entries."""
         if task in self._here:
             return True
         row = await self.reads.handoff_row(task)
@@ -128,17 +126,18 @@ class PairStore(ClusterStore):
         self._keeps(task)
         return True
 
-    # --- many -------------------------------------------------------------------------------------------------
+    # --- many handoffs ----------------------------------------------------------------------------------------
 
     async def open_handoffs(self) -> list[HandoffRow]:
-        """Those that this host keeps."""
+        """Returns the unfinished handoffs of which this host is the voter."""
         return [row for row in await super().open_handoffs() if row.voter.committed]
 
     async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
-        """What a sweep looks at, of both files, as far as the other one can be asked.
+        """Returns the handoffs to sweep, from the local store and, if it replies in time, the other host's.
 
-        What began here and is kept there is passed by in the own file from the first look on. A host that stands
-        still is not waited for: what it owned is in the own file, and is what this look is for.
+        A task that was dispatched here and is stored there is marked, so that later sweeps skip its local row. A
+        stalled host is not waited for: the tasks that it owned are in the local store, and the sweep exists to
+        find them.
         """
         found: list[HandoffRow] = []
         begun: list[HandoffRow] = []
@@ -163,10 +162,10 @@ class PairStore(ClusterStore):
         return (hand is not None and hand.committed > 0) or await peer.row(row.task) is not None
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
-        """One page out of both files.
+        """Returns one page of tasks, merged from both stores.
 
         Raises:
-            StoreUnavailable: the other host does not answer, and half of the tasks are not known here.
+            StoreUnavailable: the other host, which stores the tasks dispatched here, does not reply.
         """
         views, total, more = await self.reads.list_tasks(query, caller, body_max)
         there = await self._there("what began at this host", lambda peer: peer.list_tasks(query, caller, body_max))
@@ -178,10 +177,10 @@ class PairStore(ClusterStore):
         return page, total + there[1], (page[-1].status_at, page[-1].task_id) if rest and page else None
 
     async def _there(self, what: str, ask: Callable[[PeerLink], Awaitable[T]]) -> T | None:
-        """What the other host answers.
+        """Returns the other host's reply to a request.
 
         Raises:
-            StoreUnavailable: it does not.
+            StoreUnavailable: the other host does not reply.
         """
         try:
             for peer in list(self.links.values()):

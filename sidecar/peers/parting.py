@@ -1,9 +1,8 @@
-"""When something that is owned may be forgotten here: a handoff that has ended, was given up, or only waits.
+"""Eviction of the replicator of a handoff that has ended, was given up, or is idle.
 
-It stays owned by its journal; whoever has something to do for it claims it anew, which costs a few messages. Until
-then it costs nothing: no memory, no timer. What a voter still lacks keeps it, because nobody else would send that.
-
-The failure this prevents: memory that grows with every task that this sidecar ever ran, or that waits.
+The journal still names the owner; the next operation claims the handoff again, which costs a few messages. Until
+then it uses no memory and no timer. A replicator is kept while a voter lacks entries, because no other sidecar
+would send them.
 """
 
 from __future__ import annotations
@@ -19,31 +18,31 @@ if TYPE_CHECKING:
 
 
 class Parting:
-    """One hand's.
+    """Decides when to evict one replicator.
 
     Args:
-        circle: says how long an end is kept for what may follow it.
-        hand: that will be dropped.
+        circle: gives the time for which an ended handoff is kept.
+        hand: the replicator to evict.
 
     Attributes:
-        resting: nobody here has anything to do for it.
+        resting: the runtime has no work for the handoff.
     """
 
     def __init__(self, circle: Circle, hand: Hand) -> None:
         self.resting = False
         self._circle = circle
-        self._hand: Hand = weakref.proxy(hand)  # it holds this; ``stop`` comes before its end
+        self._hand: Hand = weakref.proxy(hand)  # avoids a cycle; the hand calls ``stop`` before it goes away
         self._timer: asyncio.TimerHandle | None = None
 
     def rest(self) -> None:
-        """Nobody here has anything to do for it from now on."""
+        """Marks the handoff as idle, so that it is evicted as soon as it is fully replicated."""
         self.resting = True
         if self._hand.standing.given_up:
-            self.stop()  # an end is kept for what may follow it; of this nobody here writes anything more
+            self.stop()  # cancel the linger timer: nothing is written after giving a handoff up
         self.look()
 
     def look(self) -> None:
-        """A voter has answered, or something else may have made it superfluous."""
+        """Schedules the eviction if the handoff is finished or idle, and fully replicated."""
         hand = self._hand
         over = self.resting or hand.proposer.ended or hand.standing.given_up
         if over and self._timer is None and hand.lost is None and hand.complete:
@@ -51,7 +50,7 @@ class Parting:
             self._timer = asyncio.get_running_loop().call_later(pause, self._part, len(hand.log))
 
     def stop(self) -> None:
-        """No time runs for it any more."""
+        """Cancels a scheduled eviction."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

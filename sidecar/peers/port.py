@@ -1,8 +1,7 @@
-"""The peer port: takes connections of other sidecars, knows who they are before it listens, and has them served.
+"""The peer port: accepts connections from other sidecars, authenticates them and serves their requests.
 
-What a stranger can cost is bounded: connections, bytes and seconds before a proof. A browser's page is no peer.
-Why a connection was refused is counted each time and logged once per address and reason. The failures this
-prevents: a port that can be filled by whoever reaches it, and a log that a wrong secret fills.
+Unauthenticated clients are limited in connections, bytes and time. Requests from browsers (with an ``Origin``
+header) are refused. Refusals are counted every time and logged once per address and reason.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ from sidecar.ports import Observer
 
 log = logging.getLogger(__name__)
 _of_http = logging.getLogger(f"{__name__}.http")
-"""The library's; what strangers send instead of HTTP is nothing to tell of."""
+"""Logger for aiohttp's server, filtered to drop errors about input that is not valid HTTP."""
 
 _of_http.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
 
 CONNECTIONS_MAX = 512
-"""Of proven peers. A cluster has one for each other sidecar, and some that are not known to be broken yet."""
+"""Limit on peer connections: one for each other sidecar, plus broken ones that are not yet detected."""
 
 STRANGERS_MAX = 64
 TOLD_MAX = 1024
@@ -42,14 +41,14 @@ CLOSE_ALL_WITHIN_S = 2.0
 
 
 class PeerPort:
-    """The peer port.
+    """The server for connections from other sidecars.
 
     Args:
-        handler: answers.
-        side: what this side says of itself, asked for each connection.
-        observer: counts.
-        ssl_context: for TLS.
-        on_met: told of each peer that has proven itself.
+        handler: serves the requests.
+        side: returns this sidecar's handshake inputs; called for each connection.
+        observer: records metrics.
+        ssl_context: TLS settings.
+        on_met: called with each authenticated peer.
     """
 
     def __init__(
@@ -75,7 +74,7 @@ class PeerPort:
 
     @property
     def peers(self) -> list[Peer]:
-        """Who is connected now, one entry for each connection."""
+        """The connected peers, one entry per connection."""
         return [peer for peer in self._sockets.values() if peer is not None]
 
     def part(self, voters: Collection[str]) -> None:
@@ -85,10 +84,10 @@ class PeerPort:
             parting.add_done_callback(self._parting.discard)
 
     async def run_forever(self, listener: socket.socket) -> None:
-        """Take connections until cancelled.
+        """Accepts connections until cancelled.
 
         Raises:
-            InvariantViolation: what a peer asked for has shown that this process must stop.
+            InvariantViolation: a peer's request revealed a violation that must stop this process.
         """
         loop = asyncio.get_running_loop()
         self._fatal = loop.create_future()
@@ -109,7 +108,7 @@ class PeerPort:
         return handler
 
     def _late(self, handler: RequestHandler) -> None:
-        if handler not in self._upgraded:  # no peer takes so long to say what it wants
+        if handler not in self._upgraded:  # a real peer would have upgraded by now
             handler.force_close()
 
     async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -122,7 +121,7 @@ class PeerPort:
         )
         try:
             wanted = ws.can_prepare(request).ok
-        except UnicodeEncodeError:  # what it asks for is no text, and the library wants to quote it
+        except UnicodeEncodeError:  # aiohttp fails to quote a header that is not valid text
             wanted = False
         if not wanted:
             return web.Response(status=400)
@@ -131,7 +130,7 @@ class PeerPort:
             return web.Response(status=503)
         try:
             await ws.prepare(request)
-        except (OSError, RuntimeError):  # it was gone before it was answered
+        except (OSError, RuntimeError):  # the client disconnected before the upgrade
             return web.Response(status=400)
         self._sockets[ws] = None
         self._upgraded.add(request.protocol)
@@ -170,7 +169,7 @@ class PeerPort:
             await ws.close()
 
     def _news(self, address: str, code: str) -> bool:
-        """Whether the log has not heard of this yet: whoever dials again and again must not fill it."""
+        """Returns True once per address and code, so that a peer that keeps redialling cannot flood the log."""
         if (address, code) in self._told:
             return False
         if len(self._told) >= TOLD_MAX:
@@ -205,7 +204,7 @@ class PeerPort:
 
 
 class _TurnedAway(asyncio.Protocol):
-    """One connection too many."""
+    """A protocol that closes the connection at once; used above the connection limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.close()

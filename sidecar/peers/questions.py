@@ -1,7 +1,6 @@
-"""What a candidate asks a voter, and its answer as news for the rules.
+"""A candidate's requests to a voter (pre-vote, claim, prefix read), with replies turned into proposer events.
 
-This file must not know when a question is asked again (``sending``) or what an answer means (``bridge.proposer``).
-The failure it prevents: a tombstone that a voter shows and nobody here hears of.
+``sending`` handles retries. Any tombstone in a refusal is passed on to the sidecar.
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ Question = SendPreVote | SendClaim | ReadPrefix
 
 
 def remote_of(circle: Circle, voter: str) -> RemoteVoter:
-    """Who answers for a voter id.
+    """Returns the client for a voter id.
 
     Raises:
-        PeerUnavailable: nobody yet.
+        PeerUnavailable: the voter has not been met yet.
     """
     remote = circle.voters.get(voter)
     if remote is None:
@@ -34,10 +33,10 @@ def remote_of(circle: Circle, voter: str) -> RemoteVoter:
 
 
 async def ask(circle: Circle, hand: Hand, question: Question) -> Event:
-    """Put a question to its voter.
+    """Sends a request to its voter and returns the reply as a proposer event.
 
     Raises:
-        StoreError: there is no answer.
+        StoreError: the voter does not reply.
     """
     voter, sent_ms = question.voter, circle.now_ms()
     remote = remote_of(circle, voter)

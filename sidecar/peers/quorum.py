@@ -1,11 +1,10 @@
-"""Several voters as one: a ``ports.Voter`` that answers once a majority has it.
+"""A ``ports.Voter`` that is backed by several voters and replies once a majority agrees.
 
-A claim is a candidacy up to the adopted journal, the first append after it opens the fence, and each further one
-is answered when it is committed. The runtime sees what it sees of a single file: granted, appended, refused, or
-``StoreError`` where nobody knows; then the same append may be offered again, and is never written twice.
+A claim runs a candidacy until the journal is adopted. The first append then opens the fence, and each append is
+acknowledged when it is committed. The runtime sees the same results as from a single store: granted, appended,
+refused, or ``StoreError`` for an unknown outcome, after which the same append can safely be retried.
 
-This file must not contain a rule about journals (``bridge.proposer``). The failures it prevents: one session with
-two candidacies for one handoff, or one that claims under a fence which it has used before.
+A session has at most one candidacy per handoff and never reuses a fence.
 """
 
 from __future__ import annotations
@@ -27,28 +26,28 @@ from sidecar.peers.hand import Hand
 from sidecar.records import KeyRow, TaskView
 
 BACKOFF_S = (0.02, 0.27)
-"""Whoever lost a contest waits for a random time in between: two that meet do not meet for ever."""
+"""Range of the random backoff after a lost election, so that two candidates do not collide for ever."""
 
 BEGUN_ELSEWHERE_S = (0.01, 0.06)
-"""Whoever begins what another one begins at this moment leaves it so long."""
+"""Range of the random wait when another host is dispatching the same task at the same moment."""
 
 PLACED_ANEW_S = (0.05, 0.15)
-"""While the member list changes, a dispatch is refused where the new one is known: this host hears of it soon."""
+"""Range of the random wait after a dispatch is refused as misplaced, to let the new member list arrive."""
 
 
 class Places(Protocol):
-    """Which voters a handoff has."""
+    """The placement of handoffs on voters."""
 
     def placed(self, task: str) -> Sequence[Voters]:
-        """The sets to claim at where no journal is known (``placement.placed``, ``paired``)."""
+        """Returns the voter sets to claim at if no journal is known (``placement.placed``, ``paired``)."""
         ...
 
     async def known(self, task: str) -> Sequence[Voters]:
-        """The sets to claim at, by the nearest copy of the journal; as placed where there is none."""
+        """Returns the voter sets according to the nearest copy of the journal, or else as ``placed``."""
         ...
 
     async def refused(self) -> None:
-        """A dispatch was refused because of how it was placed."""
+        """Refreshes the placement after a voter refused a dispatch as misplaced."""
         ...
 
 
@@ -56,15 +55,15 @@ Read = Callable[[str, int, int], Awaitable[list[Entry]]]
 
 
 class QuorumVoter:
-    """A ``ports.Voter`` over the voters of each handoff. Belongs to one event loop.
+    """A ``ports.Voter`` over the voters of each handoff. Bound to one event loop.
 
     Args:
-        circle: who can be asked, in whose name.
-        places: which voters a handoff has.
-        read: committed entries from this host's own file.
+        circle: the sidecar's voters, session and clock.
+        places: the placement of handoffs on voters.
+        read: reads committed entries from the local store.
 
     Attributes:
-        hands: what this session wants or owns, by task.
+        hands: the replicators of the handoffs that this session is claiming or owns, by task.
     """
 
     def __init__(self, circle: Circle, places: Places, read: Read) -> None:
@@ -78,10 +77,10 @@ class QuorumVoter:
     # --- ports.Voter ------------------------------------------------------------------------------------------
 
     async def claim(self, claim: Claim, known: Sequence[Entry] = ()) -> Granted | Refused:
-        """Stand for a handoff, up to the adopted journal; ``read`` shows it, and the first append opens the fence.
+        """Claims a handoff and adopts its journal. ``read`` then returns it; the first append opens the fence.
 
         Raises:
-            StoreError: no majority answers; nothing is owned.
+            StoreError: no majority replies; the handoff is not owned.
         """
         task = claim.task
         refused = self._stale(task, claim.fence)
@@ -90,7 +89,7 @@ class QuorumVoter:
         await asyncio.sleep(max(0.0, self._not_before.get(task, 0.0) - self._loop.time()))
         sets = await self._places.known(task)
         await self._reached(task, sets)
-        refused = self._stale(task, claim.fence)  # others have had their turn
+        refused = self._stale(task, claim.fence)  # again: other coroutines ran during the awaits
         if refused is not None:
             return refused
         hand = self._hand(task, claim.fence, sets)
@@ -102,10 +101,10 @@ class QuorumVoter:
         return answer
 
     async def dispatch(self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()) -> Appended | Refused:
-        """Begin a journal, if nobody has.
+        """Starts a new journal; refused if one already exists.
 
         Raises:
-            StoreError: no majority answers; it may come to be all the same.
+            StoreError: no majority replies; the dispatch may still take effect.
         """
         task, fence = append.task, append.fence
         hand = self.hands.get(task)
@@ -119,7 +118,7 @@ class QuorumVoter:
         if len(sets) > 1 and len(sets[-1]) == 1:
             met = await met_first(self._circle, task, fence, sets)
             if met is not None:
-                await asyncio.sleep(random.uniform(*BEGUN_ELSEWHERE_S))  # noqa: S311 - spreads, hides nothing
+                await asyncio.sleep(random.uniform(*BEGUN_ELSEWHERE_S))  # noqa: S311 - jitter, not cryptography
                 return met
         hand = self._hand(task, fence, sets)
         begin_anew(hand)
@@ -127,13 +126,13 @@ class QuorumVoter:
         if isinstance(granted, Refused):
             return granted
         if granted.tip.seq:
-            # Somebody began it, and whoever dispatches is no candidate for what is begun.
+            # The journal already exists, and a dispatch must not take over an existing journal.
             hand.drop(Refused(Refusal.FENCED, fence, granted.tip, granted.committed))
             return Refused(Refusal.FENCED, fence, granted.tip, granted.committed)
         answer = await hand.offer(append, view, keys)
         if isinstance(answer, Refused) and answer.reason is Refusal.MISPLACED:
             await self._places.refused()
-            await asyncio.sleep(random.uniform(*PLACED_ANEW_S))  # noqa: S311 - spreads, hides nothing
+            await asyncio.sleep(random.uniform(*PLACED_ANEW_S))  # noqa: S311 - jitter, not cryptography
         return answer
 
     def append_soon(
@@ -143,9 +142,9 @@ class QuorumVoter:
         keys: Sequence[KeyRow] = (),
         inbox: Sequence[int] = (),
         *,
-        may_wait: bool = False,  # noqa: ARG002 - a voter's disk write is shared with many as it is
+        may_wait: bool = False,  # noqa: ARG002 - voters batch their disk writes anyway
     ) -> asyncio.Future[Appended | Refused]:
-        """See ``ports.Voter``; sent before it returns."""
+        """See ``ports.Voter``. The append is queued before this returns."""
         hand = self.hands.get(append.task)
         if hand is not None and hand.fence == append.fence:
             return hand.offer(append, view, keys, inbox)
@@ -165,69 +164,69 @@ class QuorumVoter:
         return await self.append_soon(append, view, keys, inbox)
 
     async def read(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
-        """What this session has adopted or, once it owns it, what is committed; else what this host's file has."""
+        """Returns entries from this session's replicator (up to ``Hand.readable``), else from the local store."""
         hand = self.hands.get(task)
         if hand is not None and hand.readable:
             return hand.log[after : min(hand.readable, after + limit)]
         return await self._read(task, after, limit)
 
-    # --- what else the runtime may know -----------------------------------------------------------------------
+    # --- ownership queries for the runtime --------------------------------------------------------------------
 
     def owned(self, task: str) -> Hand | None:
-        """What this session owns of a task, if it does; its ``baggage.view`` is newer than any file's row."""
+        """Returns the replicator if this session owns the task. Its ``baggage.view`` is ahead of any store's."""
         hand = self.hands.get(task)
         return hand if hand is not None and hand.owner and hand.lost is None else None
 
     async def in_reach(self, task: str) -> None:
-        """See that a majority can take what is written for a handoff now.
+        """Checks that a majority of a handoff's voters can accept writes now.
 
         Raises:
-            StoreUnavailable: its voters do not answer, and have not for longer than a lease lasts.
+            StoreUnavailable: no majority has replied for longer than a lease.
         """
         hand = self.owned(task)
         await self._reached(task, hand.proposer.sets if hand is not None else await self._places.known(task))
 
     def may_act(self, task: str) -> bool:
-        """Whether effects of an owned handoff may begin and its reads are fresh."""
+        """Returns whether this session owns the handoff, may start its effects and has fresh reads."""
         hand = self.owned(task)
         return hand is not None and hand.fresh()
 
     def may_write(self, task: str) -> bool:
-        """Whether the session lives for an owned handoff; if not its output is to be held back."""
+        """Returns whether the lease is valid for an owned handoff. If not, its output must be held back."""
         hand = self.owned(task)
         return hand is not None and self._circle.life.may_write(hand.proposer.sets)
 
     def let_go(self, task: str) -> None:
-        """The runtime has nothing to do for a task: what is owned of it costs nothing until it is claimed anew."""
+        """Marks an owned task as idle, so that its replicator is evicted until the next claim."""
         hand = self.owned(task)
         if hand is not None:
             hand.parting.rest()
 
     def step_back(self) -> Sequence[str]:
-        """Give up what should be claimed anew, and say what that was. Ask often."""
+        """Drops the handoffs that must be claimed again and returns their task ids. Call it frequently."""
         hopeless = [hand for hand in self.hands.values() if hand.hopeless() or self._forsaken(hand)]
         for hand in hopeless:
             hand.drop(hand.standing.refusal("fenced", hand.fence))
         return [hand.task for hand in hopeless]
 
     def _forsaken(self, hand: Hand) -> bool:
-        """Some of its voters were declared lost since it was claimed: who is left counts for a new claim."""
+        """Returns whether a voter of the handoff was declared lost since the claim, which needs a new claim."""
         lost = self._circle.lost(hand.task)
         return lost != hand.proposer.lost and any(voter in lost for voter in hand.proposer.voters)
 
     def contact(self, voter: str) -> None:
-        """A voter stands by the session again: everything that is owned is proven to it."""
+        """Re-proves every ownership to a voter that has confirmed the session's lease again."""
         for hand in list(self.hands.values()):
             hand.contact(voter)
 
     def close(self) -> None:
-        """Nothing more is sent; what was not answered is unknown."""
+        """Stops all replicators. Pending requests fail with an unknown outcome."""
         self._closed = True
         for hand in list(self.hands.values()):
             hand.give_up(StoreUnavailable("this sidecar is closing", "what was asked may have been done"))
 
     async def _reached(self, task: str, sets: Sequence[Voters]) -> None:
-        """Nobody waits to be told what is known already."""
+        """Fails fast if the lease has lapsed at a majority of the task's voters."""
         needed = remaining(sets, self._circle.lost(task))
         if task != MEMBERS and not await self._circle.life.stands(needed):
             raise StoreUnavailable(f"task {task}: no majority of its voters is reached", "ask again in a moment")
@@ -285,4 +284,4 @@ class QuorumVoter:
         now = self._loop.time()
         if len(self._not_before) > len(self.hands) + 100:
             self._not_before = {each: at for each, at in self._not_before.items() if at > now}
-        self._not_before[task] = now + random.uniform(*BACKOFF_S)  # noqa: S311 - spreads, hides nothing
+        self._not_before[task] = now + random.uniform(*BACKOFF_S)  # noqa: S311 - jitter, not cryptography

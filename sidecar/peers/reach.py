@@ -1,8 +1,6 @@
-"""Which of the configured peers this sidecar reaches, who they are, and why it does not reach the others.
+"""Reachability of the configured peers: their identities, and why any of them is unreachable.
 
-One place for what the log, the readiness page, the metrics and ``dhp-sidecar cluster show`` say about that. This
-file must not know what a member list is. The failure it prevents: a cluster that "has not met yet" and does not
-say who is missing.
+This is the single source for the log, the readiness page, the metrics and ``dhp-sidecar cluster show``.
 """
 
 from __future__ import annotations
@@ -20,21 +18,21 @@ from sidecar.peers.link import PeerLink
 ID_SHOWN = 8
 NO_VOTE = "has no vote: it was started with --join"
 ASK_S = 1.0
-"""How long a peer is given to say which member list it holds: somebody waits."""
+"""Timeout for fetching a peer's member list; short because a caller is waiting."""
 
 LIST_ENTRIES = 1000
 CLUSTER_ID = 32
-"""A cluster is named by so much of the hash of its list's first entry."""
+"""Length of a cluster id, which is a prefix of the hash of the member list's first entry."""
 
 
 class Held(NamedTuple):
     """The member list that a peer holds.
 
     Attributes:
-        list: version 0 where it holds none; None where that is not known.
-        cluster: "" where it holds none.
-        why: it is not known.
-        entries: of the list's journal.
+        list: the list; version 0 if the peer has none, None if it could not be fetched.
+        cluster: the cluster id; "" if the peer has no list.
+        why: why the list could not be fetched.
+        entries: the list's journal.
     """
 
     list: MemberList | None
@@ -44,19 +42,19 @@ class Held(NamedTuple):
 
 
 class Reach:
-    """One sidecar's.
+    """One sidecar's view of which peers are reachable.
 
     Args:
-        voter: id of its own voter, "" where it has none.
-        name: its own.
-        links: one to each configured peer, this sidecar perhaps among them.
-            Members that came later join them.
+        voter: id of this sidecar's voter, or "" if it has none.
+        name: this sidecar's name.
+        links: one link to each configured peer, possibly including this sidecar. Links to members that join later
+            are added to it.
 
     Attributes:
         voter: as given.
         name: as given.
         links: as given.
-        guests: lines to those that came by themselves; a host that is to be added to the cluster is one of them.
+        guests: links to sidecars that are not configured, such as a host that is about to be added.
     """
 
     guests: Sequence[PeerLink] = ()
@@ -67,21 +65,21 @@ class Reach:
 
     @property
     def configured(self) -> list[PeerLink]:
-        """Those that were named to this sidecar and do not lead back to it."""
+        """The configured links, excluding any that lead to this sidecar itself."""
         return [link for link in self._named if not link.itself]
 
     @property
     def others(self) -> list[PeerLink]:
-        """Those, and whoever came by itself and has a voter."""
+        """The links to all other configured peers and members, and to guests that have a voter."""
         return [*(each for each in self.links if not each.itself), *(each for each in self.guests if each.voter)]
 
     @property
     def alone(self) -> bool:
-        """Every address that is configured leads to this sidecar itself."""
+        """Whether every configured address leads to this sidecar itself."""
         return not self.configured
 
     def met(self) -> tuple[str, ...] | None:
-        """Ids of all configured voters and of this one; None while one of them was never met."""
+        """Returns the ids of this voter and all configured ones, or None while one has never been met."""
         ids = {self.voter: None} if self.voter else {}
         for link in self.configured:
             if not link.voter:
@@ -90,24 +88,24 @@ class Reach:
         return tuple(ids)
 
     def unmet(self) -> str:
-        """Who was never met and why not, for people; "" if everybody was."""
+        """Describes the configured voters that were never met and why; "" if all were."""
         return "; ".join(f"{link.name} {link.problem or NO_VOTE}" for link in self.configured if not link.voter)
 
     def missing(self) -> str:
-        """Who is not reached now and why not, for people; "" if everybody is."""
+        """Describes the peers that are disconnected now and why; "" if all are connected."""
         return "; ".join(f"{link.name} {link.problem}" for link in self.others if not link.connected)
 
     async def lists(self) -> list[tuple[PeerLink, Held]]:
-        """The member list of each other peer, as it says itself, all asked at once."""
+        """Fetches every other peer's member list, concurrently."""
         links = self.others
         return [*zip(links, await asyncio.gather(*map(_held, links)), strict=True)]
 
     def reached(self) -> set[str]:
-        """Ids of the voters that can be asked now, the own one included."""
+        """Returns the ids of the connected voters, including the local one."""
         return {self.voter, *(link.voter for link in self.others if link.connected)} - {""}
 
     def called(self, voter: str) -> str:
-        """A voter by the name of its sidecar and where that is, for people."""
+        """Returns a human-readable label for a voter: its sidecar's name and address."""
         if voter == self.voter:
             return f"{self.name} (this sidecar)"
         for link in self.others:
@@ -116,7 +114,7 @@ class Reach:
         return f"the unknown voter {voter[:ID_SHOWN]}"
 
     def all_called(self, voters: Sequence[str]) -> str:
-        """The same for several."""
+        """Returns the labels of several voters, separated by commas."""
         return ", ".join(self.called(voter) for voter in voters)
 
 

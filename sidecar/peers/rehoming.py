@@ -1,10 +1,9 @@
-"""Handoffs whose voters are not the members any more are given others, one by one, until none is left.
+"""Migration of handoffs to new voters after the member list has changed.
 
-Each host looks through its own file when the list has changed. A living owner names the voters of what it owns;
-what nobody living owns is claimed for that, by the first of its voters that is there. Whatever fails is met
-again by the next look, and a look begins only so many at once. This file must not decide who may vote for what
-(``placement.moved``), and must not write. The failure it prevents: a task that two of three hosts keep after one
-of them was replaced, and that is lost with the next.
+Each host scans its local store for handoffs that ``placement.moved`` would place differently, so that a replaced
+host does not leave them under-replicated. A live owner writes the new voters itself. A handoff without one is
+claimed for that purpose by the first of its remaining voters that is up. Moves start in small batches, and the
+next scan retries any that failed.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from sidecar.store.voterscan import Named, named_after
 log = logging.getLogger(__name__)
 
 MOVE = "move"
-"""So an owner is told that the voters of a handoff are to be others. The payload is the task's id."""
+"""Name of the order that tells an owner to move a handoff to new voters. The payload is the task id."""
 
 LOOK_S = 0.5
 AGAIN_S, AGAIN_MOST_S = 5.0, 300.0
@@ -35,29 +34,29 @@ SCANNED_AT_ONCE = 200
 BEGUN_AT_ONCE, PAUSE_S = 16, 0.1
 TURN_S = 1.0
 TAKEOVER_S = 5.0
-"""Whoever would run what nobody owns comes before whoever only names its voters."""
+"""Extra delay before claiming an unowned running task, so that a real takeover goes first."""
 
 _WORKING = frozenset(map(str, WORKING))
 
 
 class Members(Protocol):
-    """Who may vote."""
+    """The part of the member list that migration uses."""
 
     list: MemberList
 
     @property
     def formed(self) -> bool:
-        """This host's voter is one of them."""
+        """Whether this host's voter is on the list."""
         ...
 
 
 class Around(NamedTuple):
-    """Who is there.
+    """The live sessions and the links to them.
 
     Attributes:
-        living: sessions that live.
-        links: to them, in one list or several.
-        patience_ms: who was silent for so long does not live.
+        living: returns the live sessions.
+        links: one or more lists of links.
+        patience_ms: a session that has been silent for this long counts as dead.
     """
 
     living: Callable[[], Sequence[SessionRow]]
@@ -65,26 +64,26 @@ class Around(NamedTuple):
     patience_ms: int
 
     def lives(self, session: str) -> bool:
-        """Whether a session does."""
+        """Returns whether a session is alive."""
         return any(row.session == session for row in self.living())
 
     def leading_to(self, session: str) -> PeerLink | None:
-        """The line to it."""
+        """Returns the link to a session, or None."""
         return next((link for link in chain(*self.links) if link.leads_to(session)), None)
 
 
 class Rehoming:
-    """One host's.
+    """Moves the handoffs in the local store to their new voters.
 
     Args:
-        own: who this sidecar is.
-        members: who may vote now.
-        reads: of its file.
-        around: who else is there.
+        own: this sidecar's identity.
+        members: the current member list.
+        reads: reads the local store.
+        around: the live sessions and the links to them.
 
     Attributes:
-        left: handoffs of this host's file that have a voter who is no member, or too few: by the last whole
-            look, or by this one if that has found more.
+        left: number of local handoffs that have a non-member voter or too few voters, according to the last
+            complete scan, or the current one if it has found more.
     """
 
     def __init__(self, own: Own, members: Members, reads: Reads, around: Around) -> None:
@@ -94,10 +93,10 @@ class Rehoming:
         self._version, self._again = 0, AGAIN_S
 
     async def run_forever(self, move: Callable[[str], Awaitable[None]]) -> None:
-        """Look when the list has changed, until nothing is left; after that ever more seldom.
+        """Scans after each list change until no handoff is left to move, then at growing intervals.
 
         Args:
-            move: has a handoff that is, or comes to be, owned here given its voters.
+            move: moves a handoff to new voters, claiming it first if necessary.
         """
         due, loop = 0.0, asyncio.get_running_loop()
         while True:
@@ -145,7 +144,7 @@ class Rehoming:
             await move(row.task)
 
     def _turn(self, row: Named) -> bool:
-        """Whether this host is to claim what nobody living owns."""
+        """Returns whether it is this host's turn to claim a handoff that has no live owner."""
         now = asyncio.get_running_loop().time()
         since = self._since.setdefault(row.task, now)
         staying = [voter for voter in row.voters if voter in self._members.list.members]

@@ -1,8 +1,7 @@
-"""What one sidecar knows of its cluster, as data: for ``dhp-sidecar cluster show``, control port and metrics.
+"""One sidecar's cluster status as data, for ``dhp-sidecar cluster show``, the control port and metrics.
 
-It is made when somebody asks. The own file says who owns what; each peer that is connected is asked, at once and
-for a moment only, which member list it holds. This file must not change anything. The failure it prevents: an
-operator who has to compare the logs of all hosts to learn why a cluster takes no work.
+The report is read-only and built on request. Ownership comes from the local store. Connected peers are asked for
+their member lists concurrently, with a short timeout.
 """
 
 from __future__ import annotations
@@ -26,33 +25,31 @@ _STATES = frozenset(map(str, WORKING))
 
 
 class Heard(Protocol):
-    """What is heard by gossip (``hints.Hints``)."""
+    """The part of the gossip layer that the report uses (``hints.Hints``)."""
 
     def shown(self) -> Json:
-        """For people."""
+        """Returns the gossip state for the report."""
         ...
 
     def gauges(self) -> Sequence[Gauge]:
-        """What is watched all the time."""
+        """Returns the gossip gauges."""
         ...
 
 
 class Report:
-    """One sidecar's.
-
-    Attributes:
-        gossip: what is heard by it, where there is some.
+    """Builds one sidecar's cluster status report.
 
     Args:
-        name: of this sidecar.
-        store: its own file, joined to the cluster.
-        members: the member list as it holds it.
-        reach: whom it reaches.
-        sessions: all that it has heard of, its own included.
-        patience_ms: a session that was not heard of for so long counts as gone.
+        name: this sidecar's name.
+        store: the local store, joined to the cluster.
+        members: the local copy of the member list.
+        reach: which peers are reachable.
+        sessions: returns all known sessions, including this sidecar's.
+        patience_ms: a session that has been silent for this long counts as dead.
 
     Attributes:
-        rehoming: gives handoffs other voters, where this sidecar does.
+        gossip: the gossip layer, if this sidecar has one.
+        rehoming: the migration of handoffs to new voters, if this sidecar runs it.
     """
 
     rehoming: Rehoming | None = None
@@ -71,10 +68,10 @@ class Report:
         self.gossip: Heard | None = None
 
     async def made(self) -> Json:
-        """All of it.
+        """Returns the full report.
 
         Raises:
-            StoreError: the own file cannot be read.
+            StoreError: the local store cannot be read.
         """
         held, rows = await self._reach.lists(), self._sessions()
         itself = [self._itself()] if self._reach.voter else []
@@ -101,7 +98,7 @@ class Report:
         }
 
     def _change(self) -> Json:
-        """What of the last change of the list is not over."""
+        """Returns the progress of the latest member list change."""
         left = self.rehoming.left if self.rehoming is not None else 0
         if isinstance(self._members, Pair):
             return {"settled": True, "lacking": [], "left": 0, "asked": []}
@@ -109,12 +106,12 @@ class Report:
         return {"settled": used.settled, "lacking": [*used.lacking], "left": left, "asked": [*used.repeated]}
 
     def _forced(self) -> list[Json]:
-        """Changes of the list that gave something up, oldest first."""
+        """Returns the forced changes of the member list, oldest first."""
         lists = [] if isinstance(self._members, Pair) else self._members.used.lists
         return [{"list": each.version, "by": each.forced, "lost": [*each.lost]} for each in lists if each.forced]
 
     def gauges(self) -> list[Gauge]:
-        """What is watched all the time; nothing of it asks anybody."""
+        """Returns the cluster gauges. Reading them sends no requests to peers."""
         members, reach = self._members, self._reach
         rows = (
             ("joined", "1 where this sidecar has no vote in its cluster (--join)", lambda: not reach.voter),
@@ -193,7 +190,7 @@ class Report:
         }  # fmt: skip
 
     async def _owners(self, rows: list[SessionRow]) -> list[Json]:
-        """By the own file: a joined sidecar has none of it."""
+        """Counts the open handoffs of each owner in the local store, which on a non-voter has none."""
         work: Counter[str] = Counter()
         waiting: Counter[str] = Counter()
         for row in await self._store.open_handoffs():
@@ -210,11 +207,11 @@ class Report:
         return sorted(found, key=lambda each: (each["name"], each["session"]))
 
     def _expected(self, link: PeerLink) -> bool:
-        """Whether it should be reached: not who has left, and not who came by itself and is no member yet."""
+        """Returns whether a peer should be reachable. Removed members and unconfigured non-members need not be."""
         members = self._members
         if link.voter in members.list.members or isinstance(members, Pair):
             return True
-        if not link.voter:  # an address that leads nowhere, while everybody is there, is one that was left
+        if not link.voter:  # if all members are reachable, a dead address belongs to a removed host
             whole = members.formed and self._members_reached() == len(members.list.members)
             return link.refused or not whole
         left = any(link.voter in each.members for each in members.used.lists)

@@ -1,12 +1,9 @@
-"""What travels to voters beside an owner's entries: rows for reads, message keys, what was taken from an inbox.
+"""Metadata that an owner sends to voters with its entries: task views, message keys and inbox deletions.
 
-A row for reads goes to each voter with the first append that says that everything it shows is committed, the
-newest such row only. Message keys go with their entries, for as long as some voter does not have those. What an
-inbox held is deleted once the entries that took it in are committed, and not before: until then the owner may be
-lost, and they with it.
-
-This file must not know what a row shows. The failures it prevents: a row that shows what may still be lost, and a
-row of which a voter never hears because the append that brought it was lost or refused.
+Only the newest committed view is sent, with the first append whose commit position covers it, and it is resent if
+that append is lost or refused. Message keys accompany their entries until every voter has those. Inbox rows are
+deleted only after the entries that consumed them are committed, because until then the entries could be lost with
+the owner.
 """
 
 from __future__ import annotations
@@ -18,13 +15,13 @@ from sidecar.records import NO_RIDERS, KeyRow, Riders, TaskView
 
 
 class Baggage:
-    """One owner's.
+    """The metadata that one owner still has to send to its voters.
 
     Args:
-        own: id of the voter of this host, whose inbox it is.
+        own: id of this host's voter, whose store holds the inbox.
 
     Attributes:
-        view: the newest row of which everything is committed.
+        view: the newest task view that reflects only committed entries.
     """
 
     def __init__(self, own: str) -> None:
@@ -40,7 +37,7 @@ class Baggage:
     def take(
         self, seq: int, view: TaskView | None, keys: Sequence[KeyRow] = (), inbox: Sequence[int] = ()
     ) -> None:
-        """What comes with entries that end at a position."""
+        """Records the metadata for the entries that end at position ``seq``."""
         if view is not None:
             self._ahead.append((seq, view))
         if keys:
@@ -49,7 +46,7 @@ class Baggage:
             self._inbox.append((seq, tuple(inbox)))
 
     def committed(self, seq: int) -> None:
-        """Everything up to a position is committed."""
+        """Advances the commit position, and ``view`` with it."""
         self._committed = seq
         covered = 0
         for at, view in self._ahead:
@@ -60,7 +57,7 @@ class Baggage:
         del self._ahead[:covered]
 
     def to(self, voter: str, append: Append) -> Riders:
-        """What goes to a voter with an append."""
+        """Returns the metadata to send to a voter with an append."""
         view = self.view if self._sent.get(voter, 0) < self._view_seq <= append.committed else None
         if view is None and not self._keys and not self._inbox:
             return NO_RIDERS
@@ -74,27 +71,27 @@ class Baggage:
         return Riders(view, self._view_seq if view is not None else 0, keys, inbox)
 
     def lost(self, voter: str) -> None:
-        """What was sent last may not have come: the newest row goes again."""
+        """Arranges to resend the newest view to a voter whose last append may not have been stored."""
         self._sent.pop(voter, None)
 
     def arrived(self, riders: Riders) -> None:
-        """A voter has taken this."""
+        """Forgets the inbox deletions that a voter has acknowledged."""
         if riders.inbox:
             gone = frozenset(riders.inbox)
             self._inbox = [(seq, ids) for seq, ids in self._inbox if not gone.issuperset(ids)]
 
     @property
     def keys_left(self) -> bool:
-        """Some voter may not have all message keys yet."""
+        """Whether some voter may still lack message keys."""
         return bool(self._keys)
 
     def everybody_has(self, seq: int) -> None:
-        """All voters have acknowledged a position: the keys up to there are theirs."""
+        """Forgets the message keys up to a position that all voters have acknowledged."""
         if self._keys and self._keys[0][0] <= seq:
             self._keys = [each for each in self._keys if each[0] > seq]
 
     def left(self) -> tuple[int, ...]:
-        """What an inbox held that no voter of the handoff has, once it is committed; told once."""
+        """Returns and forgets the committed inbox ids; used when this host is not a voter of the handoff."""
         ready = tuple(each for seq, ids in self._inbox if seq <= self._committed for each in ids)
         self._inbox = [each for each in self._inbox if each[0] > self._committed]
         return ready

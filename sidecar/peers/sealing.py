@@ -1,12 +1,9 @@
-"""Who may speak on a connection between sidecars: the handshake's proofs, and a seal on every frame after it.
+"""Authentication of peer connections: the handshake's proofs, and a MAC on every later frame.
 
-Both sides send a hello with a random nonce, then prove with the cluster's secret that they know it, over both
-hellos (so neither an earlier connection nor another version range can be passed off). Each direction has a key of
-its own, derived from the secret and both hellos; a frame carries a counter and HMAC-SHA256 over counter and
-payload. The failures this prevents: a host without the secret that is listened to, and a message that is heard
-twice, late, changed or in part. What is said is not hidden: that is TLS's part.
-
-This file must not know about sockets, nor what a payload says.
+Each side sends a hello with a random nonce and proves knowledge of the cluster secret over both hellos, which
+prevents replays and version downgrades. Each direction has its own key, derived from the secret and both hellos. A
+frame carries a counter and an HMAC-SHA256 over counter and payload, so replayed, reordered, altered and truncated
+frames are rejected. Payloads are not encrypted; that is left to TLS.
 """
 
 from __future__ import annotations
@@ -24,12 +21,12 @@ from msgspec.msgpack import Decoder, Encoder
 from sidecar.peers.packing import Malformed, Plain, Text, Whole, decoded
 
 VERSIONS = (1, 1)
-"""The oldest and the newest version of this protocol that is spoken here."""
+"""The oldest and newest supported version of the peer protocol."""
 
 NONCE_BYTES = 32
 HELLO_BYTES_MAX = 16 << 10
 LOST_TOLD = 128
-"""The newest of those that were declared lost: a hello is small."""
+"""Maximum number of lost voters in a hello. Only the newest are sent, to keep it small."""
 
 MAC_BYTES = 32
 _COUNTER = Layout(">Q")
@@ -37,36 +34,36 @@ _HEAD = _COUNTER.size + MAC_BYTES
 
 
 class Rejection(StrEnum):
-    """Why a connection is refused or broken off. Stable: they travel, and label a metric."""
+    """Reasons for refusing or closing a connection. The values are stable: they are sent and label a metric."""
 
-    VERSION = "version"  # the two speak no common version
-    CLUSTER = "cluster"  # each belongs to another cluster
+    VERSION = "version"  # no common protocol version
+    CLUSTER = "cluster"  # the sidecars belong to different clusters
     SECRET = "secret"  # noqa: S105 # the secrets differ
-    LOOPBACK_ONLY = "loopback_only"  # without a secret only sidecars of one host talk
-    ITSELF = "itself"  # it reached itself
+    LOOPBACK_ONLY = "loopback_only"  # without a secret, only loopback connections are allowed
+    ITSELF = "itself"  # the sidecar dialled itself
     LOST = "lost"  # the voter of one side was declared lost (``bridge.forcing``)
-    OLD_COPY = "old_copy"  # the file of one side is older than itself: it was set back in place
+    OLD_COPY = "old_copy"  # one side's store was rolled back in place
     CROWDED = "crowded"  # there are too many connections
     LATE = "late"  # the handshake took too long
-    MALFORMED = "malformed"  # bytes that nobody who speaks this protocol sends
-    ALTERED = "altered"  # a frame was changed on its way, or was sealed by somebody else
-    REPLAYED = "replayed"  # a frame came a second time
-    REORDERED = "reordered"  # a frame came before its turn
-    TRUNCATED = "truncated"  # a frame is too short to be one
-    TOO_LARGE = "too_large"  # a message above the limit
-    OTHER = "other"  # a later version's word for something
+    MALFORMED = "malformed"  # the data violates the protocol
+    ALTERED = "altered"  # a frame's MAC is wrong: modified in transit, or made with another key
+    REPLAYED = "replayed"  # a frame arrived twice
+    REORDERED = "reordered"  # a frame arrived out of order
+    TRUNCATED = "truncated"  # a frame is shorter than its header
+    TOO_LARGE = "too_large"  # a message exceeds the size limit
+    OTHER = "other"  # an unknown code from a later version
 
 
 class Rejected(Exception):
-    """A connection that is not used, or not any more.
+    """A connection was refused or closed by one of its ends.
 
     Args:
-        code: why.
-        detail: for people.
-        told: the other side refused.
+        code: the reason.
+        detail: human-readable description.
+        told: the other side refused, not this one.
 
     Attributes:
-        member: what the other side calls itself, "" where it has not said; unproven.
+        member: the other side's unauthenticated name, or "" if it gave none.
     """
 
     def __init__(self, code: Rejection, detail: str = "", *, told: bool = False) -> None:
@@ -77,17 +74,17 @@ class Rejected(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What a sidecar says of itself when it meets another.
+    """The identity that a sidecar presents in a handshake.
 
     Attributes:
-        member: its name, in every life.
-        session: boot nonce of this life.
-        incarnation: which life.
+        member: its name, which is stable across restarts.
+        session: boot nonce of this process.
+        incarnation: a number that grows with each restart.
         role: voter, standby or gateway.
-        voter: id of its voter's file, "" without one.
-        cluster: id of its cluster, "" until one was formed.
-        peer_url: where other sidecars reach it.
-        lost: voters that are declared lost by the member list that it holds.
+        voter: id of its voter's store, or "" if it has no vote.
+        cluster: its cluster id; "" until the cluster is formed.
+        peer_url: the URL at which other sidecars reach it.
+        lost: the voters that its member list declares lost.
     """
 
     member: str
@@ -101,7 +98,7 @@ class Identity:
 
 
 class Hello(Struct, frozen=True):
-    """The first message of each side. A map, of which later versions may say more: what is unknown is left out."""
+    """Each side's first message. It is a map and unknown fields are ignored, so later versions can add some."""
 
     oldest: Whole
     newest: Whole
@@ -117,7 +114,7 @@ class Hello(Struct, frozen=True):
 
     @classmethod
     def of(cls, identity: Identity, nonce: bytes, versions: tuple[int, int] = VERSIONS) -> Hello:
-        """A side's hello on one connection."""
+        """Builds the hello for one connection."""
         return cls(
             *versions,
             nonce,
@@ -132,7 +129,7 @@ class Hello(Struct, frozen=True):
         )
 
     def identity(self) -> Identity:
-        """Who says it."""
+        """Returns the sender's identity."""
         return Identity(
             self.member, self.session, self.incarnation, self.role, self.voter, self.cluster, self.peer_url,
             self.lost,
@@ -143,15 +140,15 @@ _hello_decoder = Decoder(Hello)
 
 
 def hello_bytes(hello: Hello) -> bytes:
-    """A hello as it travels, and as it is proven: exactly these bytes."""
+    """Encodes a hello. The proofs cover exactly these bytes."""
     return Encoder().encode(hello)
 
 
 def read_hello(data: bytes) -> Hello:
-    """The hello that these bytes are.
+    """Decodes a hello.
 
     Raises:
-        Rejected: they are none.
+        Rejected: the data is too large or not a valid hello.
     """
     if len(data) > HELLO_BYTES_MAX:
         raise Rejected(Rejection.MALFORMED, f"a hello of {len(data)} bytes")
@@ -162,10 +159,10 @@ def read_hello(data: bytes) -> Hello:
 
 
 def agreed(mine: Hello, other: Hello) -> int:
-    """The version that both sides will speak: the newest that both know.
+    """Returns the newest protocol version that both sides support.
 
     Raises:
-        Rejected: there is none, it belongs to another cluster, or it is this sidecar itself.
+        Rejected: there is no common version, or the other side is in another cluster or is this sidecar.
     """
     version = min(mine.newest, other.newest)
     if version < max(mine.oldest, other.oldest):
@@ -179,10 +176,10 @@ def agreed(mine: Hello, other: Hello) -> int:
 
 
 class _Macs:
-    """Macs under one key. Each begins with a copy of what the key alone comes to.
+    """Computes HMACs under one key by copying a pre-keyed state.
 
-    ``hmac.digest`` gives the interpreter lock away, however short the frame, and a busy writer keeps it for a
-    while: each commit at several voters waited for that.
+    ``hmac.digest`` releases the GIL even for short input, and a busy writer thread then holds it for a while,
+    which would delay every replicated commit.
     """
 
     def __init__(self, key: bytes) -> None:
@@ -201,7 +198,7 @@ class Sealer:
         self._macs, self._counter = _Macs(key), 0
 
     def seal(self, payload: bytes) -> bytes:
-        """The next frame."""
+        """Returns the next frame: MAC, counter and payload."""
         covered = _COUNTER.pack(self._counter) + payload
         self._counter += 1
         return self._macs.of(covered) + covered
@@ -214,10 +211,10 @@ class Opener:
         self._macs, self._counter = _Macs(key), 0
 
     def open(self, frame: bytes) -> bytes:
-        """The payload of the next frame.
+        """Verifies the next frame and returns its payload.
 
         Raises:
-            Rejected: it is not the next frame of this connection. Nothing of it may be used, nor of a later one.
+            Rejected: the frame is invalid or out of sequence. Neither it nor any later frame may be used.
         """
         if len(frame) < _HEAD:
             raise Rejected(Rejection.TRUNCATED, f"{len(frame)} bytes")
@@ -233,12 +230,12 @@ class Opener:
 
 
 class Transcript:
-    """Both hellos of one connection, and what follows from them with the cluster's secret.
+    """Derives a connection's proofs and frame keys from both hellos and the cluster secret.
 
     Args:
-        secret: the cluster's, b"" among sidecars of one host.
-        client: hello of the side that dialled.
-        server: hello of the other.
+        secret: the cluster secret; b"" among sidecars of one host.
+        client: the encoded hello of the side that dialled.
+        server: the encoded hello of the side that accepted.
     """
 
     def __init__(self, secret: bytes, client: bytes, server: bytes) -> None:
@@ -246,20 +243,20 @@ class Transcript:
         self._said = sha256(len(client).to_bytes(4, "big") + client + server).digest()
 
     def proof(self, *, of_client: bool) -> bytes:
-        """What one side proves that it knows the secret with."""
+        """Returns the client's or the server's proof that it knows the secret."""
         return self._derived(b"proof of the client" if of_client else b"proof of the server")
 
     def check(self, proof: bytes, *, of_client: bool) -> None:
-        """Compare a proof.
+        """Verifies a proof.
 
         Raises:
-            Rejected: it was made with another secret, or over other hellos.
+            Rejected: the proof was made with another secret or over other hellos.
         """
         if not hmac.compare_digest(proof, self.proof(of_client=of_client)):
             raise Rejected(Rejection.SECRET)
 
     def seals(self, *, of_client: bool) -> tuple[Sealer, Opener]:
-        """A side's seals: for what it sends and for what it receives."""
+        """Returns one side's sealer for outgoing frames and opener for incoming frames."""
         client, server = self._derived(b"frames of the client"), self._derived(b"frames of the server")
         return (Sealer(client), Opener(server)) if of_client else (Sealer(server), Opener(client))
 

@@ -1,9 +1,8 @@
-"""How one handoff's requests go out to its voters and their answers come back.
+"""Sending of one handoff's requests to its voters, with pipelining, batching and retries.
 
-Appends are pipelined (``ways`` says how far), the word of a new ``committed`` waits a moment for an entry that it
-can ride on, a voter that the last commit did not need gets its entries together with that word (decision 0037),
-and whoever does not answer is asked again later, from where it stands. This file must not decide what an answer
-means. The failure it prevents: a request that is believed to be under way and is not.
+Appends are pipelined up to the window in ``ways``. A commit notice waits briefly so that it can be piggybacked on
+the next entry. A spare voter, one that the last commit did not need, gets its entries batched with that notice
+(decision 0037). After a failure, sending resumes from the voter's last known position.
 """
 
 from __future__ import annotations
@@ -32,25 +31,30 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 WORD_S = 0.005
-"""How long the word of a new ``committed`` may wait for an entry: its own sidecar shows nothing later for it.
-Twice as long at most a commit waits for a spare voter where one that was counted on has stopped answering."""
+"""How long a commit notice may wait for an entry to piggyback on. It does not delay the owner's clients.
+
+If a voter of the usual majority stops replying, a commit waits at most twice this long for a spare voter.
+"""
 
 PUT_OFF_MAX = 4
-"""How often in a row that wait begins anew while entries come and are committed: a dense stream's words ride on
-its entries, and its spare voter writes once for many of them."""
+"""How many times in a row that wait may restart while entries keep being committed.
+
+In a dense stream, notices are thus piggybacked and the spare voter stores many entries in one write.
+"""
 
 
 def own_last(effects: Sequence[Effect], own: str) -> Sequence[Effect]:
-    """The same, the own disk last: its thread would want the interpreter while frames are made for the others."""
+    """Orders the local append last, so that its writer thread does not contend for the GIL during sends."""
     return sorted(effects, key=lambda effect: isinstance(effect, SendAppend) and effect.voter == own)
 
 
 class Sending:
-    """One hand's ways to its voters.
+    """Sends one replicator's requests and tracks what is in flight to each voter.
 
     Args:
-        circle: who can be asked.
-        hand: hears what they answer. It is held weakly: in a cycle its journal would wait for the collector.
+        circle: the sidecar's voters, session and clock.
+        hand: receives the replies. Held weakly, since a cycle would keep its journal in memory until the next
+            garbage collection.
     """
 
     def __init__(self, circle: Circle, hand: Hand) -> None:
@@ -65,15 +69,15 @@ class Sending:
         return cast("Hand", self._held())  # after ``stop`` only ``_appended`` is still called
 
     def send(self, effect: Question | SendAppend, *, pipelined: bool) -> None:
-        """Carry out an effect that is a request.
+        """Sends one of the proposer's requests, or defers it.
 
         Args:
             effect: the request.
-            pipelined: it follows something that the rules believe to be under way.
+            pipelined: the request follows appends that the proposer believes to be in flight.
         """
         way = self._way(effect.voter)
         if isinstance(effect, SendClaim | ReadPrefix) and in_vain(self._hand):
-            pass  # a pre-vote has changed nothing, and a grant of what was promised already next to nothing
+            pass  # safe to abandon: so far only a pre-vote or a repeat of an existing promise was granted
         elif not isinstance(effect, SendAppend):
             self._ask(way, effect)
         elif not effect.append.entries:
@@ -87,22 +91,22 @@ class Sending:
             way.keep(effect.append)
             self._speak_later()
         else:
-            way.stale = False  # from here on the rules know again what is under way
+            way.stale = False  # the proposer's view of what is in flight is accurate again
             self._append(effect.voter, way, effect.append)
 
     def contact(self, voter: str) -> None:
-        """A voter stands by the session again: what it missed, or at least a proof of the ownership."""
+        """Sends a voter that has confirmed the lease again its missing entries, or a proof of ownership."""
         way = self._way(voter)
         way.hasten()
         way.proving = self._hand.owner
         self._look(voter, way)
 
     def again(self, *, everybody: bool = False, hasten: bool = False) -> None:
-        """Time has passed: ask again whoever may lack something and has nothing under way.
+        """Retries each voter that may lack something and has no request in flight.
 
         Args:
-            everybody: nothing is owned yet, so that whoever refused may have changed its mind.
-            hasten: those too who did not answer a moment ago.
+            everybody: also retry voters that refused, since during a candidacy they may now grant.
+            hasten: ignore the backoff.
         """
         now = self._loop.time()
         for voter in self._hand.proposer.voters:
@@ -111,7 +115,7 @@ class Sending:
                 self._renew(voter, way)
 
     def due_in(self, settled: bool) -> float | None:
-        """When ``again`` has something to do although nobody waits, if ever; see ``contact`` for those away."""
+        """Returns the seconds until a background retry is due, or None. ``contact`` handles absent voters."""
         now, life = self._loop.time(), self._circle.life
         due = [
             max(way.again_at - now, WORD_S)
@@ -121,7 +125,7 @@ class Sending:
         return min(due, default=None)
 
     def stop(self) -> None:
-        """Nothing more is sent."""
+        """Cancels the commit notice timer and all pending candidate requests."""
         if self._words is not None:
             self._words.cancel()
         for task in self._asking:
@@ -189,7 +193,7 @@ class Sending:
             way.proving = False
             hand.baggage.arrived(riders)
         elif answer.reason is Refusal.GAP:
-            hand.baggage.lost(voter)  # refused with the entries that it came with
+            hand.baggage.lost(voter)  # the metadata was refused along with its entries
             way.gap = answer
             return
         else:
@@ -197,7 +201,7 @@ class Sending:
         hand.tell(AppendAnswered(voter, hand.fence, answer))
 
     def _look(self, voter: str, way: Way) -> None:
-        """Nothing is under way to a voter, or it is back: what it lacks is sent from where it stands."""
+        """Resumes sending from the voter's known position, once nothing is in flight to it."""
         if not way.idle:
             return
         if way.gap is not None:
@@ -215,7 +219,7 @@ class Sending:
             self._prove(voter, way)
 
     def _prove(self, voter: str, way: Way) -> None:
-        """Have a voter take an empty append, which only the owner can make it do."""
+        """Proves the ownership to a voter with an empty append, which it accepts only from the owner."""
         hand = self._hand
         if hand.lost is None and hand.owner:
             at = tip_of(hand.task, hand.log[hand.committed - 1 : hand.committed])
@@ -228,7 +232,7 @@ class Sending:
         if not over:
             self._speak_later()
             return
-        if self._words is not None:  # nothing follows that it could ride on, and somebody waits for it
+        if self._words is not None:  # no entry will follow to piggyback on, so send the notice now
             self._words.cancel()
         self._words = self._loop.call_later(0, self._speak)
 
@@ -259,7 +263,7 @@ class Sending:
         way.failed(self._loop.time(), needed=not self._hand.settled)
         self._hand.arm()
 
-    # --- questions --------------------------------------------------------------------------------------------
+    # --- candidate requests -----------------------------------------------------------------------------------
 
     def _ask(self, way: Way, question: Question) -> None:
         way.asked += 1
@@ -268,7 +272,7 @@ class Sending:
         asking.add_done_callback(self._asking.discard)
 
     async def _asked(self, way: Way, question: Question) -> None:
-        hand = self._hand  # an answer may be its end
+        hand = self._hand  # strong reference: the reply may drop the hand
         news: Event | None = None
         try:
             news = await ask(self._circle, hand, question)
@@ -276,11 +280,11 @@ class Sending:
         except StoreError as error:
             self._failed(way, error)
             if isinstance(question, ReadPrefix):
-                # Others may have granted the same journal; if not, the fence is given up.
+                # Another voter may have granted the same journal; if not, the proposer gives up the fence.
                 news = PrefixRead(question.voter, question.tip, None, question.after)
         finally:
             way.asked -= 1
         if news is not None:
             hand.tell(news)
-        if way.gap is not None and hand.lost is None:  # it has waited for this answer
+        if way.gap is not None and hand.lost is None:  # a gap refusal was deferred until this reply
             self._look(question.voter, way)

@@ -1,7 +1,6 @@
-"""What this sidecar does for its peers: it votes, serves what its file holds, and takes in what is for its owners.
+"""The handler of peers' requests: it votes, serves reads from the local store and delivers input to owners.
 
-This file must not contain a rule, and must not know how a request came. The failure it prevents: a peer that gets
-more out of a store than its reads show, or puts in something that its voter did not decide on.
+Peers can read only what the store's normal reads expose, and can write to journals only through the local voter.
 """
 
 from __future__ import annotations
@@ -37,11 +36,11 @@ Gossips = Callable[[str, bytes], bytes]
 
 
 class Hearsay(NamedTuple):
-    """What others are told here, apart from what its file holds.
+    """The sources of data that peers get from outside the store.
 
     Attributes:
-        news: what a session should look at, now and as it changes (``Listeners.news``).
-        gossip: takes a member's message and answers it; None where this sidecar does not gossip.
+        news: streams change notifications for a session (``Listeners.news``).
+        gossip: handles a member's gossip message and returns the response; None if gossip is off.
     """
 
     news: Callable[[str], AsyncIterator[str]]
@@ -49,15 +48,15 @@ class Hearsay(NamedTuple):
 
 
 class PeerService:
-    """A ``Handler``.
+    """The implementation of ``Handler``.
 
     Args:
-        voter: of this host.
-        store: its own file, without anything that is asked elsewhere.
-        deliver: has an owner here take something in (``Mail.brought``).
-        misfits: looks at what does not belong here.
-        orders: what peers may order of this host, by kind (``Erasing.orders``).
-        hearsay: what others are told here.
+        voter: the local voter.
+        store: the local store; requests are never passed on to other peers.
+        deliver: passes input to a local owner (``Mail.brought``).
+        misfits: reports requests from misconfigured peers.
+        orders: handlers for peers' orders, by kind (``Erasing.orders``).
+        hearsay: notifications and gossip.
     """
 
     def __init__(
@@ -85,7 +84,7 @@ class PeerService:
     def append_soon(
         self, peer: Peer, to: str, append: Append, riders: Riders
     ) -> asyncio.Future[Appended | Refused]:
-        """See ``LocalVoter``; what belongs to another cluster does not get there."""
+        """See ``LocalVoter``. Another cluster's member list is rejected before it reaches the voter."""
         if (foreign := self._misfits.foreign(peer, append)) is not None:
             return foreign
         answer = self._voter.append_soon(append, riders, asked=to)
@@ -93,7 +92,7 @@ class PeerService:
         return answer
 
     async def renew(self, peer: Peer, to: str, renewal: Renewal, card: SessionCard) -> bool:
-        """See ``LocalVoter``; nobody renews in another one's name."""
+        """See ``LocalVoter``. A peer may renew only its own session."""
         if not renewal.session == card.session == peer.identity.session:
             return False
         return await self._voter.renew(renewal, card, asked=to)
@@ -104,7 +103,7 @@ class PeerService:
             await self._voter.release(renewal)
 
     async def deliver(self, peer: Peer, task: str, kind: str, body: bytes) -> bytes:
-        """To the handoff's owner, if that is here: the journal position that it has led to, in decimal digits."""
+        """Delivers input to the local owner and returns the resulting journal position in decimal digits."""
         return b"%d" % await self._deliver(task, kind, body)
 
     async def row(self, peer: Peer, task: str) -> HandoffRow | None:
@@ -128,34 +127,34 @@ class PeerService:
         return await self._store.reads.list_tasks(query, caller, body_max)
 
     async def count(self, peer: Peer, asked: TaskCount) -> int:
-        """By its own file."""
+        """Returns this voter's share of the count, from the local store."""
         return await count(self._store.reads, asked, self._store.voter_id)
 
     async def card(self, peer: Peer, group: str, digest: bytes) -> bytes | None:
-        """As it was kept last (``Cards.keep``)."""
+        """Returns the last stored card (``Cards.keep``), or None if it matches ``digest``."""
         card = (await self._store.kept(of_group(group)) or "").encode()
         return card if not card or sha256(card).digest() != digest else None
 
     async def behind(self, peer: Peer, stands: Sequence[Stand]) -> list[str]:
-        """By its own file."""
+        """Returns those of the given tasks that the local store has committed further."""
         known = await committed(self._store.reads, [task for task, _ in stands])
         return [task for task, seq in stands if known.get(task, 0) > seq]
 
     async def begun(self, peer: Peer, after: int) -> Sequence[Begun]:
-        """By its own file."""
+        """Returns one page of the local store's handoffs with a sequence number above ``after``."""
         return await begun_after(self._store.reads, after, BEHIND_MAX)
 
     async def sessions(self, peer: Peer) -> Sequence[Told]:
-        """See ``ClusterSessions.list``; who has been silent for long is of no use to anybody."""
+        """Returns the sessions of ``ClusterSessions.list``, except those that have long been silent."""
         return told(await self._store.sessions.list())
 
     async def at_work(self, peer: Peer, but_of: Sequence[str], promised: str, after: str) -> Sequence[HandoffRow]:
-        """By its own file: what is not committed here is not the asker's to settle."""
+        """Returns one page of active local handoffs, leaving out those with nothing committed here."""
         rows = await self._store.reads.handoffs_at_work(but_of, promised)
         return [row for row in rows if row.voter.committed and row.task > after][:ROWS_MAX]
 
     async def tail(self, peer: Peer, task: str, after: int) -> AsyncIterator[Sequence[Entry]]:
-        """Committed entries, now and as they come."""
+        """Streams committed entries after a position, existing and future."""
         changed = asyncio.Event()
         waiting = self._waiting.setdefault(task, [])
         waiting.append(changed)
@@ -187,7 +186,7 @@ class PeerService:
         return self._hearsay.gossip(peer.identity.member, payload)
 
     async def other(self, peer: Peer, kind: str, payload: bytes) -> bytes:
-        """One of the orders that this sidecar takes from peers."""
+        """Runs the handler for a peer's order."""
         if kind not in self._orders:
             raise PeerUnavailable(f"this sidecar knows nothing of {kind}")
         await self._orders[kind](payload)

@@ -1,9 +1,8 @@
-"""The asks of one connection, on their way to the handler and back.
+"""Server side of RPC on one connection: dispatches requests to the handler and sends the replies.
 
-Appends that stand next to each other in a frame are handed over in one go; everything else gets a task, begun in
-the order in which it came. How much may be unanswered is bounded: beyond it an ask is failed as *busy*, which
-changes nothing, so a slow disk here costs its peers patience and nobody memory. The failures this prevents: an
-append that overtakes its claim, and a reader that stops reading renewals because appends are slow.
+Adjacent appends in a frame are handed over together. Every other request runs in its own task, started in arrival
+order, so an append never overtakes its claim. Pending requests are bounded; above the limit a request fails as
+*busy* and has no effect. A slow disk therefore neither grows memory nor stops the connection from being read.
 """
 
 from __future__ import annotations
@@ -34,13 +33,13 @@ log = logging.getLogger(__name__)
 
 UNANSWERED_MAX = 32768
 UNANSWERED_BYTES_MAX = 96 << 20
-"""Of asks that wait for their answer here, and one more, however long."""
+"""Limit on the bytes of pending requests. The last request admitted may exceed it."""
 
 TASKS_MAX = 4096
-"""Of them, those that are no appends: each costs a task, subscriptions among them."""
+"""Limit on pending requests other than appends, including subscriptions. Each costs a task."""
 
 BULKY_MAX = 16
-"""Long answers that are made at a time for one connection."""
+"""Limit on large replies being built concurrently for one connection."""
 
 PIECE = Bounds(512, 256 << 10)
 
@@ -79,15 +78,15 @@ SUBSCRIPTIONS: Final[Mapping[str, Kind[Any, Any]]] = {kind.name: kind for kind i
 
 
 class Serving:
-    """One connection's asks.
+    """Serves the requests of one connection.
 
     Args:
         channel: the connection.
-        peer: who asks.
-        handler: who answers.
-        observer: counts.
-        fatal: told of what must stop the process.
-        news: whether the log is to hear of a refusal with this code: it outlasts the connection.
+        peer: the authenticated client.
+        handler: serves the requests.
+        observer: records metrics.
+        fatal: called with an error that must stop the process.
+        news: returns whether to log a refusal with this code; its state outlives the connection.
     """
 
     def __init__(
@@ -110,10 +109,10 @@ class Serving:
         self._closed = False
 
     def take(self, messages: list[Message]) -> None:
-        """Begin what a frame asks for.
+        """Starts the requests in one frame.
 
         Raises:
-            Rejected: it says what an asker never says.
+            Rejected: a message is not one that a client may send.
         """
         appends: list[tuple[int, kinds.AppendAsk]] = []
         for message in messages:
@@ -133,13 +132,13 @@ class Serving:
                 case Stop() if (task := self._tasks.get(message.id)) is not None:
                     task.cancel()
                 case Credit() | Stop():
-                    pass  # of what has just ended
+                    pass  # its request has just finished
                 case _:
                     raise Rejected(Rejection.MALFORMED, f"{type(message).__name__} from the asking side")
         self._hand_over_soon(appends)
 
     async def close(self) -> None:
-        """Stop what runs; appends that were handed over are not taken back."""
+        """Cancels the running requests. Appends that were already handed over still complete."""
         self._closed = True
         tasks = list(self._tasks.values())
         for task in tasks:
@@ -163,7 +162,7 @@ class Serving:
         return asked
 
     def _hand_over_soon(self, appends: list[tuple[int, kinds.AppendAsk]]) -> None:
-        if appends and len(self._tasks) > len(self._credits):  # behind the first step of asks begun before
+        if appends and len(self._tasks) > len(self._credits):  # let earlier requests run their first step
             self._loop.call_soon(self._hand_over, appends)
         else:
             self._hand_over(appends)
@@ -172,7 +171,7 @@ class Serving:
         for ask_id, (to, append, riders) in appends:
             try:
                 answered = self._handler.append_soon(self._peer, to, append, riders)
-            except BaseException as error:  # noqa: BLE001 - sorted there
+            except BaseException as error:  # noqa: BLE001 - ``_failed`` classifies it
                 self._failed(ask_id, error)
             else:
                 answered.add_done_callback(partial(self._appended, ask_id))
@@ -210,7 +209,7 @@ class Serving:
         if not kind.bulky:
             self._answer(ask_id, kind.answered.pack(await call(self._handler, self._peer, asked)))
             return
-        async with self._bulky:  # whoever asks and does not read is given no more to keep here
+        async with self._bulky:  # backpressure against a peer that does not read its replies
             await self._channel.room()
             self._answer(ask_id, kind.answered.pack(await call(self._handler, self._peer, asked)))
 
@@ -222,11 +221,11 @@ class Serving:
                 await self._channel.room()
                 left = asyncio.Event()
                 self._channel.send(frames.pushed(ask_id, kind.answered.pack(piece)), urgent=True, sent=left.set)
-                await left.wait()  # a long piece takes the other lane, where the next one would overtake it
+                await left.wait()  # a long item uses the ordered lane, so the next could overtake it
         self._answer(ask_id, None)
 
     async def _tail(self, asked: kinds.TailAsk) -> AsyncIterator[Sequence[Entry]]:
-        """In pieces that leave room for others on the line."""
+        """Streams a tail in bounded chunks, so that other traffic can interleave."""
         async with aclosing(cast("Any", self._handler.tail(self._peer, *asked))) as tail:
             async for entries in tail:
                 at = 0
@@ -238,7 +237,7 @@ class Serving:
     async def _run(self, ask_id: int, answering: Awaitable[None]) -> None:
         try:
             await answering
-        except BaseException as error:  # noqa: BLE001 - sorted there
+        except BaseException as error:  # noqa: BLE001 - ``_failed`` classifies it
             self._failed(ask_id, error)
         finally:
             self._tasks.pop(ask_id, None)
@@ -247,7 +246,7 @@ class Serving:
     def _failed(self, ask_id: int, error: BaseException) -> None:
         if isinstance(error, SidecarError):
             self._fail(ask_id, error.code, str(error))
-        elif isinstance(error, BridgeError):  # what was asked was no journal, no JSON
+        elif isinstance(error, BridgeError):  # the request held an invalid journal or invalid JSON
             self._malformed(ask_id, error.code, str(error))
         elif isinstance(error, asyncio.CancelledError):
             self._fail(ask_id, "stopped", "the ask was given up")

@@ -1,12 +1,9 @@
-"""This sidecar's session among its voters, and the sessions of the others: the surface of ``store.sessions``.
+"""Session leases in a cluster, with the interface of ``store.sessions``.
 
-One session covers all handoffs of the process. It is renewed at every voter that is known, the own one included;
-how long what they answered counts is ``bridge.session.OwnSession``'s. While nothing is owned, whoever this sidecar
-listens at knows without being told that it lives (``Heard.listening``). A life is numbered by the sidecar's own
-store, before anybody hears of it. This file must not know what is owned.
-
-The failures it prevents: an answer that counts although its voter does not stand by the session, and an old life's
-number that is used again.
+One session covers all handoffs of the process. It is renewed at every known voter, including the local one, and
+``bridge.session.OwnSession`` decides how long each accepted renewal counts. An idle sidecar need not renew at
+voters where it holds a subscription (``Heard.listening``). The incarnation number is stored locally before it is
+announced, so it is never reused.
 """
 
 from __future__ import annotations
@@ -35,26 +32,27 @@ Rows = list[SessionRow]
 INCARNATION, INCARNATION_OF = "incarnation", "incarnation_of"
 RELEASE_S = 1.0
 STANDS_S = 0.5
-"""How long voters that did not answer for a lease are given once more, where somebody waits."""
+"""Timeout for the extra renewal attempt that is made when a caller finds the lease lapsed."""
 
 IDLE_AFTER_MS = 5_000
-"""Whoever owned something a moment ago is likely to own something soon."""
+"""Delay before a session may become idle, since a recent owner is likely to own a handoff again soon."""
 
 
 class ClusterSessions:
-    """Implements what ``store.sessions.Sessions`` does, over voters; and ``circle.Life``.
+    """Implements ``store.sessions.Sessions`` and ``circle.Life`` over a set of voters.
 
     Args:
-        heard: what this host has heard of sessions.
-        voters: whoever can be asked, by voter id; it changes as peers become known.
-        sets: whose majorities make the session live as a whole; none while there is no member list yet.
-        keeping: this sidecar's own store.
-        peer_url: where other sidecars reach this one, "" until that is known.
-        missing: who is not reached and why not, for people.
+        heard: this host's session table.
+        voters: known voters by id, updated as peers are met.
+        sets: returns the voter sets whose majorities keep the session alive; empty before a member list exists.
+        keeping: the local store.
+        peer_url: returns the URL at which other sidecars reach this one; "" while it is unknown.
+        missing: describes the unreachable peers, for error messages.
 
     Attributes:
-        owns: whether anything is owned or wanted here; a sidecar that has a vote always renews.
-        listens: voters that this sidecar listens at.
+        owns: returns whether this sidecar owns or is claiming a handoff. Always true on a voter, so it always
+            renews.
+        listens: ids of the voters at which this sidecar holds a subscription.
     """
 
     def __init__(
@@ -85,27 +83,27 @@ class ClusterSessions:
 
     @property
     def own(self) -> Session:
-        """The session of this life, once it is registered."""
+        """This process's session, once it is registered."""
         return Session(self._word.session, self._word.member, self._word.incarnation)
 
     @property
     def card(self) -> SessionCard:
-        """What this sidecar says of itself."""
+        """This sidecar's current session card."""
         return self._card
 
     # --- store.sessions.Sessions ------------------------------------------------------------------------------
 
     async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
-        """Begin a session: a life above every one that this sidecar had.
+        """Starts a session with an incarnation number above all earlier ones.
 
         Raises:
-            StoreError: its number could not be kept.
+            StoreError: the number could not be stored.
         """
         kept, of = await self._keeping.kept(INCARNATION), await self._keeping.kept(INCARNATION_OF)
         if of is not None and of != self._keeping.voter_id:
-            kept = None  # by the file that this one was copied from, perhaps long ago
-        # In a new file nothing is kept, and others may remember lives: the clock on the wall is above those, in
-        # milliseconds also above one that began just now.
+            kept = None  # it came from the store that this one was copied from, and may be old
+        # A new store has no number, but peers may remember earlier incarnations. Wall-clock milliseconds exceed
+        # those, even one that has only just started.
         incarnation = int(kept) + 1 if kept else int(time.time() * 1000)
         await self._keeping.keep(INCARNATION, str(incarnation))
         if of != self._keeping.voter_id:
@@ -124,10 +122,10 @@ class ClusterSessions:
         self, session: Session, *, ready: bool = True, draining: bool = False, capacity: int = 0,
         group: str | None = None,
     ) -> Renewal:  # fmt: skip
-        """Renew at every voter; answered once a majority has answered.
+        """Renews the lease at every voter and returns once a majority has accepted or refused.
 
         Raises:
-            PeerUnavailable: no majority did: unknown, not lost.
+            PeerUnavailable: there was no majority either way. The lease's state is unknown, not lost.
         """
         if self._superseded or self._over or session.session != self._word.session:
             return Renewal.FENCED
@@ -151,25 +149,25 @@ class ClusterSessions:
         raise PeerUnavailable(self._too_few(sets))
 
     async def list(self) -> list[SessionRow]:
-        """All sessions, those that are gone included."""
+        """Returns all sessions, including ended ones."""
         return self.known()
 
     def known(self) -> Rows:
-        """The same, at once."""
+        """Returns the same as ``list``, synchronously."""
         mine = self._word.session
         rows = [row for row in self._heard.rows() if row.session != mine]
         return [*rows, *self._mine()]
 
     async def row(self, session: str) -> SessionRow | None:
-        """One session."""
+        """Returns one session's row, or None if it is unknown."""
         return next((row for row in await self.list() if row.session == session), None)
 
     def on_death(self, listener: Callable[[], None]) -> None:
-        """Have a listener called when another session is known to be over."""
+        """Registers a callback for when another session is known to have ended."""
         self._heard.on_end(listener)
 
     async def release(self, session: Session) -> None:
-        """Let go of everything: whoever hears of it may take over at once."""
+        """Releases the lease at all voters, so that other sidecars can take over at once."""
         if session.session != self._word.session:
             return
         self._over = True
@@ -179,7 +177,7 @@ class ClusterSessions:
                 await asyncio.gather(*asking, return_exceptions=True)
 
     async def close(self) -> None:
-        """Renew no more. A session that was not released looks as if its process had died."""
+        """Stops renewing. A session that was not released looks as if its process had died."""
         self._over = True
         asking = [*self._asking.values()]
         for each in asking:
@@ -189,11 +187,11 @@ class ClusterSessions:
     # --- circle.Life ------------------------------------------------------------------------------------------
 
     def may_write(self, sets: Sequence[Voters]) -> bool:
-        """Whether the session lives for handoffs with these voters."""
+        """Returns whether the lease is valid for handoffs with these voter sets."""
         return not self._ended and self._own.may_write(sets, self._heard.now_ms())
 
     async def stands(self, sets: Sequence[Voters]) -> bool:
-        """The same; where it has lapsed the voters are asked once more: this process may have stood still."""
+        """Like ``may_write``, but first retries a lapsed lease, since this process may have been paused."""
         if not self._ended and not self.may_write(sets):
             self.wake()
             for voter, remote in list(self._voters.items()):
@@ -202,22 +200,22 @@ class ClusterSessions:
         return self.may_write(sets)
 
     def may_act(self, sets: Sequence[Voters], proven_ms: Mapping[str, int]) -> bool:
-        """Whether effects of a handoff with these voters and proofs may begin, and its reads are fresh."""
+        """Returns whether a handoff with these voters and ownership proofs may start effects and read fresh."""
         return not self._ended and self._own.may_act(sets, proven_ms, self._heard.now_ms())
 
     def on_contact(self, listener: Callable[[str], None]) -> None:
-        """Have a listener told which voter stands by the session again, or for the first time."""
+        """Registers a callback for when a voter confirms the lease for the first time or after a lapse."""
         self._contact.append(listener)
 
     def wake(self) -> None:
-        """Something is to be owned: all voters hear at once that this session has to be renewed."""
+        """Ends the session's idle state and renews at all voters, because it is about to own a handoff."""
         self._woken_ms = self._heard.now_ms()
         if self._card.idle:
             self._say(replace(self._card, idle=False))
             self._renew_everywhere()
 
     def met(self, voter: str) -> None:
-        """A voter can be asked now: it does not wait for its next turn."""
+        """Renews at once at a voter that has just connected."""
         self._knowing.discard(voter)
         if not self._ended and self._word.session and voter in self._voters:
             self._renew_at(voter, self._voters[voter])
@@ -246,7 +244,7 @@ class ClusterSessions:
         return f"{stand} of {len(voters)} members stand by it, a majority is needed: {why}"
 
     async def _answers(self, enough: Callable[[], bool], within_s: float) -> None:
-        """Wait for those that are being asked, until there are enough answers."""
+        """Waits for pending renewals until ``enough`` is true, none is left, or the timeout expires."""
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 while self._asking and not enough():
@@ -267,7 +265,7 @@ class ClusterSessions:
                 self._renew_at(voter, remote)
 
     def _renew_at(self, voter: str, remote: RemoteVoter) -> None:
-        if voter not in self._asking:  # one that answers slowly is not asked twice
+        if voter not in self._asking:  # at most one renewal in flight per voter
             asking = asyncio.get_running_loop().create_task(self._renewed(voter, remote))
             self._asking[voter] = asking
             asking.add_done_callback(lambda _: self._answered(voter))

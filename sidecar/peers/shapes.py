@@ -1,7 +1,7 @@
-"""What sidecars tell each other beside journals, as bytes and back: rows for reads, message keys, who they are.
+"""Wire formats for data other than journals: task views, message keys, session cards and listings.
 
-Like ``codec``: every field has a type and a bound. The failure this prevents: a row of another sidecar that this
-one's store or front cannot hold.
+As in ``codec``, fields are validated on decoding, so that a peer cannot send a row that the local store or front
+cannot handle.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, Task
 from sidecar.store import HandoffRow
 
 Moment = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
-"""Milliseconds since 1970, as an agent said: it may lie before."""
+"""Milliseconds since 1970 as reported by an agent; may be negative."""
 
 
 ROWS_MAX = 1000
-"""Of how many handoffs one answer says how they stand: the rest of a sweep waits for the next one."""
+"""Maximum number of handoff rows in one reply. The rest needs another request."""
 
 
 class KeyPacked(Packed):
-    """A message key's row."""
+    """Wire format of a ``KeyRow``."""
 
     key_hash: Plain
     generation: Whole
@@ -34,12 +34,12 @@ class KeyPacked(Packed):
     answered: bool
 
     def record(self) -> KeyRow:
-        """As the store knows it."""
+        """Converts to a ``KeyRow``."""
         return KeyRow(self.key_hash, self.generation, self.task_id, self.intent, self.answered)
 
 
 class ViewPacked(Packed):
-    """The row for reads."""
+    """Wire format of a ``TaskView``."""
 
     task_id: Plain
     tenant: str
@@ -52,7 +52,7 @@ class ViewPacked(Packed):
     finished: bytes | None
 
     def record(self) -> TaskView:
-        """As the store knows it."""
+        """Converts to a ``TaskView``."""
         return TaskView(
             self.task_id,
             self.tenant,
@@ -67,7 +67,7 @@ class ViewPacked(Packed):
 
 
 class RidersPacked(Packed):
-    """What travels with an append. Ids of inbox rows do not: they are of the sender's own file."""
+    """Wire format of an append's metadata. Inbox ids are omitted, because they are local to the sender."""
 
     view: ViewPacked | None
     view_seq: Whole
@@ -75,7 +75,7 @@ class RidersPacked(Packed):
 
 
 class CardPacked(Packed):
-    """What a sidecar says of itself."""
+    """Wire format of a ``SessionCard``."""
 
     name: Text
     session: Plain
@@ -91,7 +91,7 @@ class CardPacked(Packed):
 
 
 class VoterViewPacked(Packed):
-    """What a voter knows of a handoff."""
+    """Wire format of a ``VoterView``: a voter's state for one handoff."""
 
     promised: FencePacked
     tip: TipPacked
@@ -102,7 +102,7 @@ class VoterViewPacked(Packed):
 
 
 class HandoffPacked(Packed):
-    """What a store knows of a handoff without reading its journal."""
+    """Wire format of a ``HandoffRow``: a handoff's state without its journal."""
 
     task: Plain
     voter: VoterViewPacked
@@ -114,7 +114,7 @@ class HandoffPacked(Packed):
     status_at: Moment
 
     def record(self) -> HandoffRow:
-        """As the store knows it. A grant is its voter's own affair: its time is by another clock."""
+        """Converts to a ``HandoffRow``. The grant is dropped, because its expiry uses the peer's clock."""
         seen = self.voter
         tip, promised = seen.tip.record(), seen.promised.record()
         voter = VoterView(promised, tip, seen.committed, purged=seen.purged)
@@ -124,14 +124,14 @@ class HandoffPacked(Packed):
 
 
 class CursorPacked(Packed):
-    """Where a list's page ended."""
+    """Wire format of a pagination cursor."""
 
     status_at: Moment
     task: Plain
 
 
 class QueryPacked(Packed):
-    """A question for a list, and whose."""
+    """Wire format of a listing query and its caller."""
 
     tenant: str
     principal: str
@@ -144,7 +144,7 @@ class QueryPacked(Packed):
 
 
 class PagePacked(Packed):
-    """One page of a list."""
+    """Wire format of one page of a listing."""
 
     views: list[ViewPacked]
     total: Whole
@@ -152,7 +152,7 @@ class PagePacked(Packed):
 
 
 class TaskQuery(NamedTuple):
-    """What ``Reads.list_tasks`` is asked."""
+    """The arguments of ``Reads.list_tasks``."""
 
     query: ListQuery
     caller: Caller
@@ -160,28 +160,28 @@ class TaskQuery(NamedTuple):
 
 
 Page = tuple[list[TaskView], int, tuple[int, str] | None]
-"""What ``Reads.list_tasks`` answers."""
+"""The result of ``Reads.list_tasks``: views, total count and the next page's cursor."""
 
 
 def riders_packed(riders: Riders) -> object:
-    """Riders, to be encoded."""
+    """Packs an append's metadata for encoding."""
     view = None if riders.view is None else view_packed(riders.view)
     return (view, riders.view_seq, [key_packed(key) for key in riders.keys])
 
 
 def riders_of(packed: RidersPacked) -> Riders:
-    """As the store knows them."""
+    """Converts decoded metadata to ``Riders``."""
     view = None if packed.view is None else packed.view.record()
     return Riders(view, packed.view_seq, tuple([key.record() for key in packed.keys]))
 
 
 def key_packed(key: KeyRow) -> object:
-    """A message key's row, to be encoded."""
+    """Packs a message key's row for encoding."""
     return (key.key_hash, key.generation, key.task_id, key.intent, key.answered)
 
 
 def view_packed(view: TaskView) -> object:
-    """A row for reads, to be encoded."""
+    """Packs a task view for encoding."""
     return (
         view.task_id,
         view.tenant,
@@ -196,7 +196,7 @@ def view_packed(view: TaskView) -> object:
 
 
 def card_packed(card: SessionCard) -> object:
-    """A card, to be encoded."""
+    """Packs a session card for encoding."""
     return (
         card.name,
         card.session,
@@ -213,7 +213,7 @@ def card_packed(card: SessionCard) -> object:
 
 
 def card_of(packed: CardPacked) -> SessionCard:
-    """As the runtime knows it."""
+    """Converts a decoded card to a ``SessionCard``."""
     return SessionCard(
         packed.name,
         packed.session,

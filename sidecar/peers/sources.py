@@ -1,8 +1,4 @@
-"""Who a sidecar is, and where it reads journals: what the keepers of the member list are given.
-
-Shapes, and the one question of which voters a journal names. The failure this prevents: a member list that is read
-from wherever the caller happened to look.
-"""
+"""Inputs of the membership classes: the sidecar's identity and its functions for reading journals."""
 
 from __future__ import annotations
 
@@ -17,12 +13,12 @@ Read = Callable[[str, int, int], Awaitable[list[Entry]]]
 
 
 class Own(NamedTuple):
-    """Who a sidecar is.
+    """A sidecar's identity.
 
     Attributes:
-        voter: id of this host's voter, "" without one.
-        name: of this sidecar.
-        session: boot nonce of this life.
+        voter: id of this host's voter, or "" if it has none.
+        name: the sidecar's name.
+        session: boot nonce of this process.
     """
 
     voter: str
@@ -31,14 +27,14 @@ class Own(NamedTuple):
 
 
 class Sources(NamedTuple):
-    """What a sidecar knows of journals.
+    """The store functions that membership uses.
 
     Attributes:
-        read: committed entries from this host's own file.
-        row: the own file's row of a handoff.
-        entries: committed entries, from wherever they are.
-        kept: a small value of earlier lives.
-        keep: keeps one.
+        read: reads committed entries from the local store.
+        row: reads a handoff's row from the local store.
+        entries: reads committed entries, from a peer if necessary.
+        kept: reads a small durable value.
+        keep: writes a small durable value.
     """
 
     read: Read
@@ -49,10 +45,10 @@ class Sources(NamedTuple):
 
 
 async def sets_of(given: Sequence[Voters], task: str, read: Read) -> tuple[Voters, ...]:
-    """The voter sets of a journal by what is known to be committed of it.
+    """Returns a handoff's voter sets according to its committed entries, starting from ``given``.
 
     Raises:
-        StoreError: it cannot be read.
+        StoreError: the journal cannot be read.
     """
     sets, known = VoterSets(given), 0
     while entries := await read(task, known, 1000):
@@ -62,5 +58,5 @@ async def sets_of(given: Sequence[Voters], task: str, read: Read) -> tuple[Voter
 
 
 def sources_of(store: Store) -> Sources:
-    """A store as such sources: ``entries`` may be asked elsewhere, the others are the file's own."""
+    """Returns a store's ``Sources``. Only ``entries`` may query peers."""
     return Sources(store.reads.entries, store.reads.handoff_row, store.entries, store.kept, store.keep)

@@ -1,8 +1,8 @@
-"""How an owner stands with its voters: what each has taken under its fence, and whether they stand by it now.
+"""Each voter's replication progress under one fence, and its latest proof of the ownership.
 
-``bridge.session`` says what makes reads fresh and lets effects begin; this file notes when each voter took an
-append of a journal that had the fence's own ``claimed``. The failure it must not add: a proof that was given to an
-earlier fence, or before the journal was this owner's.
+A voter proves the ownership by acknowledging an append at or after this fence's own ``claimed`` entry; earlier
+acknowledgements and earlier fences do not count. ``bridge.session`` uses the proofs to decide whether reads are
+fresh and effects may start.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from bridge.quorum import Appended, Granted, Refusal, Refused
 _REASONS = {each.value: each for each in Refusal}
 
 FENCED_MS = 700
-"""How long a fenced owner goes on without a claim anew: a candidate that can win has done so by then."""
+"""How long an owner that a voter has fenced waits before claiming again. A viable rival has won by then."""
 
 
 class Standing:
-    """One fence's.
+    """The voters' replies under one fence.
 
     Args:
-        task: which handoff's.
-        now_ms: by the sidecar's own monotonic clock.
+        task: the handoff's task id.
+        now_ms: the current time on the sidecar's monotonic clock.
 
     Attributes:
-        opened: position of the fence's own ``claimed``; 0 before it is written.
-        fenced: the voters that have promised more, and what: they take nothing under this fence any more.
-        held: some voter says that somebody living owns the handoff. With the others silent that is all there is to
-            know, and whoever wants something of it has to leave it for him or for the next one.
-        given_up: the owner has written ``orphaned`` or ``resolved``: others may have it before it hears that this
-            is committed.
-        tip: the most advanced journal that a voter has named, for orientation.
+        opened: position of this fence's ``claimed`` entry; 0 before it is written.
+        fenced: the voters that have promised a higher fence, with that fence. They refuse this one.
+        held: a voter reports a live owner. If the others are silent, the caller must leave its input for that
+            owner or the next.
+        given_up: the owner has written ``orphaned`` or ``resolved``. Another sidecar may claim the handoff before
+            the owner learns that the entry is committed.
+        tip: the reply with the most advanced journal tip so far; informational.
     """
 
     def __init__(self, task: str, now_ms: int) -> None:
@@ -48,11 +48,11 @@ class Standing:
 
     @property
     def proven_ms(self) -> Mapping[str, int]:
-        """When each voter was sent the last append that proves the ownership to it."""
+        """For each voter, the send time of the latest append that proved the ownership."""
         return self._proven_ms
 
     def answered(self, voter: str, sent_ms: int, answer: Appended | Granted | Refused) -> None:
-        """A voter has answered what was sent to it then."""
+        """Records a voter's reply to a request that was sent at ``sent_ms``."""
         if isinstance(answer, Appended):
             self._acked[voter] = max(self._acked.get(voter, 0), answer.seq)
             self._knows[voter] = max(self._knows.get(voter, 0), answer.committed)
@@ -67,38 +67,39 @@ class Standing:
             self.held |= answer.reason is Refusal.HELD
 
     def acked(self, voter: str) -> int:
-        """Up to where a voter is known to have the journal under this fence."""
+        """Returns the highest position that a voter has acknowledged under this fence."""
         return self._acked.get(voter, 0)
 
     def behind(self, voters: Sequence[str], end: int) -> bool:
-        """Whether some voter is not known to have everything."""
+        """Returns whether any voter has not acknowledged position ``end``."""
         return any(self._acked.get(voter, 0) < end for voter in voters)
 
     def complete(self, voters: Sequence[str], end: int) -> bool:
-        """Whether every voter has everything and knows that it is committed, or will hear that from another.
+        """Returns whether every voter has all entries and knows that they are committed.
 
-        Of what was given up, a voter that has promised more takes no word from here, however long one waits.
+        After the handoff was given up, a voter that has promised a higher fence need not know: it refuses this
+        owner's commit notices and will learn from the next owner.
         """
         untold = [voter for voter in voters if self._knows.get(voter, 0) < end]
         return not self.behind(voters, end) and all(self.given_up and voter in self.fenced for voter in untold)
 
     def refusal(self, reason: str, promised: Fence) -> Refused:
-        """Why the fence is over, as a voter would say it."""
+        """Builds the ``Refused`` that ends this fence, with the most advanced known tip."""
         heard = self.tip
         tip, committed = (heard.tip, heard.committed) if heard is not None else (genesis(self._task), 0)
-        # A prefix that is gone was cut for somebody else: a new fence is to be tried.
+        # Other reasons count as fenced: a vanished prefix was truncated for a rival, so try a new fence.
         return Refused(_REASONS.get(reason, Refusal.FENCED), promised, tip, committed)
 
     def hopeless(self, now_ms: int, *, well: bool) -> bool:
-        """Whether an owner should claim anew, above the fence that some voter has promised.
+        """Returns whether the owner should claim again, above the fence that some voter has promised.
 
-        That voter never takes this fence again, and its host shows nothing new for as long as this owner lives; if
-        the others are silent, nothing is committed either, and nothing is fresh: such an owner neither acts nor
-        gives up a run that hangs. A new claim needs only those that answer.
+        That voter never accepts this fence again, so its host serves stale data while this owner lives. If the
+        other voters are silent too, nothing commits and no read is fresh, so the owner can neither act nor give up
+        a hung run. A new claim needs only the voters that reply.
 
         Args:
             now_ms: the sidecar's clock.
-            well: all that was written is committed, every voter has it, and reads are fresh if the lease lives.
+            well: all entries are committed and at every voter, and reads are fresh if the lease is valid.
         """
         if not self.fenced or well:
             self._well_ms = now_ms

@@ -1,7 +1,4 @@
-"""How far two hosts have come with their handoffs, as they tell each other.
-
-Shapes only. The failure this prevents: an answer that grows with all that a host has ever kept.
-"""
+"""Wire formats with which two hosts compare their handoffs' commit positions, in bounded batches."""
 
 from __future__ import annotations
 
@@ -13,15 +10,15 @@ from msgspec import Meta
 from sidecar.peers.packing import Codec, Packed, Plain, Whole, as_it_is
 
 Stand = tuple[str, int]
-"""A task, and up to where its journal is known to be committed."""
+"""A task id and its known commit position."""
 
 
 Begun = tuple[int, str, int]
-"""The same, with its number among those that a file has heard of."""
+"""A handoff's sequence number in one store, its task id and its commit position."""
 
 
 BEHIND_MAX = 1000
-"""Of how many handoffs one ask says how they stand."""
+"""Maximum number of handoffs in one request or reply."""
 
 
 class _Begun(Packed):

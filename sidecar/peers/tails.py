@@ -1,8 +1,7 @@
-"""Journals of which this host keeps no copy, followed at a peer for as long as somebody here waits for what comes.
+"""Subscriptions at a peer to journals that this host does not store, held while a local reader waits.
 
-A tail tells that there is more; what there is, is read as always. It outlives its last reader by a moment, because
-whoever was told of something reads it and waits again. The failure this prevents: a stream whose client sees
-nothing more once its task is owned by a host from which nothing comes here by itself.
+A subscription only signals that there are new entries; readers fetch them through the normal read path. It lingers
+briefly after its last reader, because a notified reader usually reads and then waits again.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ class _Tail:
 
 
 class Tails:
-    """What is followed at a peer. Belongs to the running event loop.
+    """The tail subscriptions at a peer. Bound to the running event loop.
 
     Args:
-        links: to peers, by their voters' ids; it changes as they become known.
-        tell: called with a task of which there is more.
+        links: links to peers by voter id, updated as peers are met.
+        tell: called with the id of a task that has new entries.
     """
 
     def __init__(self, links: Mapping[str, PeerLink], tell: Callable[[str], None]) -> None:
@@ -43,7 +42,7 @@ class Tails:
 
     @contextmanager
     def watch(self, task: str, after: int) -> Iterator[None]:
-        """Follow a task beyond a position."""
+        """Keeps a subscription to a task's entries after a position for the duration of the block."""
         tail = self._tails.get(task)
         if tail is None:
             tail = self._tails[task] = _Tail()
@@ -60,7 +59,7 @@ class Tails:
                 tail.stopping = asyncio.get_running_loop().call_later(LINGER_S, self._stop, task)
 
     def close(self) -> None:
-        """Follow nothing any more."""
+        """Cancels all subscriptions."""
         for task in list(self._tails):
             self._stop(task)
 
@@ -78,5 +77,5 @@ class Tails:
                             after = entries[-1].seq
                             self._tell(task)
                 except PeerUnavailable:
-                    continue  # dialled again by itself; from here on the reader asks, and is told why not
+                    continue  # the link redials by itself, and the reader's own reads report the outage
             await asyncio.sleep(AGAIN_S)

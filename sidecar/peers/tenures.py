@@ -1,8 +1,7 @@
-"""What this sidecar owns, as it is told to the others: by what is committed, and not for tasks that pass at once.
+"""Gossip announcements of the handoffs that this sidecar owns, derived from committed entries.
 
-Most tasks are over before anybody could use the news. So that somebody owns a handoff is told a moment later, that
-it is not so any more only where it was told. The failure this prevents: news of thousands of short tasks, which
-everybody passes on and nobody asks for.
+Most tasks finish before an announcement would be useful. Ownership is therefore announced after a delay, and its
+end only if its start was announced.
 """
 
 from __future__ import annotations
@@ -21,10 +20,10 @@ Announce = Callable[[str, Fence, Tenure], None]
 
 
 class Tenures:
-    """One sidecar's. Belongs to the running event loop.
+    """Announces the start and end of this sidecar's ownerships. Bound to the running event loop.
 
     Args:
-        announce: tells the others.
+        announce: publishes an announcement through gossip.
     """
 
     def __init__(self, announce: Announce) -> None:
@@ -34,18 +33,18 @@ class Tenures:
         self._told: set[str] = set()
 
     def committed(self, task: str, fence: Fence, log: Sequence[Entry], seq: int) -> None:
-        """The journal that this sidecar holds of a handoff is committed up to a position."""
+        """Updates the announcements after an owned journal was committed up to ``seq``."""
         if task == MEMBERS:
             return
         before = self._seen.pop(task, (fence, 0))
         self._seen[task] = fence, seq
         if len(self._seen) > SEEN_MAX:
             oldest = next(iter(self._seen))
-            self._over(oldest, self._seen[oldest][0], Tenure.LET_GO)  # its end would go untold
+            self._over(oldest, self._seen[oldest][0], Tenure.LET_GO)  # evicted: announce its end now
         tenure = _last(log[before[1] if before[0] == fence else 0 : seq], fence)
         if tenure is Tenure.OWNS:
             self._hold(task)
-            if task in self._told:  # under an earlier fence
+            if task in self._told:  # announced under an earlier fence
                 self._announce(task, fence, tenure)
             else:
                 self._soon[task] = asyncio.get_running_loop().call_later(AFTER_S, self._owns, task, fence)

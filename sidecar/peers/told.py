@@ -1,7 +1,4 @@
-"""What a voter tells those that have no vote: who is there.
-
-Shapes only. The failure this prevents: an answer that grows with all that a host has ever heard of.
-"""
+"""Wire format of the session list that voters send to non-voters."""
 
 from __future__ import annotations
 
@@ -17,17 +14,18 @@ from sidecar.store import SessionRow
 
 SESSIONS_MAX = 10_000
 SILENT_MS = 60_000
-"""Who has been silent for longer is gone, and not told of any more."""
+"""Sessions that have been silent for this long are left out of the list."""
 
 
 class Told(NamedTuple):
-    """A session that another host has heard of.
+    """A session as reported by another host.
 
     Attributes:
-        card: what it said of itself.
-        age_ms: for how long nothing was heard of it.
-        released: it let go of everything.
-        refused: nobody listens there any more, where that proves its end; an earlier version does not say so.
+        card: the session's card.
+        age_ms: time since that host last heard from it.
+        released: it has released its lease.
+        refused: its address refuses connections, and that counts as proof of its end. Older versions omit this
+            field.
     """
 
     card: SessionCard
@@ -44,7 +42,7 @@ class _Told(Packed):
 
 
 def told(rows: Sequence[SessionRow]) -> list[Told]:
-    """What is told of sessions that are known here."""
+    """Returns the list to send: at most ``SESSIONS_MAX`` sessions that were heard from recently."""
     heard = [row for row in rows if row.age_ms < SILENT_MS][:SESSIONS_MAX]
     return [Told(_card(row), row.age_ms, row.released, row.refused) for row in heard]
 

@@ -1,7 +1,7 @@
-"""Lines that are dialled for a message, to whom no other line leads, and left when they are not used any more.
+"""Temporary links for sending a message to a peer to which no other link leads.
 
-A message waits for its line a moment and is lost with it. How many there are is bounded. The failure this
-prevents: a connection from everybody to everybody, for the sake of a message now and then.
+They avoid a full mesh: their number is bounded and they close when idle. A message waits briefly for its link and
+is dropped if the link does not connect.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class _Visit:
         self.ends: asyncio.TimerHandle | None = None
 
     async def arrived(self) -> bool:
-        """Whether it is connected, soon."""
+        """Waits up to ``WAIT_S`` for the link and returns whether it is connected."""
         with suppress(TimeoutError):
             async with asyncio.timeout(WAIT_S):
                 while not (self.line.connected or self.line.deserted):
@@ -38,10 +38,10 @@ class _Visit:
 
 
 class Visits:
-    """One sidecar's.
+    """One sidecar's pool of temporary links.
 
     Args:
-        dial: makes a line to an address, which tells when it changes.
+        dial: creates a link from a URL and a callback for its state changes.
     """
 
     def __init__(self, dial: Dial) -> None:
@@ -53,12 +53,12 @@ class Visits:
         return len(self._visits)
 
     def bring(self, url: str, send: Callable[[PeerLink], None], refused: Callable[[], None]) -> None:
-        """Bring something to an address.
+        """Sends a message over a temporary link, in the background.
 
         Args:
-            url: of a peer port.
-            send: called with a line that is connected; not if there is none in time.
-            refused: called if nobody listens there.
+            url: URL of a peer port.
+            send: called with the connected link; not called if it does not connect in time.
+            refused: called if the address refuses the connection.
         """
         if len(self._bringing) >= VISITS_MAX * 4:
             return
@@ -67,7 +67,7 @@ class Visits:
         task.add_done_callback(self._bringing.discard)
 
     def close(self) -> None:
-        """Leave everybody."""
+        """Closes all temporary links and drops the waiting messages."""
         for task in self._bringing:
             task.cancel()
         for url in list(self._visits):

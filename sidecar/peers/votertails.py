@@ -1,12 +1,9 @@
-"""The tails of tasks that are followed here and kept elsewhere: one subscription each, at one of its voters.
+"""Subscriptions to tasks that are stored elsewhere: one per task, at one of its voters.
 
-However many clients follow a task, its entries come once. They are taken only while somebody waits for them, so
-a client that reads slowly holds the voter back and fills nothing here; what came last is remembered for the
-others. Where the connection breaks it goes on at another voter, from the last entry that was taken. A voter that
-is reached and hears nothing any more is found out by asking the others how far they are.
-
-This file must not know what an entry means. The failures it prevents: a gap or a repeat where the voter changes,
-and a stream that stands still beside a voter that was cut off from the rest.
+Entries arrive once, however many clients follow the task, and the latest are cached for all of them. Entries are
+consumed only while a reader waits, so a slow client applies backpressure to the voter instead of filling memory.
+After a disconnect the subscription resumes at another voter, without gaps or duplicates. A voter that is reachable
+but cut off from the owner is detected by comparing positions with the other voters.
 """
 
 from __future__ import annotations
@@ -34,7 +31,7 @@ COMPARE_S = 1.0
 
 
 class _Tail:
-    """One task's. Everything after ``base`` up to ``head`` is in memory."""
+    """One task's subscription. The entries after ``base``, up to ``head``, are cached."""
 
     def __init__(self, task: str, after: int) -> None:
         self.task, self.base, self.head = task, after, after
@@ -49,10 +46,10 @@ class _Tail:
         self._size = 0
 
     def take(self, piece: Sequence[Entry]) -> None:
-        """Committed entries have come.
+        """Caches committed entries, skipping duplicates and evicting the oldest.
 
         Raises:
-            PeerUnavailable: they do not follow what was taken last.
+            PeerUnavailable: the entries leave a gap after ``head``.
         """
         for entry in piece:
             if entry.seq <= self.head:
@@ -68,18 +65,18 @@ class _Tail:
             self._size -= len(dropped.body or b"") + 256
 
     def since(self, after: int, limit: int) -> list[Entry] | None:
-        """What follows a position; None where memory does not reach there."""
+        """Returns the cached entries after a position, or None if the cache does not cover it."""
         if not self.base <= after <= self.head:
             return None
         return list(islice(self._entries, after - self.base, after - self.base + limit))
 
 
 class VoterTails:
-    """All tails of this sidecar.
+    """All of this sidecar's tail subscriptions at voters.
 
     Args:
-        near: which voter is asked.
-        news: told of a task that has more.
+        near: chooses the voter to subscribe at.
+        news: called with the id of a task that has new entries.
     """
 
     def __init__(self, near: Near, news: Callable[[str], None]) -> None:
@@ -87,19 +84,19 @@ class VoterTails:
         self._tails: dict[str, _Tail] = {}
 
     def since(self, task: str, after: int, limit: int) -> list[Entry] | None:
-        """What has come after a position; None where nobody here knows."""
+        """Returns a task's cached entries after a position, or None if the cache does not cover it."""
         tail = self._tails.get(task)
         return None if tail is None else tail.since(after, limit)
 
     @contextmanager
     def waiting(self, task: str, after: int) -> Iterator[None]:
-        """Somebody has taken everything up to a position and waits for more."""
+        """Registers a reader that has consumed a task's entries up to ``after`` and waits for more."""
         loop = asyncio.get_running_loop()
         tail = self._tails.get(task)
         if tail is None:
             tail = self._tails[task] = _Tail(task, after)
             tail.pump = loop.create_task(self._pump(tail))
-        elif tail.head > after:  # read at a voter that is behind: it is there, and nobody would tell
+        elif tail.head > after:  # the reader used a lagging voter; the entries are here, so wake it
             loop.call_later(AGAIN_S, self._news, task)
         if tail.ends is not None:
             tail.ends.cancel()
@@ -115,7 +112,7 @@ class VoterTails:
                 tail.ends = loop.call_later(LINGER_S, self._end, tail)
 
     async def compare_forever(self) -> None:
-        """Now and then ask the other voters whether they know more of what is waited for, until cancelled."""
+        """Periodically checks whether other voters are ahead of the awaited subscriptions, until cancelled."""
         while True:
             await asyncio.sleep(COMPARE_S)
             waited_for = [tail for tail in self._tails.values() if tail.waiting][:BEHIND_MAX]
@@ -130,7 +127,7 @@ class VoterTails:
                     log.debug("%s has not said how far it is: %s", link.name, error)
 
     def close(self) -> None:
-        """Follow nothing any more."""
+        """Cancels all subscriptions."""
         for tail in list(self._tails.values()):
             self._end(tail)
 
@@ -138,7 +135,7 @@ class VoterTails:
         for tail in filter(None, map(self._tails.get, tasks)):
             if tail.at in (None, link) or not tail.waiting:
                 continue
-            # Once may be a matter of milliseconds; if it is the same a second later, what is asked hears nothing.
+            # Lagging once may be a matter of milliseconds. The same position a second later means a stall.
             tail.stalls = tail.stalls + 1 if tail.behind_at == tail.head else 0
             # A large entry takes long to arrive, so each further change of voter waits twice as long.
             if tail.stalls.bit_count() == 1 and tail.pump is not None and tail.at is not None:
@@ -156,7 +153,7 @@ class VoterTails:
             tail.ends.cancel()
         if tail.pump is not None:
             tail.pump.cancel()
-            tail.pump = None  # its error holds its frames, which hold the tail and its entries
+            tail.pump = None  # breaks a cycle: the task's exception holds frames that hold the tail
         if self._tails.get(tail.task) is tail:
             del self._tails[tail.task]
 

@@ -1,7 +1,6 @@
-"""Appends that wait until a majority has them, in the order of their positions.
+"""The queue of appends that wait to be committed, ordered by journal position.
 
-This file must not know what is committed. The failures it prevents: an append that is answered before its last
-entry is committed, and one that waits for ever because nobody answers.
+An append is acknowledged only when its last entry is committed. Otherwise it is refused, failed or expired.
 """
 
 from __future__ import annotations
@@ -34,16 +33,16 @@ class Waits:
         return len(self._waiting)
 
     def add(self, appended: Appended, answer: Answer, now: float) -> None:
-        """Answer with this once its position is committed."""
+        """Resolves ``answer`` with ``appended`` once that position is committed."""
         self._count += 1
         wait = _Wait(appended.seq, self._count, now, appended, answer)
         if self._waiting and self._waiting[-1].seq > wait.seq:
-            insort(self._waiting, wait, key=lambda each: each.seq)  # it was offered before
+            insort(self._waiting, wait, key=lambda each: each.seq)  # a retry of an earlier append
         else:
             self._waiting.append(wait)
 
     def committed(self, seq: int) -> None:
-        """Answer what stands up to a position."""
+        """Acknowledges all appends that end at or before ``seq``."""
         ready = 0
         for wait in self._waiting:
             if wait.seq > seq:
@@ -54,20 +53,20 @@ class Waits:
         del self._waiting[:ready]
 
     def refuse(self, refused: Refused) -> None:
-        """No more of it will be committed under this fence."""
+        """Resolves all waiting appends with a refusal, because the fence has ended."""
         for wait in self._taken():
             wait.answer.set_result(refused)
 
     def fail(self, error: BaseException) -> None:
-        """Nobody knows what becomes of it."""
+        """Fails all waiting appends with ``error``. Their outcome is unknown."""
         for wait in self._taken():
             wait.answer.set_exception(error)
 
     def expire(self, before: float, error: Exception) -> int:
-        """Tell those that have waited since before then that nobody knows; what they wrote stays written.
+        """Fails the appends that have waited since before ``before``. Their entries may still be committed.
 
         Returns:
-            How many.
+            The number of expired appends.
         """
         late = [wait for wait in self._waiting if wait.since < before]
         self._waiting = [wait for wait in self._waiting if wait.since >= before] if late else self._waiting

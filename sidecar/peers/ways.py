@@ -1,12 +1,9 @@
-"""What is on its way from one owner to one voter, and whether more should be sent.
+"""Flow control and retry state from one owner to one voter.
 
-Appends are pipelined up to a window. What goes beyond it, and whatever fails, counts as lost; nothing is kept for
-a voter but the journal itself, and once nothing is under way any more the rules send again from where it stands. A
-refusal for a gap waits for that moment too, because everything behind a gap is refused for the same one. Who does
-not answer is asked ever more rarely.
-
-This file must not know what an answer means. The failures it prevents: a slow or dead voter for which memory
-grows, and a storm of catch-ups after one lost append.
+Appends are pipelined up to a window. An append that exceeds the window or fails is dropped instead of queued, so a
+slow voter costs no memory; once nothing is in flight, the proposer resends from the voter's position. A gap
+refusal is deferred until then too, because every append behind a gap is refused and each would start its own
+catch-up. Retries back off exponentially.
 """
 
 from __future__ import annotations
@@ -23,25 +20,25 @@ PAUSE_FIRST_S, PAUSE_NEEDED_S, PAUSE_MOST_S = 0.04, 0.4, 2.0
 
 
 def size_of(append: Append) -> int:
-    """About how many bytes it is on its way."""
+    """Returns the approximate size of an append on the wire, in bytes."""
     return ENTRY_BYTES + sum([ENTRY_BYTES + len(entry.body or b"") for entry in append.entries])
 
 
 @dataclass(slots=True)
 class Way:
-    """One owner's way to one voter.
+    """One owner's sending state for one voter.
 
     Attributes:
-        appends, size: how many appends are unanswered, and their bytes.
-        asked: how many other requests are unanswered.
-        stale: something that the rules believe to be sent was lost.
-        failing: the last answer was none.
-        again_at: not to be asked before then, while it fails (the loop's clock).
-        gap: the last refusal for a gap, not yet told to the rules.
-        word: a position to be told as committed, soon, unless an entry goes before that.
-        proving: an append is to prove the ownership to it, though it lacks nothing.
-        spare: what it took last was committed without it.
-        kept: appends that wait for the word of their commit, as one; it counts as under way.
+        appends, size: number and bytes of the appends in flight.
+        asked: number of other requests in flight.
+        stale: an append that the proposer believes to be sent was dropped or lost.
+        failing: the last request got no reply.
+        again_at: earliest time for a retry, on the event loop's clock.
+        gap: the last gap refusal, not yet passed to the proposer.
+        word: a pending commit notice, sent soon unless an entry carries it first.
+        proving: the voter needs an append as proof of ownership, even if it lacks no entries.
+        spare: the voter's last append was committed without its acknowledgement.
+        kept: appends held back for the next commit notice, merged into one. They count as in flight.
     """
 
     appends: int = 0
@@ -60,27 +57,27 @@ class Way:
 
     @property
     def idle(self) -> bool:
-        """Nothing is under way."""
+        """Whether nothing is in flight."""
         return not self.appends and not self.asked and self.kept is None
 
     @property
     def full(self) -> bool:
-        """Nothing more should be sent before something is answered."""
+        """Whether pipelining must pause, because the window is full or an append was lost."""
         return self.stale or self.appends >= WINDOW_APPENDS or self.size >= WINDOW_BYTES
 
     @property
     def wants(self) -> bool:
-        """The voter may lack something, and nothing under way will show it."""
+        """Whether the voter needs a retry or a proof and nothing is in flight."""
         return (self.stale or self.failing or self.proving) and self.idle
 
     def has_room_for(self, append: Append) -> bool:
-        """Whether it can go as one with what is kept."""
+        """Returns whether an append can be merged into the held-back one."""
         kept = self.kept
         follows = kept is not None and kept.after_seq + len(kept.entries) == append.after_seq
         return follows and self._kept_bytes + size_of(append) <= KEPT_BYTES
 
     def keep(self, append: Append) -> None:
-        """Hold an append back, behind what is kept: that must have room for it."""
+        """Holds an append back, merging it into ``kept``. If ``kept`` is set, ``has_room_for`` must be true."""
         if self.kept is None:
             self.kept, self._kept_bytes = append, 0
         else:
@@ -89,21 +86,21 @@ class Way:
         self.word = None
 
     def failed(self, now: float, *, needed: bool) -> None:
-        """What was sent was not answered.
+        """Records a request that got no reply, and doubles the backoff.
 
         Args:
-            now: by the loop's clock.
-            needed: something is not committed yet, perhaps for want of this voter.
+            now: the event loop's time.
+            needed: entries are uncommitted and may need this voter, so the backoff has a lower cap.
         """
         self.stale = self.failing = True
         self._pause = min(max(PAUSE_FIRST_S, 2 * self._pause), PAUSE_NEEDED_S if needed else PAUSE_MOST_S)
-        self.again_at = now + self._pause * random.uniform(0.75, 1.25)  # noqa: S311 - spreads, hides nothing
+        self.again_at = now + self._pause * random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
 
     def answered(self) -> None:
-        """The voter is there."""
+        """Clears the failure state after a reply."""
         if self._pause:
             self.failing, self._pause, self.again_at = False, 0.0, 0.0
 
     def hasten(self) -> None:
-        """The voter is said to be there again."""
+        """Resets the backoff, because the voter is reported to be back."""
         self._pause = self.again_at = 0.0

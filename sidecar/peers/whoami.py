@@ -1,7 +1,4 @@
-"""What a sidecar says of itself to others: what it is, and where it is reached.
-
-The failure it prevents: an address to listen on that is told to others as one to call.
-"""
+"""The role and the peer URL that a sidecar advertises. A wildcard listen address is never advertised."""
 
 from __future__ import annotations
 
@@ -12,18 +9,18 @@ from sidecar.config import Config
 
 
 def role_of(config: Config) -> str:
-    """What a sidecar is among others, in a word."""
+    """Returns the sidecar's role: "gateway", "standby" or "sidecar"."""
     if config.gateway:
         return "gateway"
     return "standby" if config.join else "sidecar"
 
 
 def url_of(listener: socket.socket, seen_as: str = "") -> str:
-    """The URL of a listening socket; "" where it listens everywhere and nobody has seen it yet.
+    """Returns a listening socket's URL, or "" for a wildcard address if ``seen_as`` is unknown.
 
     Args:
-        listener: of the peer port.
-        seen_as: this machine's address as others see it, "" if unknown.
+        listener: the peer port's socket.
+        seen_as: this machine's address as peers see it; "" if unknown.
     """
     host, port = listener.getsockname()[:2]
     if ipaddress.ip_address(host).is_unspecified:

@@ -1,10 +1,9 @@
-"""What is at work and kept elsewhere, for the sweep of a sidecar whose own file does not have it.
+"""Discovery of active handoffs that other hosts store, for this sidecar's sweep.
 
-Where one voter has everything, one is asked. Where a handoff has fewer voters than there are members, they are
-asked in turn: one at a time, those again that had something at once, and all as soon as somebody comes or goes.
-So a look costs the same however many there are. What was told is remembered until that voter is asked again: a
-handoff does not become new because another one was asked. The failure this prevents: a handoff that nobody goes
-on with, because its three voters have no agent and nobody else looks.
+It lets a sidecar take over a handoff whose voters have no agent. If every voter holds all handoffs, one is
+queried. Otherwise the voters are polled round-robin, so the cost of a sweep does not grow with the cluster. Voters
+that reported work are queried again at once, and all are queried when the set of live sessions changes. Each
+voter's reply is cached until its next poll, so a handoff is not reported as new twice.
 """
 
 from __future__ import annotations
@@ -21,22 +20,23 @@ from sidecar.peers.shapes import ROWS_MAX
 from sidecar.store import HandoffRow
 
 LOOK_S = 0.5
-"""Where nothing was at work and nobody has come or gone, it is looked for no more often."""
+"""Minimum polling interval while no work was found and the live sessions are unchanged."""
 
 TOLD_S = 60.0
-"""The same where voters tell of it."""
+"""The same interval while the voters push notifications."""
 
 
 class WorkElsewhere:
-    """One sidecar's look at what others keep.
+    """Polls the voters for active handoffs.
 
     Args:
-        near: which voters are asked.
-        news: told of handoffs that have to be looked at.
+        near: chooses the voters to query.
+        news: called with the ids of newly found handoffs.
 
     Attributes:
-        told: whether those that are asked tell when there is something new (``Listening``).
-        idle: whether this session owns nothing; then each look is also at what might be its own after all.
+        told: returns whether the voters push notifications (``Listening``).
+        idle: returns whether this session owns nothing. If so, every poll also covers handoffs recorded as its
+            own.
     """
 
     def __init__(self, near: Near, news: Callable[[frozenset[str]], None]) -> None:
@@ -50,20 +50,20 @@ class WorkElsewhere:
         self._asking: dict[str, asyncio.Task[None]] = {}
 
     async def at_one(self, but_of: Collection[str], promised: str) -> list[HandoffRow]:
-        """What one voter has, but what these sessions own (``Reads.handoffs_at_work``).
+        """Returns one voter's active handoffs, except those that ``but_of`` own (``Reads.handoffs_at_work``).
 
         Raises:
-            StoreUnavailable: none answers.
+            StoreUnavailable: no voter replies.
         """
         but_of = self._others(but_of, promised)
-        # That nobody is reached is told by what asks all the time.
+        # With no voter connected, stay quiet: the regular polls already report the outage.
         if self._near.link() is not None and (self._looks(but_of, promised) or self._told):
             found = await self._near.ask("what is at work", partial(_at_work, sorted(but_of), promised))
             self._told = {"": found} if found else {}
         return self._told.get("", [])
 
     def rows(self, but_of: Collection[str], promised: str) -> list[HandoffRow]:
-        """The same of all of them, as they have told it; none of them is waited for."""
+        """Like ``at_one``, but merged from all voters' cached replies. Due polls start in the background."""
         but_of = self._others(but_of, promised)
         links = {link.voter: link for link in self._near.reached()}
         before = self._asked
@@ -85,21 +85,22 @@ class WorkElsewhere:
         ]
 
     def due(self) -> None:
-        """There is something new: all are asked at the next look."""
+        """Makes the next sweep query all voters."""
         self._asked = None
 
     def let_go(self, task: str) -> None:
-        """Somebody is said to have given a handoff up: it does not wait for its voters' turn."""
+        """Queries a handoff's voter out of turn, because gossip says that its owner has released it."""
         if isinstance(self._asked, tuple) and (link := self._near.link(task)) is not None:
             self._begin(link, *self._asked[:2])
 
     def close(self) -> None:
-        """Ask no more."""
+        """Cancels the pending polls."""
         for each in self._asking.values():
             each.cancel()
 
     def _others(self, but_of: Collection[str], own: str) -> Collection[str]:
-        # A sweep leaves the own session out or not, by turns: to who owns nothing that must not look like news.
+        # Sweeps alternate between including and excluding this session. While it is idle, that must not look like
+        # a change.
         return set(but_of) - {own} if self.idle() else but_of
 
     def _looks(self, but_of: Collection[str], promised: str) -> bool:
