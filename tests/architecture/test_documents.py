@@ -16,7 +16,8 @@ from sidecar.config import OPTIONS
 from tests.architecture import options_table
 from tests.architecture.sources import ROOT
 
-GUIDES = ("README.md", *(f"docs/{name}.md" for name in ("agents", "chaos", "hosts", "operations", "push")))
+TOPICS = ("agents", "chaos", "deployment", "getting-started", "hosts", "limits", "operations", "push")
+GUIDES = ("README.md", *(f"docs/{name}.md" for name in TOPICS))
 TEXT = "\n".join((ROOT / name).read_text(encoding="utf-8") for name in GUIDES)
 PAGES = sorted(
     [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("bridge/**/*.md"), *ROOT.glob("tests/**/*.md")]
@@ -57,12 +58,12 @@ def test_the_commands_in_the_guides_exist() -> None:
         assert path.with_suffix(".py").exists() or (path / "__main__.py").exists(), module
 
 
-def test_the_example_in_the_readme_keeps_checkpoints() -> None:
+def test_the_example_in_getting_started_keeps_checkpoints() -> None:
     """Without the declaration it would run, and be run from the start after every death."""
     from sidecar import worker
 
     (code,) = (each for each in re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL) if "durable_run" in each)
-    compile(code, "README.md", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    compile(code, "getting-started.md", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     assert "card = declare_durable(card)" in code
     (imported,) = re.findall(r"from sidecar\.worker import (.*)", code)
     assert set(imported.split(", ")) <= set(worker.__all__)

@@ -12,7 +12,7 @@ import pytest
 from sidecar import worker
 from tests.architecture.sources import ROOT
 
-PAGE, README = ((ROOT / name).read_text(encoding="utf-8") for name in ("docs/workers.md", "README.md"))
+PAGE, START = ((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("workers.md", "getting-started.md"))
 
 
 ORIGINAL = """
@@ -74,9 +74,9 @@ def test_the_examples_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
     names["store"].close()
 
 
-def test_the_example_in_the_readme_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_example_in_getting_started_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    (example,) = (each for each in re.findall(r"```python\n(.*?)```", README, re.DOTALL) if "Store(" in each)
+    (example,) = (each for each in re.findall(r"```python\n(.*?)```", START, re.DOTALL) if "Store(" in each)
     names: dict[str, Any] = {"fetch": str}
     exec(example, names)
     assert worker.status(names["store"], names["handoff"])["result"] == {"rows": 60}
