@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import tomllib
+from pathlib import Path
 
 import pytest
 
@@ -12,7 +13,7 @@ import sidecar
 from bridge.a2a import extension
 from bridge.a2a.extension import URI
 from sidecar.cli import COMMANDS, build
-from sidecar.config import OPTIONS
+from sidecar.config import OPTIONS, load
 from tests.architecture import options_table
 from tests.architecture.sources import ROOT
 
@@ -31,11 +32,16 @@ def test_the_table_of_options_is_current() -> None:
         assert f"| `{row.flag or row.name}` |" in page
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: object) -> None:
-    from pathlib import Path
+@pytest.mark.parametrize("name", ["options.md", "push.md"])
+def test_the_sample_configuration_loads(name: str, tmp_path: Path) -> None:
+    (sample,) = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / name).read_text(encoding="utf-8"), re.DOTALL)
+    path = tmp_path / "sample.toml"
+    path.write_text(sample, encoding="utf-8")
+    load({"config": str(path)}, {})
 
-    assert isinstance(page, Path)
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_lead_somewhere(page: Path) -> None:
     targets = re.findall(r"\]\(([^)#\s]+)[^)]*\)", page.read_text(encoding="utf-8"))
     missing = [target for target in targets if "://" not in target and not (page.parent / target).exists()]
     assert not missing
