@@ -1,4 +1,5 @@
-"""The pure meaning of "an A2A task is a durable handoff": data, rules and state machines.
+"""The durable handoff protocol: its data types, rules and state machines.
 
-Nothing here does I/O, reads a clock, draws a random number or awaits: rules are data in, data out.
+The rules are data in, data out. They do no I/O, read no clock, draw no random numbers and never await; the
+``sidecar`` package supplies their inputs and carries out their effects.
 """

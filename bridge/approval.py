@@ -1,8 +1,8 @@
-"""Which answer to a request for an approval counts: one rule for workers, agents, and every door to them.
+"""Rules for accepting an answer to an approval request, shared by workers, agents and every API.
 
-An answer names its request and comes from somebody else than who asks; a yes comes in time. All that this is
-judged by stands in the journal. The failures this prevents: a request that stays open for ever because its worker
-was killed, and a yes to one thing that allows the next. This file must not know how an answer comes, nor a clock.
+An answer must name the pending request, so that approving one action cannot approve the next, and must not come
+from the requester. An approval must arrive before the request expires. The journal holds all of these facts, so a
+request expires even if its worker was killed.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from bridge.handoff import Handoff
 REASON: Final = "approval"
 NOBODY: Final = "nobody (no answer in time)"
 REQUEST_DIGITS: Final = 16
-"""So much of its key names a request to people."""
+"""Number of leading hex digits of a request's key that are shown as its id."""
 
 
 class Objection(StrEnum):
-    """Why an answer does not count."""
+    """The reason why an answer is rejected."""
 
     OTHER_REQUEST = "it waits for the answer to another request"
     OWN_REQUEST = "who asks cannot answer"
@@ -30,12 +30,12 @@ class Objection(StrEnum):
 
 
 class Question(NamedTuple):
-    """A request that waits for its answer.
+    """A pending approval request.
 
     Attributes:
-        request: its name.
-        requester: who may not answer.
-        expires_ms: since 1970; None in journals from before that was recorded.
+        request: id of the request.
+        requester: name of the party that asked, which may not answer.
+        expires_ms: expiry in milliseconds since 1970; None in older journals, which do not record it.
     """
 
     request: str
@@ -43,11 +43,11 @@ class Question(NamedTuple):
     expires_ms: int | None
 
     def expired(self, now_ms: int) -> bool:
-        """Whether silence has become a no."""
+        """Returns whether the request has expired, which counts as a denial."""
         return self.expires_ms is not None and now_ms >= self.expires_ms
 
     def objection(self, request: str, by: str, now_ms: int, *, approved: bool) -> Objection | None:
-        """What speaks against an answer, None where it counts. A no is never too late."""
+        """Returns the reason to reject an answer, or None to accept it. A denial is accepted after expiry too."""
         if request != self.request:
             return Objection.OTHER_REQUEST
         if by == self.requester:
@@ -56,12 +56,12 @@ class Question(NamedTuple):
 
 
 def needs_a_word(listed: Collection[str] | None, action_class: str | None) -> bool:
-    """Whether a person has to allow actions of a class; yes where nothing is said of it, or of the classes."""
+    """Returns whether an action class needs approval; True if the class or the list of classes is None."""
     return listed is None or action_class is None or action_class in listed
 
 
 def key_of(action: str, details: Any) -> str:
-    """What a request is known by: with other details it is another one.
+    """Returns the key of a request: the SHA-256 of its action and details.
 
     Raises:
         NotCanonical: the details have no canonical form.
@@ -70,7 +70,7 @@ def key_of(action: str, details: Any) -> str:
 
 
 def question_of(handoff: Handoff) -> Question | None:
-    """What a worker's handoff waits to be allowed, None where it asks for nothing."""
+    """Returns the pending approval request of a worker's handoff, or None if there is none."""
     review = handoff.review
     if review is None or review.get("reason") != REASON:
         return None

@@ -1,4 +1,4 @@
-"""Which runs of a handoff count against its limit of attempts.
+"""Accounting of the runs that count against a handoff's limit of attempts.
 
 The limit exists to stop a task that keeps killing its agents, so a run counts from the moment it begins. It stops
 counting if it is interrupted for a reason that is not the task's fault: an operator moves it, its sidecar is shut
@@ -25,7 +25,7 @@ An ``orphaned`` entry would declare the run lost, and the sidecar's next start c
 
 
 class Phase(StrEnum):
-    """What the journal says about the newest run."""
+    """The state of the newest run, according to the journal."""
 
     LOST = "lost"  # it has failed, or its owner has; also before the first run
     LIVE = "live"
@@ -34,23 +34,23 @@ class Phase(StrEnum):
 
 
 class Tally(NamedTuple):
-    """The runs that do not count.
+    """The count of runs that are exempt from the limit of attempts.
 
     Attributes:
-        excused: how many; includes the newest run while it is interrupted or sought.
-        phase: of the newest run.
+        excused: number of exempt runs; includes the newest run while it is interrupted or sought.
+        phase: state of the newest run.
     """
 
     excused: int = 0
     phase: Phase = Phase.LOST
 
     def after(self, kind: Kind, body: dict[str, Any], *, running: bool) -> Tally:
-        """Return the tally after one more entry.
+        """Returns the tally after one more entry.
 
         Args:
-            kind: of the entry.
-            body: of the entry.
-            running: the handoff was in the state ``running`` before it.
+            kind: the entry's kind.
+            body: the entry's body.
+            running: whether the handoff was in the state ``running`` before the entry.
         """
         if kind is Kind.BOUND:
             return self._bound(body)
@@ -65,7 +65,7 @@ class Tally(NamedTuple):
         return self
 
     def went_on(self) -> Tally:
-        """Return the tally once the run that was sought has produced output."""
+        """Returns the tally once the run that was sought has produced output."""
         return self._to(Phase.LIVE)
 
     def _bound(self, body: dict[str, Any]) -> Tally:

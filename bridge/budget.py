@@ -1,8 +1,8 @@
-"""What reaching a result may cost, counted over everybody who ever worked on it.
+"""Budgets: caps on the attempts, steps, money and time that a handoff may use across all of its owners.
 
-A cap that restarts with each owner, or that a ``NaN`` slips past, is none. So caps are checked when they are
-given, what was used is folded from the journal, and a handoff that has used up one of them is a dead letter: it
-has failed and stays whole. This file must not know who counts the time or how a cap's end is written.
+Caps are validated on input, so that a value such as ``NaN`` cannot disable one. Usage is folded from the journal,
+so it does not restart with a new owner. A handoff that exhausts a cap becomes a dead letter: it fails and keeps
+its whole journal.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ CAPS: Final = (*_WHOLE, *_ANY)
 NUMBER_MAX: Final = 2**53
 
 _CENT_PARTS: Final = 9
-"""Sums of dollars are compared to a billionth: three times 0.1 is 0.3 here."""
+"""Decimal places to which dollar sums are rounded, so that three times 0.1 equals 0.3."""
 
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """Caps of a handoff; None where there is none.
+    """The caps of a handoff; None means unlimited.
 
     Attributes:
-        attempts: runs begun, and results refused.
-        steps: as its workers count them.
-        usd: as its workers note them.
-        wallclock_ms: for how long somebody worked on it.
+        attempts: maximum number of attempts; a run that begins and a rejected result each count as one.
+        steps: maximum number of steps, as reported by workers.
+        usd: maximum spend in dollars, as reported by workers.
+        wallclock_ms: maximum total time that workers may spend on the handoff.
     """
 
     attempts: int = ATTEMPTS_MAX
@@ -43,11 +43,11 @@ class Budget:
 
 @dataclass(frozen=True, slots=True)
 class Used:
-    """What a handoff has cost so far.
+    """The resources that a handoff has used so far.
 
     Attributes:
-        steps, usd: as noted.
-        ms: for how long somebody worked on it, up to what was last noted.
+        steps, usd: totals reported by workers.
+        ms: total working time up to the last report.
     """
 
     steps: int = 0
@@ -55,7 +55,7 @@ class Used:
     ms: int = 0
 
     def plus(self, noted: Mapping[str, Any]) -> Used:
-        """With what the body of an entry says was used: ``steps``, ``usd``, ``ms``."""
+        """Returns this usage plus the ``steps``, ``usd`` and ``ms`` of an entry's body."""
         return Used(
             steps=self.steps + noted.get("steps", 0),
             usd=round(self.usd + noted.get("usd", 0), _CENT_PARTS),
@@ -64,27 +64,27 @@ class Used:
 
 
 def amount(name: str, value: object, *, whole: bool = False) -> Any:
-    """Check a number that something may cost, or has cost.
+    """Validates a cap or a reported cost and returns it.
 
     Raises:
-        BadBudget: no number, negative, not finite, beyond what JSON carries, or in parts where it has to be whole.
+        BadBudget: the value is not a number from 0 to ``NUMBER_MAX``, or ``whole`` is set and it is not an int.
     """
     if type(value) is not int and (whole or type(value) not in (float, LongDecimal)):
         raise BadBudget(f"{name}: {value!r} is no {'whole ' if whole else ''}number")
     assert isinstance(value, int | float)
-    if not 0 <= value <= NUMBER_MAX:  # which NaN is not; and a number may be too long to be told
+    if not 0 <= value <= NUMBER_MAX:  # also rejects NaN; the message omits the value, which may be huge
         raise BadBudget(f"{name}: it is not between 0 and {NUMBER_MAX}")
     return value
 
 
 def read_budget(given: object) -> Budget:
-    """The caps that a contract names.
+    """Parses the budget of a contract.
 
     Args:
-        given: an object with any of ``CAPS``.
+        given: a mapping whose keys are among ``CAPS``.
 
     Raises:
-        BadBudget: it is none, has another name, or a value that is no cap.
+        BadBudget: ``given`` is not a mapping, names an unknown cap, or has an invalid value.
     """
     if not isinstance(given, Mapping):
         raise BadBudget(f"{given!r} is no budget: name caps, of {', '.join(CAPS)}")
@@ -104,7 +104,7 @@ def read_budget(given: object) -> Budget:
 
 
 def exhausted(budget: Budget, used: Used) -> str:
-    """The cap that is passed, "" while there is none. What is spent to the last cent, or step, is not passed."""
+    """Returns the name of the exhausted cap, or "". Steps and dollars may reach their caps exactly."""
     if budget.steps is not None and used.steps > budget.steps:
         return "max_steps"
     if budget.usd is not None and used.usd > budget.usd:

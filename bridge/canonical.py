@@ -1,8 +1,7 @@
-"""RFC 8785: the one text of a JSON value, so that equal values hash equally wherever they were written.
+"""Canonical JSON (RFC 8785), so that equal values hash equally on every sidecar and library version.
 
-Identity is a hash over this form. The failure it prevents: two sidecars, or two versions of a JSON library,
-giving one intent two identities. One extension: integers beyond 2^53 are written in full, where RFC 8785 would
-round them and two different intents would become one. This file must not know what is hashed, or why.
+Ids are hashes of this form. It deviates from the RFC in one point: integers beyond 2^53 are written in full,
+because rounding them would give two different intents the same id.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from bridge.jsontext import STORED_DEPTH_MAX
 
 
 def canonical(value: Any) -> bytes:
-    """The canonical UTF-8 text of a JSON value.
+    """Returns the canonical UTF-8 encoding of a JSON value.
 
     Args:
         value: dict with string keys, list, str, int, float, bool or None, as ``jsontext.parse`` returns them.
 
     Raises:
-        NotCanonical: NaN, infinity, a lone surrogate, a key that is no string, another type, or too deep nesting.
+        NotCanonical: NaN, infinity, a lone surrogate, a non-string key, an unsupported type, or nesting too deep.
     """
     parts: list[str] = []
     try:
@@ -53,7 +52,7 @@ def _write(value: Any, parts: list[str], depth: int) -> None:
 
 
 def _write_array(value: Sequence[Any], parts: list[str], depth: int) -> None:
-    # Data may be an array of millions of numbers: one call for each of them would take seconds.
+    # Fast path for arrays of one scalar type: a call per item would take seconds for millions of numbers.
     scalar = _SCALARS.get(type(value[0])) if value else None
     if scalar is not None and len(set(map(type, value))) == 1:
         parts.append(f"[{','.join(map(scalar, value))}]")
@@ -79,7 +78,7 @@ def _write_object(value: dict[Any, Any], parts: list[str], depth: int) -> None:
         if scalar is None:
             parts.append(f"{separator}{_quoted(key)}:")
             _write(member, parts, depth)
-        else:  # most members: a call of ``_write`` for each would take most of the time
+        else:  # fast path for scalars: calling ``_write`` for each would dominate the run time
             parts.append(f"{separator}{_quoted(key)}:{scalar(member)}")
         separator = ","
     parts.append("}" if value else "{}")
@@ -95,7 +94,7 @@ def _utf16(key: str) -> bytes:
 
 
 def _number(value: float) -> str:
-    """ECMAScript's Number::toString (ECMA-262 section 6.1.6.1.20), which section 3.2.2.3 prescribes.
+    """Formats a float like Number::toString (ECMA-262 section 6.1.6.1.20), as RFC 8785 section 3.2.2.3 requires.
 
     Python's ``repr`` yields the same shortest digits; only their layout differs.
     """

@@ -1,13 +1,13 @@
-"""How journals travel between voters and candidates: in chunks, so that no message grows with a journal.
+"""Chunked transfer of journals between voters and candidates, which bounds the size of a message.
 
-A chunk is whole entries, in order; a step and its receipts are one entry and so are never split. A ``rewound``
-does not travel without the replacement that follows it: a journal may be adopted up to the end of any chunk, and a
-record of a replacement that never came would be false. One entry larger than the bound travels alone, so the
-largest message is the bound or the largest of these.
+A chunk holds whole entries in order; a step and its receipts are one entry and are never split. A chunk never ends
+between a ``rewound`` entry and the replacement that follows it, because a journal may be adopted up to the end of
+any chunk and would then record a replacement that never happened. Such a pair, or a single oversized entry, may
+exceed the bounds.
 
-Reading a prefix in chunks must end at exactly the granted (seq, hash): between two chunks the voter may have cut
-and continued its journal for somebody else. The chain shows it, and then that voter no longer has the prefix. The
-failure this prevents: adopting a journal that never stood anywhere, half of one owner's and half of another's.
+A chunked read must end at exactly the granted (seq, hash). Between two chunks the voter may have truncated and
+continued its journal for another owner. The hash chain reveals this, and the candidate starts over at another
+voter, so it never adopts a mix of two journals.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ HEADER_BYTES = 512
 
 
 class Bounds(NamedTuple):
-    """What one message may carry.
+    """Size limits of one message.
 
     Attributes:
-        entries_max: more cost fewer round trips, and a longer transaction at the voter.
-        bytes_max: of bodies and headers together.
+        entries_max: number of entries; a higher limit means fewer round trips but longer voter transactions.
+        bytes_max: total size of bodies and headers.
     """
 
     entries_max: int = 512
@@ -39,7 +39,7 @@ DEFAULT_BOUNDS = Bounds()
 
 
 def chunk(log: Sequence[Entry], after: int, bounds: Bounds = DEFAULT_BOUNDS) -> tuple[Entry, ...]:
-    """The next entries after a position, as many as fit, and one at least unless none is left."""
+    """Returns as many entries after position ``after`` as fit the bounds, and at least one if any are left."""
     end, size = after, 0
     while end < len(log) and end - after < bounds.entries_max:
         size += HEADER_BYTES + len(log[end].body or b"")
@@ -52,18 +52,18 @@ def chunk(log: Sequence[Entry], after: int, bounds: Bounds = DEFAULT_BOUNDS) -> 
 
 
 def holds(view: VoterView, tip: Tip, stored_hash: Callable[[int], str | None]) -> bool:
-    """A voter's side: whether it still has exactly the prefix that ends at this tip, and may serve of it."""
+    """Returns whether this voter still stores the prefix that ends at ``tip``, and so may serve it."""
     if view.purged or tip.seq > view.tip.seq:
         return False
     return (view.tip.hash if tip.seq == view.tip.seq else stored_hash(tip.seq)) == tip.hash
 
 
 class Prefix:
-    """A candidate's reading of the journal that it chose, from one of the voters that granted exactly that tip.
+    """A candidate's chunked read of its chosen journal, from the voters that granted exactly that tip.
 
     Attributes:
-        tip: where it must end.
-        entries: what was read and verified so far.
+        tip: the tip at which the read must end.
+        entries: the entries read and verified so far.
     """
 
     def __init__(self, task: str, tip: Tip, sources: Sequence[str]) -> None:
@@ -75,32 +75,32 @@ class Prefix:
 
     @classmethod
     def known(cls, task: str, entries: Sequence[Entry]) -> Prefix:
-        """What the candidate has verified before. Its last hash stands for all of it: no voter's is another."""
+        """Returns a complete prefix of already verified entries, reusable if a voter grants the same tip."""
         prefix = cls(task, tip_of(task, entries), ())
         prefix.entries, prefix._at = [*entries], prefix.tip
         return prefix
 
     @property
     def complete(self) -> bool:
-        """Whether it ends where it must; an empty journal does at once."""
+        """Whether the read has reached the tip; true at once for an empty journal."""
         return self._at[1:] == self.tip[1:]
 
     @property
     def gone(self) -> bool:
-        """Whether no voter is left that has it."""
+        """Whether no voter is left to read the prefix from."""
         return not self._sources
 
     def ask(self) -> ReadPrefix:
-        """The read of the next chunk."""
+        """Returns the request for the next chunk."""
         return ReadPrefix(self._sources[0], self.tip, len(self.entries))
 
     def awaits(self, event: PrefixRead) -> bool:
-        """Whether this is the answer to the last read, and not a late or repeated one."""
+        """Returns whether ``event`` answers the latest request, rather than being late or duplicated."""
         asked = (self._sources[0], self.tip, len(self.entries))
         return (event.voter, event.tip, event.after) == asked
 
     def take(self, event: PrefixRead) -> None:
-        """Add a chunk; if it is not one of this prefix, begin anew at the next source."""
+        """Adds a chunk, or starts over at the next voter if the chunk does not belong to this prefix."""
         try:
             for entry in event.entries or ():
                 self._at = check_link(self._at, entry)

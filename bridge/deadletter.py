@@ -1,8 +1,7 @@
-"""What a task that was given up says for itself, and what an operator did about it.
+"""Dead letters: why a task was given up, and how an operator settled it.
 
-A dead letter is a task that ended by the sidecar's own word: no run of it could go on. It stays whole, and waits
-for somebody to send it again or to let it be. This file must not know how it is sent again. The failure it
-prevents: one dead letter that two operators retry.
+A dead letter is a task that the sidecar ended because no run could continue. Its journal is kept whole until an
+operator retries or dismisses it. The journal records that decision, so two operators cannot both retry the task.
 """
 
 from __future__ import annotations
@@ -16,17 +15,17 @@ from bridge.work import of_a_worker
 
 
 def given_up(entries: Sequence[Entry]) -> dict[str, Any] | None:
-    """Why a task was given up: ``{since, reason, detail}``; None where its agent, or nobody, has ended it.
+    """Returns ``{since, reason, detail}`` for a dead letter, or None for any other task.
 
     Args:
-        entries: the journal.
+        entries: the task's journal.
     """
     end = next((entry for entry in reversed(entries) if entry.kind in TERMINAL), None)
     if end is None or end.body is None:
         return None
     body = parse_stored(end.body)
     if of_a_worker(entries):
-        # A worker that fails has said so itself, and so has an operator: only what was used up is a dead letter.
+        # A failure declared by the worker or an operator is not a dead letter; only an exhausted limit is.
         used_up = body.get("reason") not in (None, "worker", "operator")
         return {"since": end.at, "reason": "given_up", "detail": body.get("detail", "")} if used_up else None
     if end.kind is Kind.EXPIRED:
@@ -37,7 +36,7 @@ def given_up(entries: Sequence[Entry]) -> dict[str, Any] | None:
 
 
 def settled_by(entries: Sequence[Entry]) -> dict[str, Any] | None:
-    """What an operator did about it: ``{by, retried?}`` with the id of the new task; None while nobody has."""
+    """Returns the operator's decision ``{by, retried?}``, or None; ``retried`` is the id of the new task."""
     for entry in reversed(entries):
         if entry.kind in TERMINAL:
             return None

@@ -1,6 +1,6 @@
-"""Which URL may be posted to as far as its text tells: what its host's name means is judged where it is dialled.
+"""Syntactic validation of webhook URLs. The host's addresses are checked later, when connecting.
 
-The failure this prevents: a URL that is read in one way when it is checked and in another one when it is used.
+Ambiguous URLs are rejected, so that the check and the HTTP client cannot parse one URL differently.
 """
 
 from __future__ import annotations
@@ -10,15 +10,15 @@ from urllib.parse import SplitResult, urlsplit
 
 URL_LENGTH_MAX = 4096
 _HOST = re.compile(r"[\w.-]+|[\w.:%-]*:[\w.:%-]*", re.ASCII)
-"""A name, or an address of IPv6, perhaps with a zone."""
+"""A host name, or an IPv6 address with an optional zone."""
 
 
 def destination(url: str) -> SplitResult | None:
-    """The parts of a URL that may be posted to as far as it can be told without looking its name up.
+    """Parses and validates a webhook URL without resolving its host.
 
     Returns:
-        None where it is not one: another scheme than http and https, no name of a host, a port that is none,
-        credentials of its own (there are members for those), or what would be read differently by somebody else.
+        The URL's parts, or None if it is too long, is not http or https, has an invalid host or port, embeds
+        credentials (the push configuration has fields for those), or has characters that parsers disagree on.
     """
     if (
         len(url) > URL_LENGTH_MAX

@@ -1,9 +1,9 @@
-"""Who a handoff is: its intent, the key of the message that asked for it, and the ids made from both.
+"""The identity of a handoff: its intent, its message key, and the ids derived from them.
 
-Ids are hashes, so any sidecar computes the same ones without asking another. The failure this prevents: a client's
-retry becoming a second run, or a journal being passed off as another's. Nothing that varies between two dispatches
-of one intent (time, trace, creator) may enter an intent. This file must not know whether a message *is* a retry;
-that depends on what was answered, which the journal knows.
+Ids are hashes, so every sidecar computes the same ones without coordination: a client's retry finds the existing
+task, and a journal cannot pass for that of another task. An intent must not contain anything that varies between
+two dispatches (time, trace, creator). Whether a message is a retry also depends on the journal's ``answered``
+entries.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ ADOPTED_KIND = "a2a.adopted"
 
 
 class Contract(TypedDict):
-    """What a result must satisfy, what reaching it may cost, and what may be used and done for it."""
+    """The terms of a handoff: result schema, budget, deadline, capabilities and required approvals."""
 
     output_schema: dict[str, Any] | bool | None
     budget: dict[str, Any]
@@ -33,10 +33,10 @@ class Contract(TypedDict):
 
 
 class Intent(TypedDict):
-    """What is wanted, without who asked or when.
+    """A description of the requested work, independent of the caller and the time.
 
-    Keys: ``version`` of this shape, ``kind`` of work, its ``inputs``, the ``contract``, and ``parent``: the id of
-    the handoff that this one is part of. ``key``: of several that are wanted alike, which one.
+    Keys: ``version`` of this format, ``kind`` of work, its ``inputs``, the ``contract``, ``parent`` (id of the
+    parent handoff) and an optional ``key`` that distinguishes otherwise identical intents.
     """
 
     version: int
@@ -48,13 +48,13 @@ class Intent(TypedDict):
 
 
 class MessageKey(NamedTuple):
-    """Whose message it is: the scope in which a repeated messageId means a repeated message.
+    """The deduplication key of a message: its messageId and the scope in which that id is unique.
 
     Attributes:
-        tenant: of the caller, "" where there is none.
-        principal: issuer and subject, or a key id; never a digest of a token that rotates.
-        task: the public id of the task it continues; None for a first message.
-        message_id: as the client chose it.
+        tenant: the caller's tenant, or "".
+        principal: issuer and subject, or a key id; never the digest of a token, because tokens rotate.
+        task: public id of the task that the message continues; None for a first message.
+        message_id: the id chosen by the client.
     """
 
     tenant: str
@@ -64,37 +64,36 @@ class MessageKey(NamedTuple):
 
 
 def intent_of_message(params: Mapping[str, Any]) -> Intent:
-    """The intent of an A2A message.
+    """Returns the intent of an A2A message.
 
     Args:
-        params: SendMessageRequest as it came: message, configuration and metadata where given, and what a newer
-            client may put beside them.
+        params: the SendMessageRequest as received, including fields that this release does not know.
     """
     return _intent(MESSAGE_KIND, _inputs(params))
 
 
 def intent_of_adopted(task: str, message: Mapping[str, Any] | None) -> Intent:
-    """The intent of a task that its agent was given before any sidecar was there.
+    """Returns the intent of a task that an agent started before it had a sidecar.
 
     Args:
-        task: the agent's id of it, which stays its public id.
-        message: the client's message that began it, None where nobody knows it.
+        task: the agent's task id, which remains the public id.
+        message: the client's first message, or None if it is unknown.
     """
     return _intent(ADOPTED_KIND, {"taskId": task} if message is None else {"message": {**message, "taskId": task}})
 
 
 def beginning_known(dispatched: Mapping[str, Any]) -> bool:
-    """Whether the message that began a task is known, so that another run of it can begin.
+    """Returns whether the task's first message is known, which is required to start another run.
 
     Args:
-        dispatched: body of the ``dispatched`` entry. Empty where nothing of the journal is here yet: whoever
-            claims it learns how it began, so it must not be given up before.
+        dispatched: body of the ``dispatched`` entry, or empty if this sidecar has no copy of the journal yet.
+            Empty yields True: the task must not be given up before a claim has fetched the journal.
     """
     return not dispatched or "message" in dispatched["intent"]["inputs"]
 
 
 def handoff_id(intent: Mapping[str, Any]) -> str:
-    """SHA-256 over the canonical intent, 64 lower-case hex digits.
+    """Returns the SHA-256 of the canonical intent as 64 lower-case hex digits.
 
     Raises:
         NotCanonical: the intent has no canonical form.
@@ -103,20 +102,20 @@ def handoff_id(intent: Mapping[str, Any]) -> str:
 
 
 def digest_of_message(params: Mapping[str, Any]) -> str:
-    """Content hash of a later message on a task: an ``input`` with the same id and digest is a repeat of it."""
+    """Returns the content hash of a follow-up message; an ``input`` with the same id and hash is a repeat."""
     return sha256(canonical(_inputs(params))).hexdigest()
 
 
 def key_hash(key: MessageKey) -> str:
-    """SHA-256 over the canonical key, 64 lower-case hex digits: what stores index by."""
+    """Returns the SHA-256 of the canonical key as 64 lower-case hex digits; stores index by it."""
     return sha256(canonical(_key_object(key))).hexdigest()
 
 
 def task_id(key: MessageKey, generation: int) -> str:
-    """The public task id of a message's dispatch: a UUIDv8 (RFC 9562 section 5.8) of key and generation.
+    """Returns the public task id: a UUIDv8 (RFC 9562 section 5.8) derived from the key and the generation.
 
     Args:
-        key: of the first message.
+        key: the key of the task's first message.
         generation: 0 for the first dispatch under this key; grows when an answered messageId is used again.
     """
     digest = sha256(canonical({**_key_object(key), "generation": generation})).digest()
@@ -127,16 +126,16 @@ def task_id(key: MessageKey, generation: int) -> str:
 
 
 def verify_envelope(dispatched: Mapping[str, Any]) -> None:
-    """Check that the ids in a ``dispatched`` body are the ones that its intent and its key have.
+    """Checks that the ids in a ``dispatched`` body match its intent and its key.
 
     Raises:
-        BrokenChain: at entry 1, where a ``dispatched`` always stands.
+        BrokenChain: an id does not match or a field is missing; reported at entry 1.
     """
     try:
         named = dispatched["key"]
         key = MessageKey(named["tenant"], named["principal"], named["task"], named["messageId"])
         generation, adopted = named["generation"], dispatched["intent"]["kind"] == ADOPTED_KIND
-        # An adopted task keeps the id that its agent gave it: no message of the client's leads to that.
+        # An adopted task keeps the id that its agent gave it, which is not derived from a message key.
         expected = (handoff_id(dispatched["intent"]), key.task if adopted else task_id(key, generation))
         found = (dispatched["handoff"], dispatched["task"])
     except (KeyError, TypeError) as error:
@@ -153,10 +152,10 @@ _RANDOM_UUID = re.compile(
 
 
 def is_random_uuid(text: str) -> bool:
-    """Whether a messageId is a UUID that nobody guesses: version 4 or 7, with hyphens or without.
+    """Returns whether a messageId is an unguessable UUID: version 4 or 7, with or without hyphens.
 
-    Version 1 tells time and host, 3 and 5 are computed from names: another caller may arrive at the same one, so
-    without authentication a repeat of it proves nothing.
+    Version 1 encodes time and host, and versions 3 and 5 are computed from names. Another caller could produce the
+    same id, so without authentication a repeat of one does not identify the caller.
     """
     return _RANDOM_UUID.fullmatch(text) is not None
 
@@ -172,7 +171,7 @@ def _intent(kind: str, inputs: dict[str, Any]) -> Intent:
 
 
 def _inputs(params: Mapping[str, Any]) -> dict[str, Any]:
-    # The tenant is part of the key. Members that this release does not know belong to the message all the same.
+    # The tenant is part of the key. Fields that this release does not know still belong to the message.
     return {name: value for name, value in params.items() if name != "tenant"}
 
 

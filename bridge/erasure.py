@@ -1,12 +1,9 @@
-"""What stays of a finished task whose content was erased: that it happened, when, by whom, and its hash chain.
+"""Erasure of a finished task's content, keeping its entry kinds, times, owners and hash chain.
 
-A header covers its body only through ``body_hash`` (``journal``): bodies may go, and the chain holds. Those stay
-in which owners and operators name themselves, and the last of these says who had the rest erased. To owners such a
-handoff is a purged one (``tombstone``): it refuses everything, so no run, no repeat and no late entry can bring
-content back. The failures this prevents: a person's data that cannot be removed without losing the evidence, and
-evidence in which nobody can tell erasure from damage.
-
-This file must not know where else content is kept, nor who may order this.
+A header covers its body only through ``body_hash``, so the chain still verifies without bodies. The bodies that
+name owners and operators are kept, and the last of them records the order to erase, which distinguishes erasure
+from corruption. Voters treat an erased handoff as purged (see ``tombstone``), so no run, repeated message or late
+entry can restore content.
 """
 
 from __future__ import annotations
@@ -20,31 +17,31 @@ from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored
 
 NAMING: Final = (Kind.CLAIMED, Kind.RESOLVED)
-"""Kinds whose bodies may stay: see ``stays``."""
+"""Entry kinds whose bodies may survive erasure; see ``stays``."""
 
 
 def word(by: str) -> dict[str, Any]:
-    """Body of the ``resolved`` entry behind an end: an operator has the task's content erased."""
+    """Returns the body of the ``resolved`` entry that records an operator's order to erase the task."""
     return {"by": by, "erased": True}
 
 
 def stays(kind: Kind, *, ended: bool) -> bool:
-    """Whether an entry keeps its body.
+    """Returns whether an entry keeps its body when the task is erased.
 
     Args:
-        kind: of the entry.
-        ended: it stands behind the end. Before that, a ``resolved`` holds results of effects.
+        kind: the entry's kind.
+        ended: whether the entry follows the terminal entry. An earlier ``resolved`` holds effect results.
     """
     return kind is Kind.CLAIMED or (kind is Kind.RESOLVED and ended)
 
 
 def erased(entries: Sequence[Entry]) -> bool:
-    """Whether a journal's content was erased: nothing else takes the body of its first entry."""
+    """Returns whether a journal was erased. Only erasure removes the body of the first entry."""
     return bool(entries) and entries[0].seq == 1 and entries[0].body is None
 
 
 def erased_by(entries: Sequence[Entry]) -> tuple[str, int] | None:
-    """Who had it erased, and when (milliseconds since 1970 UTC); None where this copy does not say."""
+    """Returns the operator and time (ms since 1970 UTC) of the erasure, or None if this copy lacks them."""
     for entry in reversed(entries):
         if entry.kind is Kind.RESOLVED and entry.body is not None:
             said = parse_stored(entry.body)
@@ -54,11 +51,11 @@ def erased_by(entries: Sequence[Entry]) -> tuple[str, int] | None:
 
 
 def outline(task: str, entries: Sequence[Entry]) -> Handoff:
-    """What an erased journal still says, every hash, fence and transition of it checked.
+    """Folds an erased journal, verifying every hash, fence and transition.
 
     Raises:
-        BrokenChain, IllegalTransition, MalformedJson: at the first entry that may not stand where it does, or
-            where bodies are missing of a journal that has not ended: only a finished one is erased.
+        BrokenChain, IllegalTransition, MalformedJson: at the first invalid entry, or if the journal has no
+            terminal entry, since only finished tasks are erased.
     """
     handoff = Handoff.absent(task)
     gone = {"task": task, **dict.fromkeys(("handoff", "owner", "id", "messageId"), "(erased)")}

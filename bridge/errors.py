@@ -1,18 +1,18 @@
-"""The faults that rules can find, each with a stable code.
+"""The errors that the rules raise, each with a stable code.
 
     BridgeError
-    ├── MalformedJson        malformed_json       bytes that are not the JSON we accept
+    ├── MalformedJson        malformed_json       invalid or unsupported JSON
     ├── NotCanonical         not_canonical        a value without a canonical form
     ├── BrokenChain          broken_chain         an entry that does not follow from its predecessor
     ├── IllegalTransition    illegal_transition   an entry that its handoff's state does not allow
-    ├── Unsettled            unsettled            an operator's word that leaves an effect open
-    ├── BadBudget            bad_budget           a cap, or an amount, that is no number to count with
+    ├── Unsettled            unsettled            a review resolution that does not settle every effect
+    ├── BadBudget            bad_budget           an invalid cap or cost
     ├── IdConflict           id_conflict          an agent named a task or context that is not its own
-    ├── MalformedGossip      malformed_gossip     a gossip message out of shape or out of bounds
-    └── ForeignGossip        foreign_gossip       a gossip message of another cluster, version or addressee
+    ├── MalformedGossip      malformed_gossip     a gossip message with a wrong format or a value out of range
+    └── ForeignGossip        foreign_gossip       a gossip message for another cluster, version or member
     InvariantViolation                            not an Exception: the process must stop
 
-A rule that raises has changed nothing: callers may go on with the state they had.
+A rule that raises has changed nothing, so the caller may continue with its previous state.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class MalformedJson(BridgeError):
 
 
 class NotCanonical(BridgeError):
-    """The value has no canonical form (RFC 8785): NaN, infinity, a lone surrogate, a key that is no string."""
+    """The value has no canonical form (RFC 8785): NaN, infinity, a lone surrogate or a non-string key."""
 
     code = "not_canonical"
 
@@ -43,8 +43,8 @@ class BrokenChain(BridgeError):
     """A journal entry does not follow from the one before it.
 
     Attributes:
-        seq: position of the first entry that is wrong.
-        what: which check failed, for people.
+        seq: position of the first invalid entry.
+        what: human-readable description of the failed check.
     """
 
     code = "broken_chain"
@@ -56,16 +56,16 @@ class BrokenChain(BridgeError):
 
 
 class IllegalTransition(BridgeError):
-    """An entry of this kind may not stand where the handoff is."""
+    """The handoff's current state does not allow an entry of this kind."""
 
     code = "illegal_transition"
 
 
 class Unsettled(BridgeError):
-    """An operator's word about a review does not say of each effect in question whether it happened.
+    """An operator's resolution of a review does not give exactly one outcome for each effect under review.
 
     Attributes:
-        steps: the effects that it is wrong about.
+        steps: the steps that are missing, contradictory or not under review.
     """
 
     code = "unsettled"
@@ -76,7 +76,7 @@ class Unsettled(BridgeError):
 
 
 class BadBudget(BridgeError):
-    """What something may cost, or has cost, is no number that can be counted with."""
+    """A budget cap or a reported cost is invalid."""
 
     code = "bad_budget"
 
@@ -88,19 +88,19 @@ class IdConflict(BridgeError):
 
 
 class MalformedGossip(BridgeError):
-    """A gossip message is not of the shape that its kind has, or holds a value beyond its bound."""
+    """A gossip message has the wrong format for its kind, or a value that is out of range."""
 
     code = "malformed_gossip"
 
 
 class ForeignGossip(BridgeError):
-    """A gossip message is well formed and not for this member: another cluster, version, or another member's."""
+    """A gossip message is well formed but meant for another cluster, protocol version or member."""
 
     code = "foreign_gossip"
 
 
 class InvariantViolation(BaseException):
-    """Something that the rules make impossible has happened: stop before more is written.
+    """A protocol invariant was broken; the process must stop before it writes anything more.
 
-    Not an ``Exception``: no handler for ordinary faults may swallow it.
+    It does not derive from ``Exception``, so ordinary error handlers cannot swallow it.
     """

@@ -1,9 +1,9 @@
-"""Which fences a session may not claim again: voters grant a fence a second time to the session that has it.
+"""Tracking of the fences that a session has used, so that it never writes two journals under one fence.
 
-A fence of which every voter has everything needs no memory: whoever is granted it again adopts a journal that ends
-under it, and so finds out. The others are remembered; beyond ``FENCES_KEPT`` one number stands for them, and new
-handoffs begin above it. The failures this prevents: two journals under one fence, and memory that grows with every
-task.
+Voters grant a fence again to the session that holds it, so the session itself must avoid reuse. It may forget a
+fence once every voter has all of its entries: a second grant would show a journal that ends under that fence,
+which reveals the reuse. Other fences are remembered. Beyond ``FENCES_KEPT`` they collapse into a single floor for
+new claims, which bounds memory.
 """
 
 from __future__ import annotations
@@ -18,31 +18,32 @@ FENCES_KEPT: Final = 50_000
 
 
 def beyond_doubt(log: Sequence[Entry], committed: int, acked: Iterable[int]) -> bool:
-    """Whether everybody who was sent something under a fence has all of it.
+    """Returns whether every voter has all entries written under a fence, so that the fence may be forgotten.
 
-    A majority is not enough: an operator may declare it lost. Nor are the newest voters, where they have changed.
+    A majority is not enough, because an operator may declare it lost. If the voters have ever changed, the current
+    voters are not enough either.
 
     Args:
-        log: the journal as its owner holds it.
-        committed: position up to which the owner knows it to be committed.
-        acked: up to where each of its voters has acknowledged it under this fence.
+        log: the owner's copy of the journal.
+        committed: the position that the owner knows to be committed.
+        acked: the position that each voter has acknowledged under this fence.
     """
     everywhere = 0 < committed == len(log) and all(each >= len(log) for each in acked)
     return everywhere and all(entry.kind is not Kind.VOTERS for entry in log)
 
 
 def used_before(fence: Fence, granted: Granted) -> Refused | None:
-    """The refusal of a fence that was used and forgotten: the journal that it was granted ends under it."""
+    """Returns a refusal if the granted journal shows that the fence was already used, else None."""
     if granted.tip.fence < fence:
         return None
     return Refused(Refusal.FENCED, granted.tip.fence, granted.tip, granted.committed)
 
 
 class UsedFences:
-    """One session's, by their numbers.
+    """The highest fence number that one session has used for each task.
 
     Args:
-        in_use: the tasks that it wants or owns; it changes.
+        in_use: a live view of the tasks that the session is claiming or owns.
     """
 
     def __init__(self, in_use: Collection[str]) -> None:
@@ -51,11 +52,11 @@ class UsedFences:
         self._floor = 0
 
     def highest(self, task: str) -> int:
-        """What a claim has to exceed."""
+        """Returns the fence number that the next claim of this task must exceed."""
         return self._highest.get(task, self._floor)
 
     def use(self, task: str, n: int) -> None:
-        """Never claim this again, nor anything below it."""
+        """Records that fence ``n`` and all lower ones must not be claimed again for this task."""
         self._highest[task] = max(n, self.highest(task))
         if len(self._highest) > FENCES_KEPT:
             kept = {each: self._highest[each] for each in self._in_use if each in self._highest}
@@ -63,5 +64,5 @@ class UsedFences:
             self._highest, self._floor = kept, max([self._floor, *forgotten])
 
     def forget(self, task: str) -> None:
-        """Its newest fence is ``beyond_doubt``."""
+        """Forgets a task's fence; call it only when ``beyond_doubt`` holds."""
         self._highest.pop(task, None)

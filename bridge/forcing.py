@@ -1,21 +1,19 @@
-"""When an operator may have a cluster go on without a majority of its voters, and what that costs.
+"""Forced reconfiguration: an operator lets a cluster continue after it has lost a majority of its voters.
 
-No rule can tell voters that are gone for good from voters that are cut off: both are silent. Where a majority is
-silent only an operator can know, so it is an operator's word that some *never vote again*. From the entry on that
-says so, the lost count in no voter set any more (``voterset.remaining``): first the member list is formed anew
-from who is left, then each handoff's voters are.
+No rule can distinguish a destroyed voter from a partitioned one, so the operator declares that certain voters
+never vote again. From the entry that records this, they count in no voter set (``voterset.remaining``). The member
+list is rebuilt from the survivors first, then the voters of each handoff.
 
-What is given up: entries that only the lost had acknowledged. A majority could commit them without anybody who is
-left, so what is left of a journal may end before its last entry that was shown.
+Entries that only the lost voters acknowledged are lost, so a journal may end before the last entry that a client
+saw.
 
-What a wrong word opens: voters that live after all, behind a cut, still are a majority to each other, and what
-they commit from then on is another journal. Nothing can prevent that while they hear of nobody. So the word is not
-taken where one of them answers anybody who is left; whoever holds the new list refuses them for good, under the id
-that their files have; and a lost voter that meets such a list stops. Two halves that each declare the other lost
-are two clusters from then on, and neither stops for the other's word.
+If the voters were only partitioned, they still form a majority among themselves and their commits fork the
+journal. That cannot be prevented while the partition lasts, but three rules limit it: the order is rejected if one
+of them still answers a survivor; a sidecar with the new list refuses their voter ids permanently; and a lost voter
+that sees the new list stops. If two halves each declare the other lost, they become two clusters and neither
+stops.
 
-This file must not know who is asked, nor how. The failure it prevents: a forced change where an ordinary one would
-have lost nothing, or that nobody could commit.
+The order is also rejected if an ordinary, lossless change would work, or if too few survivors answer to commit it.
 """
 
 from __future__ import annotations
@@ -27,21 +25,21 @@ from bridge.voterset import Voters, has_majority, remaining
 
 
 class Objection(StrEnum):
-    """Why the word of an operator is not taken."""
+    """The reason why a forced change is rejected."""
 
     NOBODY_LEFT = "nobody_left"  # every member is declared lost
-    STILL_ANSWERS = "still_answers"  # one of the lost was heard of a moment ago
-    MAJORITY_ANSWERS = "majority_answers"  # those that answer can change the list without losing anything
-    NO_MAJORITY = "no_majority"  # too few of those that would be left answer
+    STILL_ANSWERS = "still_answers"  # a voter declared lost was heard from recently
+    MAJORITY_ANSWERS = "majority_answers"  # a majority answers, so an ordinary change is possible
+    NO_MAJORITY = "no_majority"  # too few of the remaining members answer
 
 
 def objection(members: Voters, lost: Collection[str], heard: Collection[str]) -> Objection | None:
-    """Why a member list is not to be formed anew without some of its members; None where it may be.
+    """Returns the reason not to force members out of the member list, or None if it is allowed.
 
     Args:
-        members: of the list as it is.
-        lost: those that are declared lost.
-        heard: whoever was heard of a moment ago, by any member that can be asked.
+        members: the current members.
+        lost: the members that the operator declares lost.
+        heard: the members that any reachable member has heard from recently.
     """
     left = tuple(member for member in members if member not in lost)
     if not left:
@@ -57,17 +55,17 @@ def objection(members: Voters, lost: Collection[str], heard: Collection[str]) ->
 
 
 def refuses(mine: Collection[str], theirs: Collection[str], me: str, other: str) -> tuple[bool, bool]:
-    """How two sidecars stand to each other when they meet.
+    """Decides how this sidecar treats a peer when either may have been declared lost.
 
     Args:
-        mine: declared lost by the list that this one holds.
-        theirs: by the list that the other one holds.
-        me: voter of this one, "" without one.
-        other: voter of the other.
+        mine: voters declared lost by this sidecar's member list.
+        theirs: voters declared lost by the peer's member list.
+        me: this sidecar's voter id, or "" if it has none.
+        other: the peer's voter id.
 
     Returns:
-        Whether the other one is refused, and whether this one has to stop: its cluster has gone on without it. Who
-        has declared the other lost itself does not stop for its word.
+        Whether to refuse the peer, and whether this sidecar must stop because the cluster continued without it.
+        It does not stop for a peer that its own list declares lost.
     """
     refused = other in mine
     return refused, me in theirs and not refused

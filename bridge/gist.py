@@ -1,11 +1,9 @@
-"""What a sweep has to know of a journal, folded from the kinds of its entries alone.
+"""A summary of a journal for the sweep, folded from entry kinds alone.
 
-A voter keeps it in the handoff's row and moves it on with every append; so whoever looks for work goes through
-rows and reads no journal. It says *that* something is due, never what: who claims the handoff folds the journal.
-The failures it prevents: a waiting handoff that costs something at every look, and one that has work and is passed
-by, because the row that an owner writes for reads never came to this voter.
-
-This file must not know bodies: they may be large, and a superseded one may be gone.
+A voter stores the gist in the handoff's row and updates it on every append, so the sweep scans rows without
+reading journals, and does not depend on the read view that an owner writes, which may never reach this voter. The
+gist only says that work is due; the sidecar that claims the handoff folds the journal for the details. Bodies are
+not used, because they may be large or already dropped.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ from bridge.states import TRANSITIONS, State
 WORKING: Final[frozenset[State]] = frozenset(
     {State.DISPATCHED, State.CLAIMED, State.RUNNING, State.ORPHANED},
 )
-"""Somebody has to act, or does."""
+"""States in which a handoff is being run or needs an owner to act."""
 
 _DUE: Final = {Kind.INPUT: True, Kind.BOUND: False, Kind.SUSPENDED: False}
 _RELEASED: Final = {Kind.ORPHANED: True, Kind.CLAIMED: False, **dict.fromkeys(TERMINAL, False)}
@@ -29,16 +27,16 @@ TELLING: Final[frozenset[Kind]] = frozenset(
     {kind for state, moves in TRANSITIONS.items() for kind, to in moves.items() if to is not state}
     | {Kind.CANCEL, *_DUE, *_RELEASED, *PUSHES}
 )
-"""Kinds that can change a gist. A stream's events are not among them and cost nothing."""
+"""Entry kinds that can change a gist. Stream events are not among them and cause no update."""
 
 
 def at_work(state: State, *, due: bool, cancel: bool) -> State:
-    """The word that a sweep looks for: a handoff that waits counts as claimed once it has been given work.
+    """Returns the state as the sweep sees it: a waiting handoff that has new work counts as claimed.
 
     Args:
-        state: where it is.
-        due: a client's message came after the question. With it a run can go on; an operator's word it is not.
-        cancel: a wish to cancel, which needs neither the client's answer nor the operator's.
+        state: the handoff's state.
+        due: the client has replied since the suspension. This resumes a suspended task but not a review.
+        cancel: a cancellation was requested. It waits for neither the client nor an operator.
     """
     if (state is State.SUSPENDED and (due or cancel)) or (state is State.REVIEW and cancel):
         return State.CLAIMED
@@ -46,14 +44,14 @@ def at_work(state: State, *, due: bool, cancel: bool) -> State:
 
 
 class Gist(NamedTuple):
-    """What the kinds of a journal's entries say.
+    """The facts about a handoff that follow from the kinds of its entries.
 
     Attributes:
-        state: where the handoff is in ``TRANSITIONS``.
-        due: a client's message stands after the last binding and the last question (``Handoff.due``).
-        cancel: a client has wished to cancel.
-        released: its owner gave it up (``orphaned``) and nobody has claimed it since.
-        push: whether events may be owed to somebody who is told of them by push.
+        state: the handoff's state in ``TRANSITIONS``.
+        due: a client's message follows the last ``bound`` and the last ``suspended`` (``Handoff.due``).
+        cancel: a client has requested cancellation.
+        released: the owner gave the handoff up (``orphaned``) and it has not been claimed since.
+        push: whether push notifications may be pending.
     """
 
     state: State = State.ABSENT
@@ -64,20 +62,20 @@ class Gist(NamedTuple):
 
     @property
     def word(self) -> State:
-        """See ``at_work``."""
+        """The state as the sweep sees it; see ``at_work``."""
         return at_work(self.state, due=self.due, cancel=self.cancel)
 
     @property
     def rests(self) -> bool:
-        """Nothing is to be done for it, and nobody is to be told of anything."""
+        """Whether the handoff has no work to do and no pending push notifications."""
         return self.word not in WORKING and self.push is not Standing.OWED
 
 
 def folded(gist: Gist, kinds: Iterable[Kind]) -> Gist:
-    """The gist after more entries; those that are not ``TELLING`` may be left out.
+    """Returns the gist after more entries; kinds outside ``TELLING`` may be omitted.
 
-    A kind that may not stand where it does moves nothing: a voter stores what its owner sends, and whoever folds
-    the journal finds out.
+    An illegal transition leaves the state unchanged: a voter stores whatever the owner sends, and the error
+    surfaces when the journal is folded.
     """
     state, due, cancel, released, push = gist
     for kind in kinds:

@@ -1,10 +1,7 @@
-"""A handoff: the fold of its journal.
+"""The state of a handoff, computed by folding its journal.
 
-An entry is checked completely before the first field changes, so a refusal leaves the handoff as it was. The
-failure this prevents: two that have read the same journal and disagree about what it says.
-
-This file must not know what agents, clients or tasks look like (the ``a2a`` package does), nor whose write wins a
-race (``quorum`` does).
+The fold is deterministic, so all readers of a journal agree on the state. An entry is fully validated before any
+field changes, so a rejected entry leaves the handoff unchanged.
 """
 
 from __future__ import annotations
@@ -23,33 +20,33 @@ from bridge.states import TRANSITIONS, State
 
 @dataclass(slots=True)
 class Handoff:
-    """Everything that a journal says, apart from what its agent produced.
+    """The state that a journal describes, excluding the agent's output.
 
     Attributes:
-        task_id: the public task id, which the journal's first hash names.
-        handoff_id: hash of the intent, "" before the dispatch.
+        task_id: the public task id, from which the journal's first hash is derived.
+        handoff_id: hash of the intent; "" before the dispatch.
         dispatched: body of the ``dispatched`` entry.
-        state: where it is in ``TRANSITIONS``.
-        tip: of the last applied entry.
-        fence: of the owner; entries of any other fence are refused until its ``claimed``.
-        owner: name of the sidecar that claimed last, "" before the first claim.
-        attempts: how many runs agents were asked to begin; reattaching to a run begins none, and a request that
-            never left did not ask. It is also the number of the newest run; limits apply to ``charged``.
+        state: the current state in ``TRANSITIONS``.
+        tip: fence, position and hash of the last applied entry.
+        fence: the owner's fence; any other fence must begin with a ``claimed`` entry.
+        owner: name of the sidecar that claimed last; "" before the first claim.
+        attempts: number of runs that agents were asked to begin, excluding reattachments and requests that were
+            never sent. It is also the number of the newest run; limits apply to ``charged``.
         tally: the runs that do not count against a limit.
-        cut: position of the last ``step``, 0 where there is none: a new run resumes from here.
-        step: body of that step.
-        bound: body of the last ``bound``: which agent has, or had, the run.
-        inputs: bodies of the client's later messages, in order.
-        due: inputs after the last binding and question, by position: no agent is known to have been given them.
-        cancel: body of the first ``cancel``, a wish that outlives its owner.
-        review: body of the ``review`` that is waiting for an operator.
-        terminal: the entry kind that ended it.
-        answered: messageIds whose response was written out.
-        cookies: the cookies that its agent has set for it, encrypted.
-        push: who is told of its events elsewhere; None where nobody ever was.
-        size: bytes of all bodies but those of steps, which replace each other.
-        exempt: how many of those bytes are not ``output``.
-        rewound_run: number of the last run that replaced something that clients had seen.
+        cut: position of the last checkpoint (``step``), from which a new run resumes; 0 if there is none.
+        step: body of that entry.
+        bound: body of the last ``bound`` entry, which names the agent that has or had the run.
+        inputs: bodies of the client's follow-up messages, in order.
+        due: inputs since the last ``bound`` or ``suspended``, by position; no agent is known to have them yet.
+        cancel: body of the first ``cancel`` entry; the request survives a change of owner.
+        review: body of the ``review`` entry that is waiting for an operator.
+        terminal: kind of the terminal entry.
+        answered: messageIds whose response was sent in full.
+        cookies: the cookies that the agent has set for this task, encrypted.
+        push: the task's push notification receivers; None if it never had any.
+        size: total bytes of all bodies except those of steps, which supersede each other.
+        exempt: the part of ``size`` that does not count as ``output``.
+        rewound_run: number of the last run that replaced output that clients had seen.
     """
 
     task_id: str
@@ -78,16 +75,16 @@ class Handoff:
 
     @classmethod
     def absent(cls, task_id: str) -> Handoff:
-        """The handoff of an empty journal."""
+        """Returns the handoff of an empty journal."""
         return cls(task_id, genesis(task_id))
 
     @classmethod
     def fold(cls, task_id: str, entries: Iterable[Entry]) -> Handoff:
-        """The handoff that a journal describes, every entry of it verified.
+        """Verifies every entry of a journal and returns the resulting handoff.
 
         Raises:
-            BrokenChain, IllegalTransition, MalformedJson: at the first entry that may not stand where it does, or
-                where the newest checkpoint has lost its body, which only a superseded one may.
+            BrokenChain, IllegalTransition, MalformedJson: at the first invalid entry, or if the newest checkpoint
+                has no body (only a superseded checkpoint may lose it).
         """
         handoff = cls.absent(task_id)
         for entry in entries:
@@ -98,7 +95,7 @@ class Handoff:
 
     @property
     def cancel_pending(self) -> bool:
-        """Whether a client's wish to cancel waits for an owner to carry it out."""
+        """Whether a cancellation was requested and the task has not ended yet."""
         return self.cancel is not None and self.terminal is None
 
     @property
@@ -116,18 +113,18 @@ class Handoff:
         return max(0, self.size - self.exempt)
 
     def apply(self, entry: Entry, body: Body | None = None, *, trusted: bool = False) -> None:
-        """Move on by one entry, or raise and change nothing.
+        """Applies the next entry, or raises and changes nothing.
 
         Args:
             entry: the next entry of the journal.
-            body: its parsed body where the caller has it, or what stands in for it; parsed here only if needed.
-            trusted: the caller made the entry itself a moment ago: its hashes are not computed again. Position,
-                predecessor, fence and transition are checked all the same.
+            body: the parsed body or a placeholder, if the caller has one; otherwise it is parsed when needed.
+            trusted: the caller has just built the entry, so its hashes are not recomputed. Position, predecessor,
+                fence and transition are still checked.
 
         Raises:
-            BrokenChain: it does not follow from the tip, or its body is missing or incomplete.
+            BrokenChain: the entry does not follow from the tip, or its body is missing or incomplete.
             IllegalTransition: the state does not allow this kind, or the fence is not the owner's.
-            MalformedJson: its body is not JSON.
+            MalformedJson: the body is not JSON.
         """
         kind = entry.kind
         if trusted:
@@ -152,7 +149,7 @@ class Handoff:
                 self.tally = self.tally.went_on()
         else:
             body = _body_of(entry) if body is None else body
-            # Everything that can be refused is refused in here before the first assignment.
+            # Each handler validates the entry before its first assignment.
             change(self, entry, body)
             self.tally = self.tally.after(kind, body, running=self.state is State.RUNNING)
         if self.push is not None:
@@ -170,9 +167,9 @@ class Handoff:
 
 
 def runs_begun(kind: Kind, body: Body) -> int:
-    """How many more runs agents were asked to begin once an entry stands: 1, 0, or -1.
+    """Returns the change in the number of attempts that an entry causes: 1, 0 or -1.
 
-    A binding to a new run begins one; giving a run up takes it back if its request never left.
+    Binding a new run adds an attempt. Orphaning a run whose request was never sent takes it back.
     """
     if kind is Kind.BOUND:
         return int(body.get("fresh") is True)
@@ -229,7 +226,7 @@ def _step(handoff: Handoff, entry: Entry, body: Body) -> None:
 
 
 def _suspended(handoff: Handoff, _: Entry, __: Body) -> None:
-    # What a client said before it was asked is no answer: with that alone nobody could go on.
+    # A message sent before the agent's question does not answer it and must not resume the task.
     handoff.due = {}
 
 

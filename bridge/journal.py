@@ -1,13 +1,11 @@
-"""The journal: entries, their hash chain, and the line format that an export carries.
+"""Journal entries, their hash chain, and the line format of an export.
 
-Every handoff is one append-only chain of entries; everything else is a view of it. This file knows what an
-entry is and when it follows from its predecessor. It must not know what an entry *means* (``handoff`` does)
-or who may write it (``quorum`` does). The failure it prevents: a byte of history changing unnoticed.
+Each handoff is one append-only chain of entries, so any change to its history is detectable. The ``handoff``
+module interprets the entries, and ``quorum`` decides which owner may write them.
 
-A header covers the body only through ``body_hash``, so the body of a superseded checkpoint may be dropped and
-the chain still verifies and ships. Bodies are hashed as the bytes that are stored: no value is re-written, and
-so none can be changed by re-writing. Headers hold only integers and ASCII strings; their RFC 8785 form is
-therefore a plain format string.
+A header covers the body only through ``body_hash``, so the body of a superseded checkpoint may be dropped and the
+chain still verifies and replicates. Bodies are hashed as stored and are never re-serialized. Headers hold only
+integers and ASCII strings, so a format string produces their RFC 8785 form.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from bridge.errors import BrokenChain
 
 
 class Kind(StrEnum):
-    """What an entry records. The last six are terminal: one per journal, the first committed wins."""
+    """The kind of an entry. The last six are terminal: a journal has one, and the first committed wins."""
 
     DISPATCHED = "dispatched"
     ANSWERED = "answered"
@@ -57,7 +55,7 @@ TERMINAL: frozenset[Kind] = frozenset(
 
 
 class Fence(NamedTuple):
-    """Whose writes count. ``n`` is the exposed token; ``session`` makes it unique.
+    """A fencing token that identifies one ownership. ``n`` is the public part; ``session`` makes it unique.
 
     Attributes:
         n: grows with every claim of a handoff; never shared by two sessions of one handoff.
@@ -72,7 +70,7 @@ NO_FENCE = Fence(0, "")
 
 
 class Tip(NamedTuple):
-    """Where a journal ends: the fence of its last *entry* (not of what was promised), its position, its hash."""
+    """The end of a journal: the fence (not the promised fence), position and hash of its last entry."""
 
     fence: Fence
     seq: int
@@ -80,7 +78,7 @@ class Tip(NamedTuple):
 
 
 class Draft(NamedTuple):
-    """What an owner wants to append: kind and body, before position and hash are known.
+    """An entry that an owner wants to append, before its position and hash are known.
 
     Attributes:
         kind: the entry's kind.
@@ -92,13 +90,13 @@ class Draft(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """One link of the chain.
+    """One entry of a journal.
 
     Attributes:
         seq: position, from 1, without gaps.
-        fence: of the owner that wrote it; never smaller than its predecessor's.
-        kind: what it records.
-        at: milliseconds since 1970 UTC by the writer's clock. For people only: no rule reads it.
+        fence: fence of the owner that wrote it; never lower than its predecessor's.
+        kind: the entry's kind.
+        at: milliseconds since 1970 UTC by the writer's clock. Informational: ordering never depends on it.
         body_hash: SHA-256 of ``body``, lower hex.
         prev: ``hash`` of the predecessor (``genesis`` for the first).
         hash: SHA-256 of the header in RFC 8785 form.
@@ -116,12 +114,12 @@ class Entry(NamedTuple):
 
 
 def genesis(task_id: str) -> Tip:
-    """The tip of an empty journal. It names the task, so a chain cannot be moved to another task."""
+    """Returns the tip of an empty journal. It hashes the task id, so a chain cannot move to another task."""
     return Tip(NO_FENCE, 0, sha256(b"dhp-journal:" + task_id.encode()).hexdigest())
 
 
 def entry_hash(seq: int, fence: Fence, kind: str, at: int, body_hash: str, prev: str) -> str:
-    """SHA-256 of the header ``{at, body_hash, fence: {n, session}, kind, prev, seq}`` in RFC 8785 form."""
+    """Returns the SHA-256 of ``{at, body_hash, fence: {n, session}, kind, prev, seq}`` in RFC 8785 form."""
     header = (
         f'{{"at":{at},"body_hash":"{body_hash}","fence":{{"n":{fence.n},"session":"{fence.session}"}},'
         f'"kind":"{kind}","prev":"{prev}","seq":{seq}}}'
@@ -130,16 +128,16 @@ def entry_hash(seq: int, fence: Fence, kind: str, at: int, body_hash: str, prev:
 
 
 def chain(tip: Tip, fence: Fence, at: int, drafts: Sequence[Draft]) -> list[Entry]:
-    """Entries that continue a journal.
+    """Turns drafts into entries that continue a journal.
 
     Args:
-        tip: where the journal ends now.
-        fence: of the owner that appends.
+        tip: the journal's current tip.
+        fence: the appending owner's fence.
         at: milliseconds since 1970 UTC.
-        drafts: what to append, in order.
+        drafts: the drafts to append, in order.
 
     Returns:
-        As many entries as drafts, linked to ``tip`` and to each other.
+        One entry per draft, linked to ``tip`` and to each other.
     """
     entries: list[Entry] = []
     seq, prev = tip.seq, tip.hash
@@ -153,7 +151,7 @@ def chain(tip: Tip, fence: Fence, at: int, drafts: Sequence[Draft]) -> list[Entr
 
 
 def tip_of(task_id: str, entries: Sequence[Entry]) -> Tip:
-    """The tip after these entries, without checking them."""
+    """Returns the tip after these entries, without verifying them."""
     if not entries:
         return genesis(task_id)
     last = entries[-1]
@@ -161,7 +159,7 @@ def tip_of(task_id: str, entries: Sequence[Entry]) -> Tip:
 
 
 def check_link(tip: Tip, entry: Entry) -> Tip:
-    """Check that one entry follows from ``tip``.
+    """Checks that an entry follows from ``tip``.
 
     Returns:
         The tip after the entry.
@@ -184,7 +182,7 @@ def check_link(tip: Tip, entry: Entry) -> Tip:
 
 
 def verify(task_id: str, entries: Iterable[Entry]) -> Tip:
-    """Walk a whole journal from its first entry.
+    """Verifies a whole journal from its first entry and returns its tip.
 
     Raises:
         BrokenChain: at the first entry that does not follow.
@@ -201,9 +199,9 @@ _PLAIN = re.compile(r"[A-Za-z0-9._:-]*\Z")
 
 
 def to_line(task_id: str, entry: Entry) -> bytes:
-    """One line of an export, without the newline.
+    """Returns an entry as one line of an export, without the newline.
 
-    ``body`` is the last member: its bytes as they stand are what ``body_hash`` covers. It is absent when dropped.
+    ``body`` is the last member and holds exactly the bytes that ``body_hash`` covers. It is absent if dropped.
     """
     head = orjson.dumps(
         {
@@ -223,7 +221,7 @@ def to_line(task_id: str, entry: Entry) -> bytes:
 
 
 def from_line(line: bytes) -> tuple[str, Entry]:
-    """Read one line of an export.
+    """Parses one line of an export.
 
     Returns:
         The task id and the entry; its hashes are not checked here.
@@ -239,7 +237,7 @@ def from_line(line: bytes) -> tuple[str, Entry]:
             raise ValueError("the line is cut off")
         fields = orjson.loads(head)
         if not isinstance(fields, dict) or fields.keys() != _LINE_MEMBERS:
-            # A member that was renamed, `body` above all, must not read as one that was left out.
+            # A renamed member, especially `body`, must not be mistaken for an omitted one.
             raise ValueError("its members are not those of an entry")
         named = fields["fence"]
         if not isinstance(named, dict) or named.keys() != {"n", "session"}:
@@ -267,7 +265,7 @@ def _whole(value: object) -> int:
 
 
 def _plain(value: object) -> str:
-    # Header strings go into a format string: nothing that would need JSON escapes may stand in them.
+    # Header strings go into a format string, so they must not contain characters that need JSON escapes.
     if type(value) is not str or _PLAIN.match(value) is None:
         raise ValueError(f"{value!r} is not a plain name")
     return value

@@ -1,12 +1,11 @@
-"""JSON as it is on the wire: bytes to values and back, with every value arriving equal.
+"""Lossless JSON parsing and serialization.
 
-The data plane works on plain JSON values, so one careless number could change a client's data: the fast parser
-turns integers beyond 64 bits into floats without a word. This file knows which texts need the exact, slower way
-and which texts are refused because no peer could carry them. It must not know what any member means.
+The fast parser (orjson) silently turns integers beyond 64 bits into floats, which would change a client's data.
+This module detects texts that need the slower, exact parser, and rejects texts that no peer could carry.
 
-What is promised: every value equal, integers of any size (up to the interpreter's 4,300 digits), any finite
-double and decimals of more digits than a double has included; of duplicate keys the last wins. Order and
-white space of the text are not promised.
+Every value survives a round trip: integers of any size (up to the interpreter's 4,300 digits), any finite double,
+and decimals with more digits than a double holds. Of duplicate keys the last wins. Key order and white space are
+not guaranteed.
 """
 
 from __future__ import annotations
@@ -22,23 +21,25 @@ import orjson
 from bridge.errors import MalformedJson
 
 DEPTH_MAX = 200
-# What arrives is wrapped before it is stored (a message inside an intent inside a body): what was accepted at the
-# limit must stay readable. orjson writes 254 levels.
+# Input is wrapped before it is stored (a message in an intent in a body), and input accepted at the limit must
+# stay readable. orjson writes at most 254 levels.
 STORED_DEPTH_MAX = 250
 
 PIECES_MAX = 1_000_000
-"""Arrays, objects and strings in one request. Each takes up to thirty times its letters once it is read: a
-message of a few million parts stopped a sidecar for seconds, and took 2 GB."""
+"""Maximum number of arrays, objects and strings in one request.
 
-# Runs of digits are found by mapping every digit to 0 and searching for the run: several times faster than a
-# regular expression, and this is looked at for every streamed event. 64 bits hold any 19 digits, behind a minus
-# only 18. Times in nanoseconds have 19 in this century: those must not take the slower way.
+Once parsed, each takes up to thirty times its text size; a few million block a sidecar for seconds and take 2 GB.
+"""
+
+# Digit runs are found by mapping every digit to 0 and searching for the run. This runs on every streamed event
+# and is several times faster than a regular expression. 64 bits hold any 19 digits, or 18 after a minus sign.
+# Nanosecond timestamps have 19 digits in this century and must stay on the fast path.
 _DIGITS_TO_ZERO = bytes.maketrans(b"123456789E", b"000000000e")
 _NUMBERS_TO_ZERO = bytes.maketrans(b"123456789.eE", b"0" * 12)
 _LONG_RUN = b"0" * 19
 _DOUBLE_DIGITS = 17
 _TOO_LONG = (b"0" * 20, b"-" + _LONG_RUN, b"0" * (_DOUBLE_DIGITS + 1) + b"e")
-# 18 digits around a point, leading zeros apart. It begins with the point, which is found fast.
+# Matches 18 digits around a decimal point, ignoring leading zeros. Starting at the point makes the search fast.
 _LONG_DECIMAL = re.compile(
     rb"\.(?:0*+\d{18}|(?<=[1-9]\.)\d{17}|(?<=\d\d\.)(?:%b))"
     % b"|".join(rb"(?<=\d{%d}\.)\d{%d}" % (before, 18 - before) for before in range(2, 18))
@@ -46,14 +47,14 @@ _LONG_DECIMAL = re.compile(
 
 
 class LongDecimal(float):
-    """A number of more digits than a double has: the nearest double to every rule, and written as it came."""
+    """A decimal with more digits than a double holds; acts as the nearest double but is written verbatim."""
 
     __slots__ = ("text",)
     text: str
 
 
 def parse(data: bytes | bytearray | memoryview | str) -> Any:
-    """Read one JSON text from outside.
+    """Parses one JSON text from an external source.
 
     Args:
         data: UTF-8 bytes, or text.
@@ -69,10 +70,10 @@ def parse(data: bytes | bytearray | memoryview | str) -> Any:
 
 
 def parse_request(body: bytes | bytearray) -> Any:
-    """Read what anybody may send.
+    """Parses an untrusted request body.
 
     Raises:
-        MalformedJson: as ``parse``, or more than ``PIECES_MAX`` pieces.
+        MalformedJson: as for ``parse``, or more than ``PIECES_MAX`` arrays, objects and strings.
     """
     text = bytes(body)
     if _pieces(text) > PIECES_MAX:
@@ -81,7 +82,7 @@ def parse_request(body: bytes | bytearray) -> Any:
 
 
 def parse_stored(body: bytes) -> dict[str, Any]:
-    """Read a journal body: an object, and a little deeper than what may come from outside.
+    """Parses a journal body, which must be an object and may nest slightly deeper than external input.
 
     Raises:
         MalformedJson: as ``parse`` (beyond ``STORED_DEPTH_MAX`` levels), or not an object.
@@ -93,7 +94,7 @@ def parse_stored(body: bytes) -> dict[str, Any]:
 
 
 def write(value: Any) -> bytes:
-    """Write a value that ``parse`` could have returned, compactly and exactly.
+    """Serializes, compactly and exactly, a value that ``parse`` could have returned.
 
     Raises:
         MalformedJson: a type, key or string that JSON cannot carry.
@@ -110,19 +111,19 @@ def write(value: Any) -> bytes:
 
 
 def write_given(value: Any) -> bytes:
-    """Write a value that somebody's program made, or refuse it: it must come back equal.
+    """Serializes a value supplied by user code, rejecting it unless it would survive a round trip.
 
     Raises:
-        MalformedJson: NaN, infinity, a key that is no string, a lone surrogate, too deep nesting, another type.
+        MalformedJson: NaN, infinity, a non-string key, a lone surrogate, nesting too deep, or an unsupported type.
     """
     try:
         text = _trimmed(orjson.dumps(value, _as_it_came, option=_AS_IT_IS))
     except TypeError as error:
         if "64-bit" not in str(error):
             raise MalformedJson(str(error)) from None
-        text = b"null"  # a large number: looked at below, and written exactly
+        text = b"null"  # a large integer: forces the check and the exact write below
     if b"null" in text or text.count(b"[") + text.count(b"{") > DEPTH_MAX:
-        # The fast writer turns NaN into null without a word.
+        # orjson silently writes NaN as null.
         _check_given(value, DEPTH_MAX)
         text = write(value)
     return text
@@ -135,7 +136,7 @@ def _as_it_came(value: Any) -> orjson.Fragment:
 
 
 def _spelled_out(value: Any) -> Any:
-    """The same with its large integers as text, which the fast writer takes as it is."""
+    """Returns the value with large integers replaced by text fragments, which orjson writes verbatim."""
     if isinstance(value, dict):
         return {name: _spelled_out(each) for name, each in value.items()}
     if isinstance(value, list | tuple):
@@ -149,9 +150,9 @@ _strictly = json.JSONEncoder(allow_nan=False).encode
 
 
 def _trimmed(text: bytes) -> bytes:
-    """The same text in a block of its size: the writer's is 4 KB at least, and up to eight times too long.
+    """Copies the text into an exactly sized buffer; orjson's is at least 4 KB and up to eight times too large.
 
-    Journals, views and answers are kept, by the thousand.
+    This matters because thousands of journals, views and responses stay in memory.
     """
     return b"".join((text, b""))
 
@@ -175,11 +176,11 @@ def _check_given(value: Any, depth: int) -> None:
 
 
 def _pieces(text: bytes) -> int:
-    """How many arrays, objects and strings there are; no fewer than that while it does not matter."""
+    """Counts arrays, objects and strings; may overcount while the result stays within ``PIECES_MAX``."""
     found = text.count(b"[") + text.count(b"{") + text.count(b'"') // 2
     if found <= PIECES_MAX:
         return found
-    bare = text.replace(b"\\\\", b"").replace(b'\\"', b"")  # a text may have any number of brackets and quotes
+    bare = text.replace(b"\\\\", b"").replace(b'\\"', b"")  # strings may contain any brackets and quotes
     strings = bare.count(b'"') // 2
     if strings > PIECES_MAX:
         return strings
@@ -193,7 +194,7 @@ def _parse(data: bytes | bytearray | memoryview | str, depth_max: int) -> Any:
         value = _parse_exactly(text) if _may_not_fit(text) else orjson.loads(text)
     except (ValueError, RecursionError) as error:
         raise MalformedJson(str(error)) from None
-    # A text without that many brackets cannot be that deep; most need no walk.
+    # Only a text with that many brackets can be too deep, so most texts skip the walk.
     if text.count(b"[") + text.count(b"{") > depth_max and _deeper_than(value, depth_max):
         raise MalformedJson(f"nested deeper than {depth_max} levels")
     return value
@@ -208,7 +209,7 @@ def _may_not_fit(text: bytes) -> bool:
 
 def _parse_exactly(text: bytes) -> Any:
     value = json.loads(text.decode(), parse_float=_finite, parse_constant=_no_constant)
-    # The standard parser lets lone surrogates pass; only writing them as UTF-8 shows them.
+    # The standard parser accepts lone surrogates; encoding them as UTF-8 raises.
     json.dumps(value, ensure_ascii=False).encode()
     return value
 

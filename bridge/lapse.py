@@ -1,12 +1,9 @@
-"""What an owner holds back while it cannot reach its voters, and what of that it may still say afterwards.
+"""Buffering of an owner's output while its lease has lapsed.
 
-While its lease has lapsed the run goes on, its output is buffered and unshown. When contact returns the session
-claims anew and compares: only if what it adopted is its own journal, continued by nobody else, does the buffered
-output still follow from it. What had reached a voter before the lapse, or under an earlier attempt to come back,
-may stand in there already, and is not said twice. The failure this prevents: output of a run that another owner
-has meanwhile replaced, appended to the other run's as if they were one.
-
-This file must not know about leases or where output comes from.
+During a lapse the run continues, but its output is held back from clients. When the voters answer again, the
+session claims a new fence. It may flush the buffer only if no other owner has continued the journal; otherwise the
+output of a replaced run would mix with that of its successor. Entries that reached a voter before the lapse, or
+during an earlier attempt to reclaim, are not appended twice.
 """
 
 from __future__ import annotations
@@ -21,20 +18,20 @@ from bridge.jsontext import parse_stored
 BUFFERED_BYTES_MAX = 16 << 20
 
 FROM_OUTSIDE: Final = (Kind.INPUT, Kind.CANCEL, Kind.ANSWERED, Kind.PUSH, Kind.PUSHED, Kind.VOTERS)
-"""Entries that anybody may bring at any time and that no run wrote: output before and behind them still fits."""
+"""Entry kinds that no run writes and that may arrive at any time; they do not invalidate buffered output."""
 
 
 class HeldOutput:
-    """An owner's output since it lapsed.
+    """The output that an owner has buffered since its lease lapsed.
 
     Args:
-        base: the end of what its voters had acknowledged.
-        bytes_max: bound of all held bodies together.
-        proposed: what the owner had appended behind that: it may have reached a voter, or not. A change of voters
-            among it is not said again: it was a command, which is given again, and no fence opens with one.
+        base: the tip that the voters had acknowledged.
+        bytes_max: limit on the total size of buffered bodies.
+        proposed: entries appended after ``base``, which may or may not have reached a voter. A ``voters`` entry
+            among them is dropped: its command is issued again, and a fence may not open with one.
 
     Attributes:
-        drafts: held back, in order.
+        drafts: the buffered entries, in order.
     """
 
     def __init__(self, base: Tip, bytes_max: int = BUFFERED_BYTES_MAX, proposed: Sequence[Draft] = ()) -> None:
@@ -42,10 +39,10 @@ class HeldOutput:
         self._base, self._bytes_max, self._bytes = base, bytes_max, 0
 
     def hold(self, *drafts: Draft) -> bool:
-        """Take more; False, and none of it was taken, where there is no room: the run has to be held up.
+        """Buffers all the drafts, or none and returns False if they do not fit; the run must then be paused.
 
         Args:
-            drafts: what belongs together, in order.
+            drafts: entries that belong together, in order.
         """
         size = self._bytes + sum(len(draft.body) for draft in drafts)
         if size > self._bytes_max:
@@ -55,11 +52,11 @@ class HeldOutput:
         return True
 
     def flushable(self, session: str, adopted: Sequence[Entry]) -> list[Draft] | None:
-        """What still has to be appended behind the journal that the session adopted under its new fence.
+        """Determines which drafts to append to the journal that the session adopted under its new fence.
 
         Returns:
-            The drafts that are not in it yet; None where somebody else has gone on: then nothing of it may be
-            shown, and the run is to be stopped.
+            The drafts that the journal lacks, or None if another owner has continued it. On None the caller must
+            discard the buffer and stop the run.
         """
         at = self._base.seq
         if [entry.hash for entry in adopted[at - 1 : at]] != [self._base.hash]:
@@ -76,7 +73,7 @@ class HeldOutput:
 
 
 def _reopens(entry: Entry, before: Kind) -> bool:
-    # What an earlier attempt to come back wrote besides: its claim, and that the run is bound as before.
+    # An earlier attempt to reclaim also wrote its ``claimed`` and a ``bound`` for the existing run.
     if entry.kind is Kind.BOUND and before is Kind.CLAIMED:
         return parse_stored(entry.body or b"{}").get("fresh") is not True
     return entry.kind is Kind.CLAIMED

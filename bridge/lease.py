@@ -1,12 +1,12 @@
-"""When a session counts as living, and when another may try to take over from it.
+"""Leases: when a session counts as alive, and when another may try to take over from it.
 
-A sidecar holds one session that covers all of its handoffs. The two sides count differently on purpose: a voter
-counts from *receipt* of a renewal and adds a margin, the owner counts from its *send* and subtracts one. Whatever
-the network delays, the owner stops before anybody else may start. Only durations travel between hosts; every
-``now_ms`` is the reader's own monotonic clock (CLOCK_BOOTTIME), passed in by the caller.
+A sidecar has one session that covers all of its handoffs. A voter counts from the *receipt* of a renewal and adds
+a margin; the owner counts from the *send* and subtracts one. So the owner stops before another may start, whatever
+the network delay. Only durations travel between hosts; every ``now_ms`` is the caller's own monotonic clock
+(CLOCK_BOOTTIME).
 
-Leases decide when to *try*. Whose writes count is decided by fences (``quorum``): a wrong clock may waste work, it
-never forks a journal. This file must not know how a renewal is sent or where it is stored.
+Leases only decide when to try a takeover; fences (``quorum``) decide which writes count. A wrong clock may waste
+work but never forks a journal.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ LEASE_MARGIN_MS = 300
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """One side's knowledge of a session's lease.
+    """An owner's or a voter's view of a session's lease.
 
     Attributes:
-        session: boot nonce of the sidecar that holds it.
-        since_ms: of the last renewal: its receipt on a voter's side, its send on the owner's.
+        session: boot nonce of the sidecar that holds the lease.
+        since_ms: time of the last renewal: when the voter received it, or when the owner sent it.
         ttl_ms: how long a renewal lasts.
-        margin_ms: what a voter adds and an owner subtracts.
-        boot: the host's boot id where ``since_ms`` was stored beyond a process's life; "" where it was not.
+        margin_ms: the safety margin that a voter adds and an owner subtracts.
+        boot: the host's boot id if ``since_ms`` is persisted across processes, else "".
     """
 
     session: str
@@ -38,12 +38,12 @@ class Lease:
 
 
 class Evidence(StrEnum):
-    """What suggests that a holder is gone. All but the last two prove it and skip the wait."""
+    """A sign that a lease holder is gone. All but the last two are proof and skip the wait for expiry."""
 
-    RELEASED = "released"  # the owner let go: it drains, or its agent died
+    RELEASED = "released"  # the owner released the lease: it is draining, or its agent died
     NEWER_BOOT = "newer_boot"  # the same member is back under another session
     LOCK_FREED = "lock_freed"  # the kernel freed the holder's file lock on this host
-    EXPIRED = "expired"  # no renewal for long enough; the clock must agree
+    EXPIRED = "expired"  # no renewal for long enough; must be confirmed by the local clock
     REFUSED = "refused"  # its address refuses connections
 
 
@@ -51,18 +51,18 @@ _PROOF = (Evidence.RELEASED, Evidence.NEWER_BOOT, Evidence.LOCK_FREED)
 
 
 def renewed(lease: Lease, at_ms: int) -> Lease:
-    """The lease after a renewal sent (owner) or received (voter) at ``at_ms``; an older one changes nothing."""
+    """Returns the lease renewed at ``at_ms`` (owner: sent, voter: received); an older renewal is ignored."""
     return lease if at_ms <= lease.since_ms else replace(lease, since_ms=at_ms)
 
 
 def live(lease: Lease, now_ms: int, *, boot: str = "") -> bool:
-    """A voter's side: whether the session must still be taken for living.
+    """Returns whether a voter must still treat the session as alive.
 
     Args:
-        lease: as received.
+        lease: the voter's view of the lease.
         now_ms: the voter's clock.
-        boot: the host's boot id now. A lease stored under another boot belongs to a process that is gone, and its
-            ``since_ms`` means nothing on today's clock.
+        boot: the host's current boot id. A lease stored under another boot belongs to a dead process, and its
+            ``since_ms`` is meaningless on the current clock.
     """
     if lease.boot != boot:
         return False
@@ -70,22 +70,22 @@ def live(lease: Lease, now_ms: int, *, boot: str = "") -> bool:
 
 
 def may_write(lease: Lease, now_ms: int) -> bool:
-    """An owner's side: whether it may begin effects and call its reads fresh.
+    """Returns whether the owner may begin effects and treat its reads as fresh.
 
-    False means *lapsed*: the run goes on, its output is buffered and unshown until a voter answers again.
+    False means that the lease has lapsed: the run continues, but its output is buffered until a voter answers.
     """
     return now_ms < lease.since_ms + lease.ttl_ms - lease.margin_ms
 
 
 def renewal_due(lease: Lease, now_ms: int) -> bool:
-    """An owner's side: whether it is time to renew (every quarter of the TTL, mostly for free on appends)."""
+    """Returns whether the owner should renew: every quarter of the TTL. Appends also count as renewals."""
     return now_ms >= lease.since_ms + lease.ttl_ms // 4
 
 
 def forgetful(booted_ms: int, now_ms: int, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> bool:
-    """Whether a voter that keeps leases in memory booted so recently that it must refuse unproven claims.
+    """Returns whether a voter started so recently that it must refuse claims against a possibly live holder.
 
-    It has forgotten which renewals it answered; after one TTL plus margin all of those have run out.
+    Leases kept in memory are lost on restart. After one TTL plus margin, all earlier ones have expired.
     """
     return now_ms < booted_ms + ttl_ms + margin_ms
 
@@ -98,18 +98,18 @@ def may_claim(
     boot: str = "",
     refused_is_dead: bool = False,
 ) -> bool:
-    """Whether a claim against this holder is worth sending, and whether a voter lets it pass.
+    """Returns whether the holder's lease permits a claim. Both candidates and voters apply this rule.
 
     Args:
-        holder: the last owner's lease as known here; None where it never had one.
-        evidence: what was seen of the holder, if anything.
-        now_ms: the reader's clock.
+        holder: the local view of the last owner's lease; None if it never had one.
+        evidence: a sign that the holder is gone, if any.
+        now_ms: the caller's clock.
         boot: the host's boot id, as in ``live``.
-        refused_is_dead: the operator says that addresses are never reused, so a refused connection is proof.
+        refused_is_dead: the operator asserts that addresses are never reused, so a refused connection is proof.
     """
     if holder is None or evidence in _PROOF:
         return True
     if evidence is Evidence.REFUSED and refused_is_dead:
         return True
-    # Expiry is judged by this reader's own clock: another's word that a lease ran out is a reason to look only.
+    # Only the local clock decides expiry; another sidecar's report of it merely prompts this check.
     return not live(holder, now_ms, boot=boot)

@@ -1,15 +1,13 @@
-"""Which voters a new handoff gets: three of the members by rendezvous hash, or the other host of a pair.
+"""Placement of a new handoff on voters: three members by rendezvous hash, or the other host of a pair.
 
-The member list is a journal of its own under the reserved task id ``MEMBERS``: its voters are the members, and a
-``voters`` entry changes it by the joint rule like any other voter set (``voterset``). Its version is the position
+The member list is itself a journal, under the reserved task id ``MEMBERS``. Its voters are the members, and a
+``voters`` entry changes it by joint consensus like any other voter set (``voterset``). Its version is the position
 of the entry that named the members. It never comes from gossip.
 
-The failure this prevents: one message dispatched twice, at two sidecars that know different lists, each with a
-majority of another three. So a voter refuses a first ``dispatched`` of another version than its own; a new list is
-used for placing only when so many hold it that no old three has a majority without one of them; and while repeats
-of messages that were placed by the old list may still come, a candidate claims at both lists' voters.
-
-This file must not know who is alive.
+Two sidecars with different lists could dispatch one message twice, each to a majority of a different three voters.
+Three rules prevent that. A voter refuses a first ``dispatched`` that was placed by another list version than its
+own. A new list is used for placement only once every majority of any three old members includes one that holds it.
+And while messages placed by the old list may still be repeated, a candidate claims at the voters of both lists.
 """
 
 from __future__ import annotations
@@ -28,14 +26,14 @@ VOTERS_PER_HANDOFF = 3
 
 
 class MemberList(NamedTuple):
-    """The durable record of who may vote.
+    """One version of the cluster's durable list of voters.
 
     Attributes:
-        version: position of the entry that named them; 0 for a list that was never formed.
+        version: position of the entry that named the members; 0 if no list was ever formed.
         members: ids of all voters.
-        lost: ids that no list names any more and that never vote again: the operator's word, which stands in the
-            entry that replaced them.
-        forced: who asked for it where no majority was left to agree to it (``forcing``); "" for any other.
+        lost: ids that an operator has declared lost, as recorded in the entries that replaced them. They never
+            vote again.
+        forced: the operator who forced this list without a majority (``forcing``); "" for an ordinary change.
     """
 
     version: int
@@ -45,10 +43,10 @@ class MemberList(NamedTuple):
 
 
 def member_list(entries: Iterable[Entry], committed: int) -> MemberList:
-    """The list that a voter holds: the newest that its journal of the list names and knows to be committed.
+    """Returns the newest committed member list in a copy of the ``MEMBERS`` journal.
 
     Raises:
-        BrokenChain: a change names nobody.
+        BrokenChain: a ``voters`` entry names no valid set.
     """
     known = [entry for entry in entries if entry.seq <= committed]
     sets = VoterSets(((),)).follow(known)
@@ -59,28 +57,28 @@ def member_list(entries: Iterable[Entry], committed: int) -> MemberList:
 
 
 def lists_of(entries: Sequence[Entry], committed: int) -> list[MemberList]:
-    """Every list that a copy of the journal names and knows to be committed, oldest first.
+    """Returns every committed member list in a copy of the ``MEMBERS`` journal, oldest first.
 
     Raises:
-        BrokenChain: a change names nobody.
+        BrokenChain: a ``voters`` entry names no valid set.
     """
     known = [entry for entry in entries if entry.seq <= committed]
     return [member_list(known, entry.seq) for entry in known if named_by(entry.kind, entry.body)]
 
 
 def leased(task: str) -> bool:
-    """Whether the lease of a journal's last owner keeps others from claiming it.
+    """Returns whether the lease of a journal's last owner blocks claims by other sessions.
 
-    Nobody runs anything for the member list: its fence alone protects it, and whoever carries out a change may be
-    gone, or be the host that is to leave. So whoever brings the next change does not wait for its lease.
+    The member list has no run, so its fence alone protects it. Its last owner may be dead or be the host that is
+    leaving, so the next change does not wait for that lease.
     """
     return task != MEMBERS
 
 
 def chosen(task: str, members: Sequence[str], count: int = VOTERS_PER_HANDOFF) -> Voters:
-    """A task's voters by rendezvous hash: the same for everybody who knows the same members, in any order.
+    """Returns a task's voters by rendezvous hash; the order of ``members`` does not matter.
 
-    A member that comes or goes moves only the tasks that it gains or loses.
+    Adding or removing a member moves only the tasks that it gains or loses.
     """
 
     def weight(member: str) -> tuple[bytes, str]:
@@ -90,26 +88,25 @@ def chosen(task: str, members: Sequence[str], count: int = VOTERS_PER_HANDOFF) -
 
 
 def placed(task: str, lists: Sequence[MemberList], lost: Sequence[str] = ()) -> tuple[Voters, ...]:
-    """The voter sets that a candidate for a task claims at when it knows no journal of it.
+    """Returns the voter sets at which a candidate claims a task for which it has no journal.
 
     Args:
         task: public task id.
-        lists: in force now, last, and before it those within whose time a message may have come that is repeated
-            now. Usually one.
-        lost: ids that never vote again, by the operator's word. A set that has no majority without them is asked
-            for whoever is left of it.
+        lists: the lists by which an earlier copy of the message may have been placed, with the list in force
+            last. Usually there is only one.
+        lost: ids declared lost. A set that has no majority without them is reduced to its survivors.
     """
     return remaining([chosen(task, each.members) for each in lists], lost)
 
 
 def hidden(lists: Sequence[MemberList], said: Sequence[str], lost: Sequence[str] = ()) -> bool:
-    """Whether a journal may be committed of which nobody who has spoken knows.
+    """Returns whether a journal could be committed on members that have not answered.
 
     Args:
-        lists: by which it may have been placed.
-        said: who has said that it knows nothing of it.
-        lost: ids that never vote again. Where so many of a list are lost that nobody can tell any more, it is the
-            operator's word that what they alone had is lost as well.
+        lists: the member lists by which the journal may have been placed.
+        said: the members that answered that they do not have the journal.
+        lost: ids declared lost. If they alone could form a majority of a voter set, they are ignored: the
+            operator has accepted the loss of journals that only they held.
     """
     for each in lists:
         voters = min(VOTERS_PER_HANDOFF, len(each.members))
@@ -122,10 +119,10 @@ def hidden(lists: Sequence[MemberList], said: Sequence[str], lost: Sequence[str]
 
 
 def moved(task: str, voters: Voters, members: Sequence[str]) -> Voters | None:
-    """The voters that a handoff is to have instead of those that its journal names; None where those are right.
+    """Returns the new voters that a handoff needs under these members, or None if its voters need no change.
 
-    Whoever is a member stays, because it has the journal; others take the place of those that are none, and of
-    those that a smaller list could not give it.
+    Voters that are still members stay, because they have the journal. Other members replace those that left and
+    fill up a set that was placed by a smaller list.
     """
     wanted = min(VOTERS_PER_HANDOFF, len(members))
     staying = tuple(voter for voter in voters if voter in members)
@@ -136,24 +133,24 @@ def moved(task: str, voters: Voters, members: Sequence[str]) -> Voters | None:
 
 
 def paired(owner: str, pair: tuple[str, str]) -> tuple[Voters, ...]:
-    """The voter sets that one of two hosts claims a handoff at before it dispatches it; the last is to be named.
+    """Returns the voter sets at which a host of a pair claims a new handoff; ``dispatched`` names the last set.
 
-    Its voter is the other host alone. So either can take over alone with everything, and never both: an owner
-    commits only what the other one has. But a message may reach both hosts, and each would dispatch it at the
-    other: so the owner's own voter has to grant too, and to take the ``dispatched``, before anything of it counts.
+    The handoff's only voter is the other host. An owner commits only entries that the other host has, so that host
+    can take over alone, and the two can never both commit. But one message may reach both hosts, and each would
+    dispatch it at the other, so the owner's own voter must also grant the claim and store the ``dispatched``.
     """
     first, second = pair
     return (owner,), (second if owner == first else first,)
 
 
 def usable(old: MemberList, holders: Sequence[str], lost: Sequence[str] = ()) -> bool:
-    """Whether a list that is committed may be used for placing instead of the old one.
+    """Returns whether a newly committed member list may replace the old one for placement.
 
     Args:
-        old: the list before.
-        holders: members of the old list that are known to hold the new one, and so refuse to be placed by the old.
-        lost: members of the old list that never vote again. Two of those at once would otherwise keep everybody
-            from dispatching for ever: what is placed by the old list is refused, and the new one is not used.
+        old: the previous list.
+        holders: old members known to hold the new list, which therefore refuse placements by the old one.
+        lost: old members declared lost. They are not waited for; otherwise losing two at once would block all
+            dispatches forever, with the old list refused and the new one never usable.
     """
     behind = sum(member not in holders and member not in lost for member in old.members)
     voters = min(VOTERS_PER_HANDOFF, len(old.members))
@@ -161,9 +158,10 @@ def usable(old: MemberList, holders: Sequence[str], lost: Sequence[str] = ()) ->
 
 
 def in_question(lists: Sequence[MemberList]) -> Sequence[MemberList]:
-    """The newest lists, of which any may be in force: others need not be looked at (``in_force``).
+    """Returns the newest lists, any of which may be in force; ``in_force`` need not consider older ones.
 
-    A change is made once the last one is in force with whoever makes it. A forced one cannot wait for that.
+    A sidecar makes an ordinary change only once it has the previous list in force. A forced change cannot wait for
+    that.
     """
     newest = len(lists) - 1
     while newest > 0 and lists[newest].forced:
@@ -172,16 +170,16 @@ def in_question(lists: Sequence[MemberList]) -> Sequence[MemberList]:
 
 
 def in_force(lists: Sequence[MemberList], held: Mapping[str, int]) -> list[MemberList]:
-    """The lists that a candidate claims by (``placed``); it places by the last of them.
+    """Orders the lists at which a candidate claims (``placed``), with the one to use for placement last.
 
-    Repeats of messages that were placed by any list may still come, so all are claimed by: first those that may
-    not be used yet, by which others may place already, and the one in force last.
+    A message placed by any list may still be repeated, so all are returned. Lists that are not usable here yet
+    come first; other sidecars may already place by them.
 
     Args:
-        lists: all that are known to have been committed, oldest first; at least one.
-        held: which version each member has said that it holds.
+        lists: all lists known to be committed, oldest first; at least one.
+        held: the list version that each member has reported.
     """
-    # Who was lost after a list had been made does not hold it either: the newest word of that counts for all.
+    # A member declared lost later will never hold an earlier list either, so the newest ``lost`` applies to all.
     count, lost = 1, lists[-1].lost
     while count < len(lists):
         holders = [member for member, version in held.items() if version >= lists[count].version]
@@ -192,10 +190,10 @@ def in_force(lists: Sequence[MemberList], held: Mapping[str, int]) -> list[Membe
 
 
 def misplaced(view: VoterView, append: Append, held: MemberList) -> Refused | None:
-    """A voter's answer to the first append of a journal that was placed by another list; None where it may go on.
+    """Returns a refusal if a journal's first append was placed by another member list, else None.
 
-    Asked before ``decide_append``. What is known to be committed, or was adopted from an older owner, was let pass
-    when it began: such a journal only catches up here, and the list may have changed since.
+    A voter calls this before ``decide_append``. A journal that is committed or adopted from an older owner is
+    exempt: it passed this check when it began and is only catching up here, and the list may have changed since.
 
     Raises:
         MalformedJson: the body of ``dispatched`` is not JSON.

@@ -1,8 +1,7 @@
-"""What goes into a proposer and what comes out: news in the past tense, effects in the imperative.
+"""The inputs (events, named in the past tense) and outputs (effects) of a ``Proposer``.
 
-Effects are data, so that "the append precedes the send" is an assertion on a list. The shell that carries effects
-out and brings news back may lose, repeat and reorder both. The rules themselves are in ``proposer``; this file
-must know nothing but shapes.
+Effects are plain data, so a test can assert their order on a list. The caller that carries out effects and
+delivers events may lose, duplicate and reorder both.
 """
 
 from __future__ import annotations
@@ -32,11 +31,11 @@ class SendClaim:
 
 @dataclass(frozen=True, slots=True)
 class ReadPrefix:
-    """Read a voter's journal up to exactly this tip, in chunks.
+    """Read the next chunk of a voter's journal up to exactly this tip.
 
     Attributes:
-        voter: id of the voter that granted it.
-        tip: where the whole prefix must end.
+        voter: id of a voter that granted this tip.
+        tip: the tip at which the whole prefix must end.
         after: position that the next chunk follows.
     """
 
@@ -47,7 +46,7 @@ class ReadPrefix:
 
 @dataclass(frozen=True, slots=True)
 class OpenJournal:
-    """The journal is adopted, once under this fence: answer with ``Opened``, which begins with ``claimed``."""
+    """The journal is adopted (once per fence). The caller replies with ``Opened``, starting with ``claimed``."""
 
     entries: tuple[Entry, ...]
 
@@ -62,18 +61,18 @@ class SendAppend:
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """Everything up to this position is committed and may be shown; the first of these begins the ownership."""
+    """Entries up to ``seq`` are committed and may be shown. The first such effect begins the ownership."""
 
     seq: int
 
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """This fence is over. A new attempt needs ``n`` above the promised one.
+    """The claim failed or the ownership ended. A new attempt needs a fence number above ``promised``.
 
     Attributes:
-        reason: why.
-        promised: the highest fence that any voter named.
+        reason: a ``Refusal`` value, or ``prefix_gone``.
+        promised: the highest fence that any voter reported.
     """
 
     reason: str
@@ -85,11 +84,11 @@ Effect = SendPreVote | SendClaim | ReadPrefix | OpenJournal | SendAppend | Commi
 
 @dataclass(frozen=True, slots=True)
 class Began:
-    """The wish to own the handoff.
+    """The session starts trying to claim the handoff.
 
     Attributes:
-        seen: the newest fence of an entry of it that was seen (``quorum.Claim``).
-        read: its journal from the start, as far as it was read and verified; no voter is asked for the same.
+        seen: the newest fence that the candidate has seen on an entry (see ``quorum.Claim``).
+        read: an already verified prefix of the journal; it is not fetched again if the granted tip matches.
     """
 
     seen: Fence = NO_FENCE
@@ -98,7 +97,7 @@ class Began:
 
 @dataclass(frozen=True, slots=True)
 class PreVoted:
-    """A voter said what it would answer."""
+    """A voter answered a pre-vote."""
 
     voter: str
     fence: Fence
@@ -116,13 +115,13 @@ class ClaimAnswered:
 
 @dataclass(frozen=True, slots=True)
 class PrefixRead:
-    """A chunk of a voter's journal up to a tip.
+    """A voter answered a ``ReadPrefix``.
 
     Attributes:
-        voter: id of the voter that was asked.
-        tip: that was asked for.
-        entries: what follows ``after``; None where it no longer has that prefix.
-        after: as asked.
+        voter: id of the voter.
+        tip: the requested tip.
+        entries: the entries after ``after``; None if the voter no longer has that prefix.
+        after: the requested position.
     """
 
     voter: str
@@ -133,13 +132,13 @@ class PrefixRead:
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """The owner's next drafts; the first ones begin with its ``claimed``.
+    """The owner submits entries to append; the first batch opens with its ``claimed``.
 
     Attributes:
-        at: milliseconds since 1970 UTC, for people.
-        drafts: what to append.
-        ready: instead of both, entries that the owner has chained to its journal itself: it folds what it writes
-            before it sends it, and nothing is to be hashed twice.
+        at: timestamp for the entries in milliseconds since 1970 UTC, for display.
+        drafts: the entries to chain and append.
+        ready: entries that the owner has already chained, used instead of ``at`` and ``drafts``. The owner folds
+            entries before sending them, and this avoids hashing them twice.
     """
 
     at: int
@@ -158,10 +157,10 @@ class AppendAnswered:
 
 @dataclass(frozen=True, slots=True)
 class Elapsed:
-    """Time passed without news: send again what is unanswered.
+    """The retry timer fired: unanswered requests are to be sent again.
 
     Attributes:
-        voters: to these only, because what was sent to the others is still under way; None: to everybody.
+        voters: the voters to retry, when requests to the others are still in flight; None for all voters.
     """
 
     voters: tuple[str, ...] | None = None

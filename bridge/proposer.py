@@ -1,21 +1,19 @@
-"""The candidate and owner side of a handoff's quorum: events in, effects out, for any number of voters.
+"""The candidate and owner side of a handoff's consensus: a state machine from events to effects.
 
-From the wish to own a handoff to committed entries: *pre-vote* (so a candidate that cannot win disturbs nobody),
-*claim*, *adopt* the most advanced journal among the granted ones, bring a majority up to it, commit the own
-``claimed``, and only then act. The failures this prevents: acting on a journal that lacks an acknowledged entry,
-and counting copies of older owners' entries as commits of one's own.
+A candidate runs a *pre-vote* (so that one that cannot win disturbs no owner), *claims*, *adopts* the most advanced
+of the granted journals, replicates it to a majority and commits its own ``claimed``. Only then does it act, so it
+never acts on a journal that lacks a committed entry.
 
-- The journal is adopted once per fence, before the first append. A grant that arrives later changes nothing:
-  entries acknowledged in between might be missing from it. Starting over takes a new fence.
-- Exactly the prefix that ends at the granted (seq, hash) is adopted. If that prefix is gone, so is the fence.
-- If it names voters that have not granted, theirs are collected and the choice is made again: only a journal whose
-  own voter sets have all granted is adopted (``voterset``).
-- Only acknowledgements of this fence count, each from its voter, and only from the own ``claimed`` on. That entry
-  commits everything before it.
+- The journal is adopted once per fence, before the first append. A later grant is ignored, because it might lack
+  entries acknowledged in between. Starting over takes a new fence.
+- Exactly the prefix that ends at the granted (seq, hash) is adopted. If no voter still has it, the claim is lost.
+- If that journal names voters that have not granted, their grants are collected and the choice is made again. A
+  journal is adopted only when a majority of each of its own voter sets has granted (``voterset``).
+- Only acknowledgements under this fence count, one per voter, and only from the owner's ``claimed`` on. That entry
+  commits everything before it; copies of older owners' entries commit nothing by themselves.
 
-Messages may be lost, repeated and reordered; ``Elapsed`` makes it send again what is unanswered. With one voter
-every answer is a majority. This file must not know who delivers the effects (``proposal`` has their shapes), how
-journals travel (``catchup``, ``shipping``), or what entries mean (``seal`` knows what may follow an end).
+Messages may be lost, duplicated and reordered; ``Elapsed`` resends unanswered requests. Any number of voters
+works, including one. The events and effects are defined in ``proposal``.
 """
 
 from __future__ import annotations
@@ -50,16 +48,16 @@ from bridge.voterset import Voters, VoterSets, everyone, has_majority
 
 
 class Stage(StrEnum):
-    """How far a candidate has come."""
+    """The progress of a candidate."""
 
-    IDLE = "idle"  # wants nothing yet
+    IDLE = "idle"  # has not started
     ASKING = "asking"  # asks every voter what it would answer to the claim
-    CLAIMING = "claiming"  # claims, and once more where the journal that it read names more voters
+    CLAIMING = "claiming"  # claims, and claims again if the journal it read names more voters
     READING = "reading"  # reads the most advanced of the granted journals
-    ADOPTED = "adopted"  # has the journal, waits for its own ``claimed``
-    OPENING = "opening"  # has sent ``claimed``, may not act yet
-    OWNING = "owning"  # its ``claimed`` is committed: it acts
-    LOST = "lost"  # this fence is over
+    ADOPTED = "adopted"  # has the journal and waits for the caller's ``claimed`` entry
+    OPENING = "opening"  # has sent ``claimed`` and may not act yet
+    OWNING = "owning"  # has committed ``claimed`` and acts as the owner
+    LOST = "lost"  # has lost this fence
 
 
 TRANSITIONS: Final[Mapping[Stage, Mapping[type[Event], tuple[Stage, ...]]]] = {
@@ -72,28 +70,28 @@ TRANSITIONS: Final[Mapping[Stage, Mapping[type[Event], tuple[Stage, ...]]]] = {
     Stage.OWNING: {AppendAnswered: (Stage.LOST,), Opened: (), Elapsed: ()},
     Stage.LOST: {},
 }
-"""What is news in each stage, and where it may lead; anything else, in any stage, changes nothing."""
+"""The events that each stage handles and the stages they may lead to. All other events are ignored."""
 
 
 class Proposer:
     """One session's candidacy for one handoff under one fence, and its ownership if it wins.
 
-    ``handle`` takes news and returns effects; nothing happens otherwise. After ``Lost`` it stays silent: another
-    attempt is another proposer with a higher fence.
+    All work happens in ``handle``, which takes an event and returns effects. After ``Lost`` it ignores every
+    event; another attempt needs a new proposer with a higher fence.
 
     Args:
         task: public task id.
-        fence: ``n`` above every fence that was seen on this handoff.
-        sets: voter sets to claim at, from any voter's copy of the journal, or as placed.
-        bounds: of one message.
-        lost: voters that never vote again (``voterset.remaining``).
+        fence: the fence to claim; its ``n`` must exceed every fence seen on this handoff.
+        sets: the voter sets to claim at, taken from any voter's copy of the journal or from placement.
+        bounds: size limits of one message.
+        lost: voters declared lost (``voterset.remaining``).
 
     Attributes:
-        stage: how far it has come.
-        fence: that it claims and writes under.
-        log: the journal as adopted and continued.
-        committed: position up to which the journal is known to be committed, 0 before the own ``claimed`` is.
-        ended: the journal holds its terminal: once its seal is committed there is nothing left to do.
+        stage: the current stage.
+        fence: the fence that it claims and writes under.
+        log: the adopted journal plus the entries appended since.
+        committed: the position known to be committed; 0 until this fence's ``claimed`` is.
+        ended: the journal has a terminal entry, so no work remains once the seal is committed.
     """
 
     def __init__(
@@ -106,7 +104,7 @@ class Proposer:
         self._sets = VoterSets(self._given, lost)
         self._needed = self._sets.needed(0)
         self._voters = everyone(self._needed)
-        self._known = 0  # committed by the word of those that granted
+        self._known = 0  # highest committed position reported in the grants
         self._promised = fence
         self._yes: dict[str, Granted] = {}
         self._no: dict[str, Refused] = {}
@@ -116,20 +114,20 @@ class Proposer:
 
     @property
     def voters(self) -> Voters:
-        """Everybody whose answers count now: during a change of voters those of both sets."""
+        """The voters whose answers count now; during a change of voters, those of both sets."""
         return self._voters
 
     @property
     def sets(self) -> tuple[Voters, ...]:
-        """The voter sets of which a majority each is needed now, for claims, commits and the session's lease."""
+        """The voter sets that must each give a majority for claims, commits and the session's lease."""
         return self._needed
 
     @property
     def changing(self) -> bool:
-        """Whether a change of voters is under way.
+        """Whether a change of voters is in progress.
 
-        It is over once it is committed and a majority of the new set is known to know that: then a candidate that
-        asks only them needs nobody else, and the voters that left may be switched off.
+        A change is complete once a majority of the new set has confirmed that it is committed. From then on a
+        candidate needs only the new set, and the voters that left may be shut down.
         """
         if not self._sets.changed:
             return False
@@ -137,16 +135,16 @@ class Proposer:
         return not has_majority(self._sets.needed(self._sets.since), knowing)
 
     def handle(self, event: Event) -> list[Effect]:
-        """Take one piece of news.
+        """Processes one event.
 
-        News of another fence, of an earlier stage or for the second time changes nothing.
+        Duplicates and events of another fence or an earlier stage are ignored.
 
         Returns:
-            What to do, in order.
+            The effects to carry out, in order.
 
         Raises:
-            InvariantViolation: the shell or a voter did what these rules exclude.
-            BrokenChain: a change of voters that names none, or entries that do not follow; nothing was appended.
+            InvariantViolation: the caller or a voter broke the protocol.
+            BrokenChain: a ``voters`` entry names no valid set, or entries do not link; nothing was appended.
         """
         if type(event) not in TRANSITIONS[self.stage] or self._foreign(event):
             return []
@@ -171,7 +169,7 @@ class Proposer:
     def _foreign(self, event: Event) -> bool:
         match event:
             case PreVoted() | ClaimAnswered() | AppendAnswered():
-                # An id that no set names has no vote, and its journal is nobody's to adopt.
+                # A voter outside every set has no vote, and its journal must not be adopted.
                 return event.fence != self.fence or event.voter not in self._voters
             case PrefixRead():
                 return not self._prefix.awaits(event)
@@ -197,9 +195,10 @@ class Proposer:
     def _refused(self, voter: str, answer: Refused) -> list[Effect]:
         self._promised = max(self._promised, answer.promised)
         if answer.reason is Refusal.PURGED:
-            # One tombstone proves a committed end (``tombstone``); the others may only not have heard of it.
+            # One tombstone proves that the end is committed, even if the other voters do not know yet.
             return self._lose(answer.reason.value)
-        # Any other single refusal is no defeat: a minority may have promised more to one that cannot win.
+        # Any other single refusal is not fatal: a minority may have promised a higher fence to a losing
+        # candidate.
         self._no[voter] = answer
         self._yes.pop(voter, None)
         rest = tuple(each for each in self._voters if each not in self._no)
@@ -275,7 +274,7 @@ class Proposer:
 
     def _commit(self) -> list[Effect]:
         before = self.committed
-        # A change of voters that is committed by both sets leaves what follows it to the new one.
+        # Once both sets have committed a change of voters, later entries need only the new set.
         while (commit := self._majority_has()) > self.committed:
             self.committed, self.stage = commit, Stage.OWNING
             self._needed = self._sets.needed(commit)

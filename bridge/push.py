@@ -1,12 +1,11 @@
-"""Who is told of a task's events by push, how far each of them has been told, and what is still owed.
+"""The push notification state of a task: its receivers, their progress, and the pending deliveries.
 
-A *receiver* is one push notification configuration of a client: an address that every event is posted to, in
-order. Receivers and how far they are stand in the journal (``push``, ``pushed``), so whoever owns the handoff next
-goes on from there. ``pushed`` says that nothing is owed after it, ``push`` that something may be; a sweep, which
-sees only kinds, finds a finished task whose end was not told by that. The failures this prevents: an event that is
-told to nobody because its owner died, and one receiver that is posted to for ever.
+A *receiver* is one push notification configuration: a webhook to which every event is posted in order. Receivers
+and their progress are journaled, so a new owner continues where the last one stopped. A ``pushed`` entry means
+that no delivery is pending, and a ``push`` entry that one may be; this lets the sweep, which sees only entry
+kinds, find a finished task whose last event is undelivered. A receiver that keeps failing is given up.
 
-What is posted, and how, is not known here; nor is the receiver's address, which stands in ``sealed``.
+The webhook's URL and credentials are encrypted in ``sealed`` and are opaque to this module.
 """
 
 from __future__ import annotations
@@ -25,23 +24,23 @@ Body = dict[str, Any]
 PUSHES: Final = (Kind.PUSH, Kind.PUSHED)
 
 SHOWN: Final[frozenset[Kind]] = frozenset({Kind.EVENT, *TERMINAL} - {Kind.REPLY, Kind.EXPIRED})
-"""Entries with an event of a task; who gets a lone message as the answer has no task to be told of."""
+"""Entry kinds that carry a task event. A ``reply`` is a plain message, so it has no task to report on."""
 
 _RESTS: Final = (SHOWN - {Kind.EVENT}) | {Kind.SUSPENDED, Kind.REVIEW}
 
 
 class Standing(IntEnum):
-    """What the kinds of a journal's entries say of its receivers."""
+    """The delivery status of a task's push notifications, derived from entry kinds alone."""
 
-    NOBODY = 0  # there never was one
+    NOBODY = 0  # the task never had a receiver
     TOLD = 1
-    OWED = 2  # something may be owed
+    OWED = 2  # a delivery may be pending
 
 
 def standing(before: Standing, kind: Kind) -> Standing:
-    """The same after one more entry.
+    """Returns the delivery status after one more entry.
 
-    While a task runs it has an owner to look after it. Once it rests, events may have been shown that are owed.
+    While a task runs, its owner delivers the events. Once it ends or waits, some may still be pending.
     """
     if kind in PUSHES:
         return Standing.OWED if kind is Kind.PUSH else Standing.TOLD
@@ -50,15 +49,15 @@ def standing(before: Standing, kind: Kind) -> Standing:
 
 @dataclass(frozen=True, slots=True)
 class Receiver:
-    """One address that a task's events are posted to.
+    """A webhook to which a task's events are posted.
 
     Attributes:
-        id: as clients name it.
-        host: that it is at, for people.
-        sealed: everything that its client said of it, encrypted.
-        after: journal position of the last event that it has, or before which it wanted none.
-        lost: why nothing more is posted to it, "" while it is.
-        final: that is so even once the task has ended.
+        id: the configuration's id, as clients know it.
+        host: the webhook's host, for display.
+        sealed: the client's whole configuration, encrypted.
+        after: journal position of the last delivered event, or of the registration before the first delivery.
+        lost: the reason why delivery was given up; "" while it continues.
+        final: delivery is not retried even when the task ends.
     """
 
     id: str
@@ -74,9 +73,9 @@ class Outbox:
     """The receivers of one task.
 
     Attributes:
-        standing: see ``Standing``.
-        receivers: by id, those that were set last at the end.
-        shown: position of the newest event since there are any, 0 before.
+        standing: the delivery status.
+        receivers: receivers by id, the most recently set last.
+        shown: position of the newest event since the first receiver was set; 0 if there is none.
         over: the task has ended.
     """
 
@@ -87,7 +86,7 @@ class Outbox:
 
     @property
     def owed(self) -> list[Receiver]:
-        """Those for which there is something to post. Of an end they are told even after they were given up."""
+        """The receivers with pending events. Once the task ends, those given up are retried unless ``final``."""
         return [
             each
             for each in self.receivers.values()
@@ -95,19 +94,19 @@ class Outbox:
         ]
 
     def takes(self, body: Body, most: int) -> bool:
-        """Whether a change leaves no more receivers than there may be."""
+        """Returns whether a change keeps the number of receivers within ``most``."""
         given = body.get("set")
         return given is None or given["id"] in self.receivers or len(self.receivers) < most
 
     def has(self, body: Body) -> bool:
-        """Whether a client's change (``setting``, ``deletion``) has taken place."""
+        """Returns whether a client's change (``setting`` or ``deletion``) is already in effect."""
         if "set" in body:
             there = self.receivers.get(body["set"]["id"])
             return there is not None and there.sealed == body["set"]["sealed"]
         return body["deleted"] not in self.receivers
 
     def passed(self, seq: int, kind: Kind) -> Outbox:
-        """The outbox after an entry that is not about receivers."""
+        """Returns the outbox after an entry other than ``push`` or ``pushed``."""
         if kind not in SHOWN and kind not in _RESTS:
             return self
         return Outbox(
@@ -118,16 +117,16 @@ class Outbox:
         )
 
     def changed(self, seq: int, kind: Kind, body: Body) -> Outbox:
-        """The outbox after an entry about receivers.
+        """Returns the outbox after a ``push`` or ``pushed`` entry.
 
         Raises:
-            KeyError, TypeError, ValueError: the body is not one of those that are made below.
+            KeyError, TypeError, ValueError: the body is malformed.
         """
         receivers = dict(self.receivers)
         if "set" in body:
             given = body["set"]
             before = receivers.pop(given["id"], None)
-            # Who is given another address goes on where it was, and so does one that was given up.
+            # A receiver that is set again keeps its position, even if it had been given up.
             after = before.after if before else seq
             receivers[given["id"]] = Receiver(given["id"], given["host"], given["sealed"], after)
         elif "deleted" in body:
@@ -140,27 +139,27 @@ class Outbox:
         return replace(self, standing=standing(self.standing, kind), receivers=receivers)
 
     def draft(self, seq: int, body: Body) -> Draft:
-        """The entry for a change, of the kind that says whether anything is owed after it.
+        """Returns the entry for a change: ``push`` if deliveries are pending after it, else ``pushed``.
 
         Args:
-            seq: position that it will have.
-            body: as one of the functions below makes it; ``{}`` where only that is to be said.
+            seq: the position that the entry will have.
+            body: built by one of the functions below, or ``{}`` to record only the delivery status.
         """
         after = self.changed(seq, Kind.PUSH, body)
         return Draft(Kind.PUSH if after.owed else Kind.PUSHED, write(body))
 
 
 class Told(Protocol):
-    """What has an outbox: a handoff."""
+    """An object with an outbox; implemented by ``Handoff``."""
 
     push: Outbox | None
 
 
 def note(handoff: Told, entry: Entry, body: Body) -> None:
-    """Move a handoff's outbox on by an entry about receivers.
+    """Applies a ``push`` or ``pushed`` entry to a handoff's outbox.
 
     Raises:
-        BrokenChain: the entry says nothing of one; nothing was changed.
+        BrokenChain: the entry's body is malformed; nothing was changed.
     """
     try:
         handoff.push = (handoff.push or Outbox()).changed(entry.seq, entry.kind, body)
@@ -169,36 +168,36 @@ def note(handoff: Told, entry: Entry, body: Body) -> None:
 
 
 def setting(id_: str, host: str, sealed: str) -> Body:
-    """A client wants to be told: an address, new or in place of the one of that id."""
+    """Returns the entry body that adds a receiver or replaces the one with this id."""
     return {"set": {"id": id_, "host": host, "sealed": sealed}}
 
 
 def named(change: Body, id_: str) -> Body:
-    """A ``setting`` whose client has named no id, under this one."""
+    """Returns a ``setting`` body with ``id_`` filled in if the client gave no id."""
     return {"set": {**change["set"], "id": change["set"]["id"] or id_}}
 
 
 def deletion(id_: str) -> Body:
-    """A client does not want to be told any more."""
+    """Returns the entry body that removes a receiver."""
     return {"deleted": id_}
 
 
 def forgetting() -> Body:
-    """Nobody is told any more: what there was to tell is erased, and would be owed for ever."""
+    """Returns the entry body that removes all receivers, because erased events can never be delivered."""
     return {"forgotten": True}
 
 
 def delivery(id_: str, after: int) -> Body:
-    """A receiver has everything up to this position."""
+    """Returns the entry body that records delivery to a receiver up to position ``after``."""
     return {"id": id_, "after": after}
 
 
 def loss(id_: str, reason: str, *, final: bool) -> Body:
-    """A receiver was tried for long enough.
+    """Returns the entry body that gives up delivery to a receiver.
 
     Args:
-        id_: which.
-        reason: what was wrong last.
-        final: also the end of the task is not posted to it; otherwise it is tried again for that.
+        id_: the receiver's id.
+        reason: the last error.
+        final: if False, delivery is tried again when the task ends.
     """
     return {"id": id_, "lost": reason, "final": final}

@@ -1,21 +1,20 @@
-"""What a voter says to a claim or an append: Raft per handoff, with the election trigger moved outside.
+"""The voter's rules for claims and appends: Raft per handoff, with elections triggered from outside.
 
-A voter keeps one journal per handoff, what it has *promised* (the highest fence it said yes to), and what it knows
-to be *committed*. These rules make an entry that a majority has acknowledged part of every later owner's journal.
-Each closes a hole; a simpler reading of any of them has lost or overwritten acknowledged entries:
+For each handoff a voter keeps a journal, the highest fence that it has *promised*, and the position that it knows
+to be *committed*. These rules ensure that a committed entry is part of every later owner's journal. Weakening any
+of them loses or overwrites acknowledged entries:
 
-- A refusal never raises ``promised``: a candidate that cannot win must not fence a living owner.
-- A grant is compared by ``n`` alone, so two sessions never share one ``n``. Only the same fence is a retry.
-- An append raises ``promised`` too: a voter that missed the claim must not answer an older owner afterwards.
-- Identical entries are skipped and a longer suffix is left alone: a late or repeated append must not shorten a
-  journal. Only from the first *different* entry on is the suffix cut.
-- ``committed`` moves at most to where this very append proved the journal equal to the sender's.
+- A refusal never raises ``promised``: a candidate that cannot win must not fence a live owner.
+- Claims are compared by ``n`` alone, so two sessions never share one ``n``. Only an identical fence is a retry.
+- An append raises ``promised`` too: a voter that missed the claim must not accept an older owner afterwards.
+- Identical entries are skipped and a longer suffix is kept: a late or duplicated append must not shorten a
+  journal. The journal is truncated only from the first *different* entry on.
+- ``committed`` advances at most to the position up to which this append proved the journal equal to the sender's.
 - A difference at or below ``committed`` is impossible under these rules, so it stops the process.
-- An acknowledgement names its fence, position and hash; the tip in a refusal never is one.
+- An acknowledgement names its fence, position and hash. The tip in a refusal is never an acknowledgement.
 
-The functions are pure: ``store`` carries a decision out in one transaction and answers after its disk write. This
-file must not know about clocks, leases (``holder_blocks`` says what they say) or how a journal is stored. The
-candidate's side is ``proposer``.
+The functions are pure: the store applies a decision in one transaction and answers after its disk write. The
+candidate's side is in ``proposer``.
 """
 
 from __future__ import annotations
@@ -32,27 +31,27 @@ GRANT_MS = 500
 
 
 class Refusal(StrEnum):
-    """Why a voter said no."""
+    """The reason why a voter refused a request."""
 
-    FENCED = "fenced"  # it has promised a higher fence
-    HELD = "held"  # a live lease of another session stands in the way
-    GRANTED_ELSEWHERE = "granted_elsewhere"  # a short grant for another candidate is running
-    GAP = "gap"  # the append does not continue what the voter has
+    FENCED = "fenced"  # the voter has promised a higher fence
+    HELD = "held"  # another session holds a live lease
+    GRANTED_ELSEWHERE = "granted_elsewhere"  # a short grant to another candidate has not expired
+    GAP = "gap"  # the append does not continue the voter's journal
     PURGED = "purged"  # only a tombstone is left
-    UNKNOWN_VOTER = "unknown_voter"  # it is not the voter that was asked (``voterid``)
+    UNKNOWN_VOTER = "unknown_voter"  # the request is addressed to another voter id (``voterid``)
     MISPLACED = "misplaced"  # the dispatch was placed by another version of the member list (``placement``)
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """Ask for a handoff under a new fence.
+    """A request to own a handoff under a new fence.
 
     Attributes:
         task: public task id.
-        fence: ``n`` above every fence that the candidate has seen on this handoff.
-        candidate: session of the candidate, the same as in the fence.
-        seen: the newest fence of an entry that the candidate has seen. A majority was promised it, so no older
-            owner can act any more, wherever its lease still lives.
+        fence: the new fence; its ``n`` exceeds every fence that the candidate has seen on this handoff.
+        candidate: the candidate's session, the same as in the fence.
+        seen: the newest fence that the candidate has seen on an entry. A majority has promised that fence, so no
+            older owner can act any more, even if its lease is still live at some voter.
     """
 
     task: str
@@ -63,15 +62,15 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Append:
-    """Ask a voter to continue a journal.
+    """A request to a voter to append entries to a journal.
 
     Attributes:
         task: public task id.
-        fence: of the owner that sends; entries adopted from older owners keep their own.
+        fence: the sending owner's fence; entries adopted from older owners keep their own.
         after_seq: position that ``entries`` follow, 0 for the beginning.
         after_hash: hash at that position (``genesis`` at 0).
-        entries: what follows, linked; empty only to tell ``committed``.
-        committed: what the owner knows to be committed.
+        entries: the chained entries; empty if the append only announces ``committed``.
+        committed: the position that the owner knows to be committed.
     """
 
     task: str
@@ -84,7 +83,7 @@ class Append:
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """A claim's yes: the voter's tip (of its last entry) and what it knows to be committed."""
+    """A granted claim: the tip of the voter's journal and the position that it knows to be committed."""
 
     tip: Tip
     committed: int
@@ -92,13 +91,13 @@ class Granted:
 
 @dataclass(frozen=True, slots=True)
 class Appended:
-    """An append's yes: an acknowledgement is bound to its fence, position and hash.
+    """An accepted append: the acknowledgement, valid only for its fence, position and hash.
 
     Attributes:
-        fence: of the append.
-        seq: up to where the voter's journal equals the sender's.
-        hash: at that position.
-        committed: what the voter knows to be committed after it. Not part of what is acknowledged.
+        fence: the fence of the append.
+        seq: position up to which the voter's journal equals the sender's.
+        hash: hash at that position.
+        committed: the voter's committed position after the append; informational, not part of the acknowledgement.
     """
 
     fence: Fence
@@ -109,7 +108,7 @@ class Appended:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A no. Its tip is for orientation: it never is an acknowledgement."""
+    """A voter's refusal. Its tip is only a hint and never counts as an acknowledgement."""
 
     reason: Refusal
     promised: Fence
@@ -118,14 +117,14 @@ class Refused:
 
 
 class VoterView(NamedTuple):
-    """What a voter knows about one handoff apart from the entries themselves.
+    """A voter's state for one handoff, excluding the entries.
 
     Attributes:
-        promised: the highest fence it said yes to.
-        tip: of its last entry.
+        promised: the highest fence that the voter has accepted.
+        tip: fence, position and hash of its last entry.
         committed: position up to which it knows the journal to be committed.
-        granted: a claim's fence whose candidate still has time to append, if any.
-        granted_until_ms: until when, on the voter's own monotonic clock.
+        granted: the fence of a granted claim whose candidate has not appended yet, if any.
+        granted_until_ms: expiry of that grant on the voter's monotonic clock.
         purged: only the tombstone is left.
     """
 
@@ -138,12 +137,12 @@ class VoterView(NamedTuple):
 
     @classmethod
     def empty(cls, task_id: str) -> VoterView:
-        """The view of a handoff that the voter has never heard of."""
+        """Returns the view of a handoff that is unknown to the voter."""
         return cls(NO_FENCE, genesis(task_id))
 
 
 class AppendPlan(NamedTuple):
-    """What an accepted append does to the stored journal, all of it or nothing.
+    """The changes that an accepted append makes to the stored journal, to be applied atomically.
 
     Attributes:
         cut_from: position from which stored entries are deleted first; None to delete none.
@@ -163,15 +162,15 @@ def decide_claim(
     grant_ms: int = GRANT_MS,
     over: bool = False,
 ) -> tuple[VoterView, Granted] | Refused:
-    """A voter's answer to a claim; asked without storing the view it is the answer to a pre-vote.
+    """Decides a voter's answer to a claim. For a pre-vote, the caller discards the returned view.
 
     Args:
-        view: what the voter knows.
-        claim: what is asked.
-        holder_blocks: a live lease of another session stands in the way and no evidence removes it (``lease``).
+        view: the voter's state.
+        claim: the request.
+        holder_blocks: another session holds a live lease and no evidence overrides it (``lease``).
         now_ms: the voter's monotonic clock.
-        grant_ms: how long a grant keeps other candidates away.
-        over: the voter knows that the handoff has ended, and nobody is owed news of it.
+        grant_ms: how long a grant excludes other candidates.
+        over: the voter knows that the handoff has ended and that no push notification is pending.
 
     Returns:
         The view to store and the grant to send after storing it; or a refusal, which changes nothing.
@@ -180,10 +179,10 @@ def decide_claim(
         return _refused(Refusal.PURGED, view)
     if claim.fence.n <= view.promised.n and claim.fence != view.promised:
         return _refused(Refusal.FENCED, view)
-    # A holder whose fence is over only keeps off. Were it heeded, sessions that live, each the last to write at
-    # some of the voters and owner of nothing, would keep each other from every majority for as long as they live.
-    # What is over needs no owner. Who has not even heard of the last one missed its end, and it may be that nobody
-    # else sends him that.
+    # The lease of a superseded holder is ignored. Otherwise several live sessions, each the last writer at some
+    # voters but none the owner, would deny each other a majority for as long as they live. A finished handoff
+    # needs no owner, so a candidate that has not seen its last fence may also claim: that candidate missed the
+    # end and may have no other way to learn it.
     learns = over and NO_FENCE < claim.seen < view.tip.fence
     if holder_blocks and claim.seen <= view.tip.fence and not learns:
         return _refused(Refusal.HELD, view)
@@ -197,21 +196,21 @@ def decide_claim(
 def decide_append(
     view: VoterView, append: Append, stored_hash: Callable[[int], str | None], *, voters: int
 ) -> tuple[VoterView, AppendPlan, Appended] | Refused:
-    """A voter's answer to an append.
+    """Decides a voter's answer to an append.
 
     Args:
-        view: what the voter knows.
-        append: what is asked.
-        stored_hash: hash of the stored entry at a position from 1 to the tip; None where there is none. Asked only
-            below the tip, so an append that continues the journal reads nothing.
-        voters: how many voters the handoff has. With one, what it has written is committed.
+        view: the voter's state.
+        append: the request.
+        stored_hash: returns the hash of the stored entry at a position, or None. It is called only below the tip,
+            so an append that continues the journal reads nothing.
+        voters: the handoff's number of voters. A sole voter commits every entry that it writes.
 
     Returns:
         The view and the changes to store in one transaction, and the acknowledgement to send after it; or a
         refusal, which changes nothing.
 
     Raises:
-        InvariantViolation: the append differs from what is committed here. The voter must stop.
+        InvariantViolation: the append conflicts with a committed entry. The voter must stop.
     """
     if view.purged:
         return _refused(Refusal.PURGED, view)
@@ -237,7 +236,7 @@ def decide_append(
     if add:
         tip = Tip(add[-1].fence, add[-1].seq, add[-1].hash)
     committed = tip.seq if voters == 1 else max(view.committed, min(append.committed, end))
-    # The grant has done its work once an entry of its fence stands: from there the lease protects the owner.
+    # The grant ends once an entry of its fence is stored; from then on the lease protects the owner.
     granted = None if view.granted == tip.fence else view.granted
     after = VoterView(
         max(view.promised, append.fence), tip, committed, granted, view.granted_until_ms, view.purged
@@ -249,12 +248,12 @@ def decide_append(
 def decide_dispatch(
     view: VoterView, append: Append, stored_hash: Callable[[int], str | None], *, voters: int
 ) -> tuple[VoterView, AppendPlan, Appended] | Refused:
-    """A voter's answer to the first append of a journal, which claims it in the same transaction.
+    """Decides a voter's answer to the first append of a journal, which also claims it in the same transaction.
 
-    Two sidecars that dispatch one message meet here: the second is refused, whatever its fence, because a journal
-    that somebody has promised or begun is never a new one. The same append offered again is answered again.
+    If two sidecars dispatch the same message, the second is refused whatever its fence, because a journal that is
+    already promised or begun is not new. A retry of the same append is acknowledged again.
 
-    Args, returns and raises as ``decide_append``.
+    Arguments, result and errors are those of ``decide_append``.
     """
     if view.purged:
         return _refused(Refusal.PURGED, view)
@@ -275,8 +274,8 @@ def _hash_at(view: VoterView, task: str, seq: int, stored_hash: Callable[[int], 
 
 
 def _linked(append: Append) -> bool:
-    # Hashes are the owner's and ``verify``'s to compute; but entries that do not even name each other, or that
-    # claim a newer fence than their sender, are never stored.
+    # Hashes are not recomputed here (``verify`` does that), but entries that do not link to each other, or that
+    # have a newer fence than their sender, are never stored.
     seq, prev = append.after_seq, append.after_hash
     for entry in append.entries:
         seq += 1

@@ -1,11 +1,9 @@
-"""What to do with a handoff that nobody is running: reattach, resume, cancel, ask a person, give up, or wait.
+"""Recovery decisions for a handoff that no owner is running: reattach, resume, cancel, review, give up or wait.
 
-The sweep is level-triggered: any sidecar may ask at any time, as often as it likes, and gets the same answer for
-the same facts. Two that act at once are sorted out by their fences, so an answer may be wrong about others but
-never dangerous. The failures this prevents: a living run being run twice, a cancelled task being resumed, a task
-that waits for its client being resumed for nothing, a poisonous task killing one agent after the other.
-
-This file must not know how the facts were found (probes, leases, gossip) or how a decision is carried out.
+The sweep is level-triggered: any sidecar may ask at any time and gets the same decision for the same facts. If two
+act at once, their fences settle the race, so a stale decision is safe. The rules avoid repeating a run that is
+still alive, resuming a task that is canceled or waits for its client, and letting a poison task kill one agent
+after another.
 """
 
 from __future__ import annotations
@@ -28,11 +26,11 @@ FRUITLESS_MAX = 3
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Nothing to do now.
+    """Do nothing now.
 
     Attributes:
         reason: stable code, for logs and for ``show``.
-        ms: ask again after this long; None where only a change of the facts can help.
+        ms: delay before deciding again; None if only a change of the facts can alter the decision.
     """
 
     reason: str
@@ -41,7 +39,7 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class Reattach:
-    """Ask the bound agent for its task and follow it; differences become events. No new attempt."""
+    """Ask the bound agent for its task and follow it, journaling differences as events. Not a new attempt."""
 
     bound: dict[str, Any]
 
@@ -63,10 +61,10 @@ class Resume:
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """Carry out the client's wish.
+    """Carry out the client's cancellation.
 
     Attributes:
-        bound: the run to be told; None where there is none.
+        bound: the binding of the run to cancel; None if there is no run.
     """
 
     bound: dict[str, Any] | None
@@ -74,26 +72,26 @@ class Cancel:
 
 @dataclass(frozen=True, slots=True)
 class Review:
-    """Set it aside, visibly, for an operator."""
+    """Suspend the handoff until an operator reviews it."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """End it as failed (``expired`` where no run ever began) and keep it whole."""
+    """End the handoff as failed (``expired`` if no run ever began) and keep its whole journal."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """The agent's task has ended or asks something: apply the snapshot that it answered with."""
+    """Apply the task snapshot that the agent returned, because the task has ended or needs input."""
 
 
 @dataclass(frozen=True, slots=True)
 class Orphan:
-    """The run is lost: give the handoff up to whoever can resume it."""
+    """Release the handoff so that another sidecar can resume it, because the run is lost."""
 
     reason: str
 
@@ -102,30 +100,29 @@ Decision = Wait | Reattach | Resume | Cancel | Review | DeadLetter
 
 
 class BoundRun(StrEnum):
-    """What is known of the run that the handoff was bound to last."""
+    """The known status of the run that the handoff was last bound to."""
 
-    ALIVE = "alive"  # its agent was asked and has it
-    UNKNOWN = "unknown"  # this sidecar can reach its agent and has not asked yet
-    GONE = "gone"  # its agent is dead, hangs, has forgotten it, or is beyond this sidecar's reach
+    ALIVE = "alive"  # the agent confirmed that it has the run
+    UNKNOWN = "unknown"  # this sidecar can reach the agent but has not asked yet
+    GONE = "gone"  # the agent is dead, hung or unreachable from here, or has forgotten the run
 
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """What this sidecar knows about a handoff beyond its journal.
+    """The facts that this sidecar knows about a handoff beyond its journal.
 
     Attributes:
-        claimable: this session owns it, or leases and evidence allow a claim (``lease.may_claim``).
-        mine: this sidecar, under this or an earlier session, was its last owner.
-        agent_ready: the agent beside this sidecar takes new runs.
-        draining: this sidecar is shutting down and begins nothing.
+        claimable: this session owns the handoff, or leases and evidence allow a claim (``lease.may_claim``).
+        mine: this sidecar was the last owner, in this or an earlier session.
+        agent_ready: this sidecar's agent accepts new runs.
+        draining: this sidecar is shutting down and starts no work.
         bound_run: see ``BoundRun``.
         rank: this sidecar's place among the standbys with free capacity (``rank``), 0 first.
-        orphaned_ms: for how long it has been claimable, as seen from here.
-        unacknowledged_ms: for how long the dispatch has waited without its client having been answered; 0 where
-            the client was.
-        absent_ms: for how long nobody of its group has had an agent, as seen from here; 0 while somebody has one.
-        repeatable: another run of it may begin: somebody knows its first message, and wants that.
-        unknown_effects: steps whose effect was intended, has no receipt, and cannot be asked about.
+        orphaned_ms: how long this sidecar has seen the handoff as claimable.
+        unacknowledged_ms: how long the client has waited for a response to the dispatch; 0 if it has one.
+        absent_ms: how long this sidecar has seen no agent in the whole group; 0 while there is one.
+        repeatable: another run may begin: the first message is known and reruns are allowed.
+        unknown_effects: steps whose effect was intended, has no receipt, and cannot be looked up.
     """
 
     claimable: bool
@@ -143,13 +140,13 @@ class Situation:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds that an operator sets.
+    """Recovery limits, set by the operator.
 
     Attributes:
         attempts_max: runs of one handoff across all owners, apart from those that ``bridge.attempts`` excuses.
         stagger_ms: how long each standby waits for the one ranked before it.
-        dispatch_max_ms: a dispatch whose client was never answered does not run after this long.
-        absent_max_ms: nor is it left waiting for longer than this where nobody has an agent.
+        dispatch_max_ms: age after which a dispatch whose client got no response is no longer run.
+        absent_max_ms: how long such a dispatch may wait while the group has no agent.
     """
 
     attempts_max: int = ATTEMPTS_MAX
@@ -162,17 +159,17 @@ _NO_LIMITS_GIVEN = Limits()
 
 
 def decide(handoff: Handoff, seen: Situation, limits: Limits = _NO_LIMITS_GIVEN) -> Decision:
-    """What this sidecar should do with a handoff now.
+    """Returns the action that this sidecar should take on a handoff now.
 
     Args:
-        handoff: fold of its journal.
-        seen: what else is known here.
-        limits: the operator's bounds.
+        handoff: the folded journal.
+        seen: the facts beyond the journal.
+        limits: the operator's limits.
     """
     waiting = _nothing_to_do(handoff, seen)
     if waiting is not None:
         return waiting
-    # The one that can reach the living run need not queue behind standbys that would repeat it.
+    # A sidecar that can reach the live run skips the stagger, because the other standbys would repeat the run.
     reachable = handoff.bound is not None and seen.bound_run is not BoundRun.GONE
     delay = 0 if seen.mine or reachable else my_delay_ms(seen.rank, limits.stagger_ms) - seen.orphaned_ms
     if delay > 0:
@@ -190,7 +187,7 @@ def decide(handoff: Handoff, seen: Situation, limits: Limits = _NO_LIMITS_GIVEN)
     if seen.unknown_effects:
         return Review("unknown_effect")
     if not seen.agent_ready:
-        # Its client waits, and can send it again: it is better told than left until it gives up.
+        # The client is still waiting and can resend, so an early error is better than a timeout.
         waited_ms = min(seen.unacknowledged_ms, seen.absent_ms) if handoff.attempts == 0 else 0
         return DeadLetter("no_agent") if waited_ms > limits.absent_max_ms else Wait("no_agent")
     return Resume(handoff.cut, handoff.attempts + 1, handoff.tally.excused)
@@ -214,16 +211,16 @@ def _nothing_to_do(handoff: Handoff, seen: Situation) -> Wait | None:
 
 
 def binds_with_claim(decision: Decision, limits: Limits = _NO_LIMITS_GIVEN) -> bool:
-    """Whether the ``bound`` of the run that was decided on may share the commit of the claim.
+    """Returns whether the new run's ``bound`` entry may be committed together with the claim.
 
-    A claim whose outcome stays unknown may then count a run that never began. So neither a task's first run does,
-    which may be its only one, nor the last that it may have.
+    If the claim's outcome stays unknown, the journal may then count a run that never began. So this is not allowed
+    for a task's first run, which may be its only one, or for its last permitted run.
     """
     return isinstance(decision, Resume) and 1 < decision.run < limits.attempts_max + decision.excused
 
 
 def rank(standbys: Sequence[str], task_id: str) -> list[str]:
-    """Standbys in the order in which they should try, by rendezvous hash (Thaler and Ravishankar, 1998).
+    """Orders standbys by rendezvous hash (Thaler and Ravishankar, 1998); the first should claim first.
 
     Everyone who knows the same names computes the same order, each task has its own, and a name that comes or goes
     moves only the tasks that were its own.
@@ -236,15 +233,15 @@ def rank(standbys: Sequence[str], task_id: str) -> list[str]:
 
 
 def own_share_first(tasks: Sequence[str], standbys: Sequence[str], name: str) -> list[str]:
-    """The order in which one standby looks at orphans: its share, then those of the others from their far end.
+    """Orders orphans for one standby: its own share first, then the other standbys' shares in reverse.
 
-    A dead host's handoffs take longer than any standby waits for another. In one order for all, they would
-    contend for each.
+    Taking over all handoffs of a dead host takes longer than the stagger, so standbys that used the same order
+    would contend for each handoff.
 
     Args:
-        tasks: ids of what can be claimed.
-        standbys: names of the sidecars that could run it.
-        name: of the one that looks.
+        tasks: ids of the claimable tasks.
+        standbys: names of the sidecars that could run them.
+        name: this standby's name.
     """
     if name not in standbys:
         return [*tasks]
@@ -255,14 +252,14 @@ def own_share_first(tasks: Sequence[str], standbys: Sequence[str], name: str) ->
 
 
 def my_delay_ms(rank: int, stagger_ms: int = STAGGER_MS) -> int:
-    """How long the standby at this rank leaves a claimable handoff to those before it."""
+    """Returns how long the standby at this rank waits for the standbys before it to claim."""
     return rank * stagger_ms
 
 
 class Asked(StrEnum):
-    """What GetTask showed after a stream had ended cleanly without a terminal state."""
+    """The result of GetTask after a stream ended cleanly without a terminal state."""
 
-    DONE = "done"  # terminal, or it waits for the client
+    DONE = "done"  # terminal, or waiting for the client
     WORKING = "working"
     NOT_FOUND = "not_found"
     NO_ANSWER = "no_answer"
@@ -271,13 +268,13 @@ class Asked(StrEnum):
 def after_end(
     bound: dict[str, Any], asked: Asked, fruitless: int, fruitless_max: int = FRUITLESS_MAX
 ) -> Apply | Reattach | Review | Orphan:
-    """What the end of a stream means: by itself neither completion nor death.
+    """Decides how to continue after an agent's stream ends, which alone proves neither completion nor a crash.
 
     Args:
-        bound: the run whose stream ended.
-        asked: what its agent then said about it.
-        fruitless: reattachments in a row that brought nothing new.
-        fruitless_max: after that many a run that is "working" and silent goes to an operator.
+        bound: the binding of the run whose stream ended.
+        asked: the result of GetTask afterwards.
+        fruitless: number of consecutive reattachments that produced no new event.
+        fruitless_max: after this many, a run that is "working" but silent goes to review.
     """
     if asked is Asked.DONE:
         return Apply()

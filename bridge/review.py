@@ -1,12 +1,10 @@
-"""What an operator finds out about a handoff that was set aside, and what a later run is told of it.
+"""Reviews: an operator settles effects with an unknown outcome, and the next run receives the result.
 
-An effect that was begun and has no receipt is *unknown*: to run it again may pay twice, to leave it out may not
-pay at all. Nobody but a person can tell, so the handoff waits in ``review`` until one has said of each such effect
-whether it happened. The failures this prevents: a review that is resolved by somebody who overlooked an effect, or
-who looked at an earlier run of it.
+An effect that was begun and has no receipt is *unknown*: repeating it may pay twice, and skipping it may not pay
+at all. The handoff waits in ``review`` until an operator states whether each such effect happened. A resolution
+must cover exactly the effects under review, and records the attempt that it refers to.
 
-An effect is a mark ``{step, phase, key?, result?}``, as agents report them. This file must not know how the word
-comes (``sidecar.ops.orders``) or who goes on with the handoff (``recovery``).
+Agents report an effect as a *mark*: ``{step, phase, key?, result?}``.
 """
 
 from __future__ import annotations
@@ -23,15 +21,15 @@ INTENDED: Final = "intended"
 DONE: Final = "done"
 UNKNOWN: Final = "unknown"
 NOT_DONE: Final = "not_done"
-"""Only an operator says so: an agent that knows it simply goes on."""
+"""A phase that only an operator records; an agent that knows an effect did not happen simply continues."""
 
 
 def open_question(attempt: int, marks: Iterable[Mark]) -> dict[str, Any] | None:
-    """Body of the ``review`` entry for effects of which a run says that nobody can tell; None where it says none.
+    """Returns the body of a ``review`` entry for the marks with an unknown outcome, or None if there are none.
 
     Args:
-        attempt: number of the run that says so.
-        marks: of one event.
+        attempt: number of the run that reported the marks.
+        marks: the marks of one event.
     """
     unsure = [{name: mark[name] for name in ("step", "key") if name in mark} for mark in marks if _unsure(mark)]
     if not unsure:
@@ -41,16 +39,16 @@ def open_question(attempt: int, marks: Iterable[Mark]) -> dict[str, Any] | None:
 
 
 def resolution(review: Mark, by: str, done: Mapping[str, Any], not_done: AbstractSet[str]) -> dict[str, Any]:
-    """Body of the ``resolved`` entry.
+    """Returns the body of the ``resolved`` entry for an operator's decision.
 
     Args:
         review: body of the ``review`` entry.
-        by: who says so.
-        done: results of the effects that have happened, by step.
-        not_done: steps whose effects have not.
+        by: the operator's name.
+        done: results of the effects that happened, by step.
+        not_done: steps whose effects did not happen.
 
     Raises:
-        Unsettled: an effect is left open, is said to be both, or was never in question.
+        Unsettled: an effect is left open, is given both outcomes, or is not under review.
     """
     asked = {str(each["step"]): each for each in review.get("effects") or ()}
     if both := sorted(not_done & done.keys()):
@@ -67,11 +65,11 @@ def resolution(review: Mark, by: str, done: Mapping[str, Any], not_done: Abstrac
 
 
 def settled(marks: Sequence[Mark], found: Iterable[Mark]) -> list[Any]:
-    """The receipts that the next run is handed, after an operator's word.
+    """Returns the receipts to hand to the next run after a review is resolved.
 
     Args:
-        marks: what runs have reported so far, oldest first.
-        found: the effects of the ``resolved`` entry. One that has not happened is as if it had never been begun.
+        marks: the marks that runs have reported so far, oldest first.
+        found: the effects of the ``resolved`` entry. One that did not happen is treated as never begun.
     """
     word = {each["step"]: each for each in found}
     kept = [mark for mark in marks if mark.get("step") not in word or mark.get("phase") == DONE]
@@ -79,11 +77,11 @@ def settled(marks: Sequence[Mark], found: Iterable[Mark]) -> list[Any]:
 
 
 def doubt(marks: object, results: Mapping[str, Any]) -> str:
-    """Why the marks of one entry cannot be believed, "" where they can.
+    """Returns the reason why an entry's marks are malformed or contradict a receipt, or "" if they are valid.
 
     Args:
-        marks: as the entry has them.
-        results: of the effects that had a receipt before it, by step.
+        marks: the entry's marks, not yet validated.
+        results: results of the effects that already have a receipt, by step.
     """
     if not isinstance(marks, list) or not all(map(_well_formed, marks)):
         return "its receipts are malformed"

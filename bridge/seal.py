@@ -1,11 +1,9 @@
-"""What a fence may append to the journal that it adopted: its own ``claimed`` first, and after the end only seals.
+"""Rules for the entries that a new owner may append to the journal that it adopted.
 
-A terminal that stands in an adopted journal, committed or not, is the end: its new owner *seals* it by committing
-its own ``claimed`` behind it, and then it knows that the end is committed. It never runs the task again, and it
-never writes an end of its own. The failures this prevents: two ends of one handoff; and an end that was shown
-because a majority "has" it, though under an older fence, and then lost to a journal with a newer one.
-
-What entries mean beyond that is ``handoff``'s.
+Every fence opens with its own ``claimed``. A terminal entry in an adopted journal is final, committed or not: the
+new owner never runs the task again or writes a second terminal entry. It *seals* the existing one by committing
+its ``claimed`` after it. Until then the terminal entry must not be shown, even if a majority has it, because a
+journal with a newer fence could still replace it.
 """
 
 from __future__ import annotations
@@ -18,33 +16,33 @@ from bridge.journal import TERMINAL, Entry, Fence, Kind, Tip, chain
 from bridge.proposal import Opened
 
 AFTER_END: Final = (Kind.VOTERS, Kind.ANSWERED, Kind.RESOLVED, Kind.PUSH, Kind.PUSHED)
-"""What may follow an end besides ``claimed``: nothing that those who follow the task could see."""
+"""Kinds that may follow the terminal entry besides ``claimed``. Clients see none of them."""
 
 
 def ended(entries: Iterable[Entry]) -> bool:
-    """Whether a journal holds its terminal entry."""
+    """Returns whether the entries include a terminal entry."""
     return any(entry.kind in TERMINAL for entry in entries)
 
 
 def opening(adopted: Sequence[Entry]) -> list[Kind]:
-    """The kinds that a new fence begins with, before it may act."""
+    """Returns the entry kinds that a new owner must append before it may act."""
     return [Kind.CLAIMED] if adopted else [Kind.DISPATCHED, Kind.CLAIMED]
 
 
 def check_drafts(fence: Fence, head: Sequence[Kind], kinds: Sequence[Kind], *, end: bool) -> bool:
-    """Check what an owner wants to append.
+    """Validates the kinds of the entries that an owner wants to append.
 
     Args:
-        fence: under which.
-        head: the opening that is still to come, empty once it stands.
-        kinds: of the drafts.
-        end: the journal holds its terminal.
+        fence: the owner's fence.
+        head: the opening kinds that are still required; empty once they are appended.
+        kinds: the kinds of the new entries.
+        end: whether the journal already has a terminal entry.
 
     Returns:
-        Whether the journal holds its terminal afterwards.
+        Whether the journal has a terminal entry afterwards.
 
     Raises:
-        InvariantViolation: the fence does not open with its ``claimed``, claims again, or goes on after the end.
+        InvariantViolation: the opening is missing, the fence claims twice, or a kind may not follow the end.
     """
     if list(kinds[: len(head)]) != list(head):
         raise InvariantViolation(f"fence {fence.n} does not open with {list(head)}")
@@ -56,16 +54,16 @@ def check_drafts(fence: Fence, head: Sequence[Kind], kinds: Sequence[Kind], *, e
 
 
 def continued(tip: Tip, fence: Fence, event: Opened) -> list[Entry]:
-    """The entries that an owner's journal continues with: chained here, or as the owner has chained them.
+    """Returns the entries to append: the event's drafts chained to the tip, or its already chained entries.
 
     Args:
-        tip: where its journal ends.
-        fence: under which.
-        event: what it wants to append.
+        tip: the tip of the owner's journal.
+        fence: the owner's fence.
+        event: the drafts or entries to append.
 
     Raises:
-        BrokenChain: an entry that was ready has another fence, or does not follow from what is before it. Its
-            hash is its owner's to compute, and ``verify``'s to check.
+        BrokenChain: an already chained entry has another fence or does not link to its predecessor. Its hash is
+            not recomputed here; ``verify`` checks it.
     """
     if not event.ready:
         return chain(tip, fence, event.at, event.drafts)

@@ -1,17 +1,17 @@
-"""One lease per sidecar and life, as its voters hear of it and as it counts itself.
+"""Sessions: one lease per sidecar process, as tracked by its voters and by the sidecar itself.
 
-A *session* covers all handoffs of a sidecar, so liveness costs one renewal per voter however many tasks run. A
-voter keeps what it heard in memory; after its own boot it has forgotten what it granted, and waits. The owner
-counts each voter from the *send* of the renewal that it answered, and may act on a handoff while a majority of
-that handoff's voters stands by it: so whoever wins a majority for a takeover had to get past one of them.
+A session covers all handoffs of a sidecar, so liveness costs one renewal per voter however many tasks run. A voter
+keeps leases in memory, so after a restart it waits until any lease that it forgot has expired. The owner counts
+each voter's lease from the *send* of the renewal that the voter answered, and may act on a handoff while the lease
+is valid at a majority of that handoff's voters. Every takeover majority includes one of those, so no takeover
+succeeds while the owner still treats its reads as fresh.
 
-A lease that was lost and came back says nothing about single handoffs: in between a voter may have granted one of
-them to somebody else. So each is *proven* anew, by an append that the voter takes, and a voter stands by a handoff
-only while its lease has not been lost since.
+While a lease was expired, the voter may have granted a handoff to another session. So after each gap the owner
+must *prove* every handoff again with an append that the voter accepts. A voter counts for a handoff only if its
+lease has been unbroken since that append.
 
-The failures this prevents: a takeover while the owner still calls its reads fresh, a late message of an
-earlier life that brings a dead session back, and a memory that grows with every restart of a member. This file
-must not know how a renewal travels; whose writes count is ``quorum``'s.
+A late message from an earlier incarnation cannot revive a dead session, and a voter's memory does not grow with
+restarts of a member.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ from bridge.voterset import Voters, has_majority
 
 
 class Renewal(NamedTuple):
-    """A sidecar's word that it lives.
+    """A sidecar's lease renewal.
 
     Attributes:
-        member: the sidecar, in every life.
-        incarnation: which life; grows with each, and is stored by the member.
-        session: boot nonce of that life.
+        member: the sidecar's name, stable across restarts.
+        incarnation: a counter that the sidecar stores and increments at each start.
+        session: boot nonce of this incarnation.
     """
 
     member: str
@@ -49,15 +49,15 @@ class Renewal(NamedTuple):
 
 
 class SessionsHeard:
-    """A voter's memory of sessions, all times by its own monotonic clock.
+    """A voter's in-memory table of sessions; all times are on its own monotonic clock.
 
-    It remembers the newest life of each member and the leases that live. That a session is over has to be
-    remembered only as long as the voter is forgetful: afterwards a session without a lease blocks nobody.
+    It holds each member's newest incarnation and the live leases. Ended sessions are remembered only during the
+    wait after the voter's start; after that, a session without a lease blocks no claim anyway.
 
     Args:
         booted_ms: when this voter began to listen.
         ttl_ms: how long a renewal lasts.
-        margin_ms: what is added to it.
+        margin_ms: safety margin added to the TTL.
         refused_is_dead: see ``may_claim``.
     """
 
@@ -77,11 +77,11 @@ class SessionsHeard:
         self._over: dict[str, Evidence] = {}
 
     def renewed(self, renewal: Renewal, now_ms: int) -> bool:
-        """A renewal was received.
+        """Records a received renewal.
 
         Returns:
-            Whether this voter stands by the session now, which it may answer. Not by an earlier life, by one that
-            has released, nor by a second life under one incarnation: that member is a copy of another.
+            Whether the voter accepts and may confirm it. False for an older incarnation, a released session, or a
+            second session with the same incarnation, which comes from a copy of the member.
         """
         member, _, session = renewal
         if not self._newest_life(renewal, now_ms) or self._released.get(member) == session:
@@ -92,26 +92,26 @@ class SessionsHeard:
         return True
 
     def released(self, renewal: Renewal, now_ms: int) -> None:
-        """The session let go of everything: it drains and begins nothing any more."""
+        """Records that a session has released its lease because it is draining."""
         if self._newest_life(renewal, now_ms):
-            # Kept until a newer life is heard of: a late renewal must not bring it back.
+            # Kept until a newer incarnation appears, so that a late renewal cannot revive the session.
             self._released[renewal.member] = renewal.session
             self._ends(renewal.session, Evidence.RELEASED, now_ms)
 
     def blocks(self, holder: str, candidate: str, now_ms: int, evidence: Evidence | None = None) -> bool:
-        """Whether a holder's session stands in the way of a candidate's claim (``decide_claim``).
+        """Returns whether the holder's lease blocks a candidate's claim (see ``decide_claim``).
 
         Args:
-            holder: session of the last owner, "" where there is none.
-            candidate: session that claims.
+            holder: the last owner's session, or "" if there is none.
+            candidate: the claiming session.
             now_ms: the voter's clock.
-            evidence: what else is known of the holder here.
+            evidence: any other local sign that the holder is gone.
         """
         if holder in ("", candidate):
             return False
         lease = self._leases.get(holder)
         if lease is None and self._forgetful(now_ms):
-            # It may have been renewed here in the life before: until that has run out, as if at this boot.
+            # The holder may have renewed just before this voter restarted, so assume a renewal at boot.
             lease = Lease(holder, self._booted_ms, self._ttl_ms, self._margin_ms)
         evidence = self._over.get(holder, evidence)
         return not may_claim(lease, evidence, now_ms, refused_is_dead=self._refused_is_dead)
@@ -138,27 +138,27 @@ class SessionsHeard:
 
 
 class OwnSession:
-    """The owner's side: what its voters have answered, counted from when it asked.
+    """The owner's view of its lease at each voter, counted from when it sent the renewal.
 
     Args:
-        session: its boot nonce.
+        session: the session's boot nonce.
         ttl_ms: how long a renewal lasts.
-        margin_ms: what is subtracted from it.
+        margin_ms: safety margin subtracted from the TTL.
     """
 
     def __init__(self, session: str, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> None:
         self.session = session
         self._ttl_ms, self._margin_ms = ttl_ms, margin_ms
         self._leases: dict[str, Lease] = {}
-        self._unbroken_ms: dict[str, int] = {}  # send of the first answer since which the lease never was lost
+        self._unbroken_ms: dict[str, int] = {}  # per voter: send time at which the current unbroken lease began
 
     def answered(self, voter: str, sent_ms: int, now_ms: int) -> bool:
-        """A voter answered, now, what was sent to it then: a renewal, or an append, which is one.
+        """Records a voter's answer to a renewal sent at ``sent_ms``; an append counts as a renewal.
 
-        A renewal that failed is unknown, not lost: nothing is to be told here.
+        Failed renewals are not reported: their outcome is unknown, and they do not end the lease.
 
         Returns:
-            Whether it stands by the session again, or for the first time: handoffs are to be proven to it.
+            Whether the lease at this voter has just become valid, so that handoffs must be proven to it.
         """
         lease = self._leases.get(voter)
         lost = lease is None or not may_write(lease, now_ms)
@@ -169,20 +169,20 @@ class OwnSession:
         return lost and may_write(after, now_ms)
 
     def due(self, voter: str, now_ms: int) -> bool:
-        """Whether it is time to renew at this voter."""
+        """Returns whether it is time to renew the lease at this voter."""
         return voter not in self._leases or renewal_due(self._leases[voter], now_ms)
 
     def may_write(self, sets: Sequence[Voters], now_ms: int) -> bool:
-        """Whether the session lives for handoffs with these voters; if not it has lapsed: output is held back."""
+        """Returns whether the lease is valid at a majority of each set; if not, output must be held back."""
         return has_majority(sets, [voter for voter, lease in self._leases.items() if may_write(lease, now_ms)])
 
     def may_act(self, sets: Sequence[Voters], proven_ms: Mapping[str, int], now_ms: int) -> bool:
-        """Whether effects of one handoff may begin and its reads are fresh.
+        """Returns whether the owner may begin effects for one handoff and treat its reads as fresh.
 
         Args:
-            sets: whose majorities count for it.
-            proven_ms: when each voter was sent the last append that it took under the owner's fence, of a journal
-                that had the fence's ``claimed``. While its lease was not lost since, it grants to nobody else.
+            sets: the handoff's voter sets.
+            proven_ms: per voter, the send time of the last append that it accepted under the owner's fence, at or
+                after that fence's ``claimed``. While the lease stays unbroken, it grants to no other session.
             now_ms: the owner's clock.
         """
         unbroken = [voter for voter, ms in proven_ms.items() if ms >= self._unbroken_ms.get(voter, ms + 1)]

@@ -1,11 +1,9 @@
-"""An owner's journal on its way to the voters: what each is known to have, and what it is sent next.
+"""Replication of an owner's journal: tracks each voter's progress and chooses the next append to send.
 
-Appends to a voter that keeps up are pipelined: each new entry is sent at once. A voter that is behind gets one
-bounded chunk after the other, each after the one before is acknowledged. Voters hear every new ``committed``
-even when nothing follows it, and it counts as heard only when their answer says so. The failures this prevents:
-a message that grows with the journal, and voters that never learn that a finished task's last entry is committed.
-
-What an acknowledgement is worth (whose count together, and from which entry on) is ``proposer``'s.
+Appends to an up-to-date voter are pipelined: each new entry is sent at once. A lagging voter gets one bounded
+chunk at a time, each after the previous one is acknowledged. Every new committed position is sent even if no entry
+follows it, until the voter's answer confirms it; otherwise voters would never learn that a finished task's last
+entry is committed. The ``proposer`` module decides when acknowledgements amount to a commit.
 """
 
 from __future__ import annotations
@@ -22,21 +20,21 @@ from bridge.quorum import Append, Appended, Granted, Refused
 
 @dataclass(slots=True)
 class _Copy:
-    meets: int  # where its journal is believed to equal the owner's
-    sent: int  # up to where it was sent, since then or since the last loss
-    acked: int = 0  # up to where it acknowledged under this fence
-    told: int = 0  # the committed position that it was sent last
-    heard: int = 0  # the committed position that it is known to have
+    meets: int  # position up to which the voter's journal is assumed to match the owner's
+    sent: int  # last position sent; moves back on a resend
+    acked: int = 0  # last position acknowledged under this fence
+    told: int = 0  # committed position last sent to the voter
+    heard: int = 0  # committed position that the voter has confirmed
 
 
 class Shipping:
-    """The voters' copies of one owner's journal.
+    """The replication progress of one owner's journal at each voter.
 
     Args:
         task: public task id.
-        fence: of the owner.
-        log: the owner's journal; it grows while this object looks at it.
-        bounds: of one message.
+        fence: the owner's fence.
+        log: the owner's journal, shared with the caller, which appends to it.
+        bounds: size limits of one message.
     """
 
     def __init__(self, task: str, fence: Fence, log: list[Entry], bounds: Bounds) -> None:
@@ -45,26 +43,26 @@ class Shipping:
         self._made: tuple[tuple[int, int, int], Append] | None = None
 
     def begin(self, voter: str, granted: Granted | None) -> None:
-        """Take a voter in; without its grant its journal is believed to be all that was adopted."""
-        # A wrong belief costs one refusal.
+        """Starts tracking a voter. Without a grant, the voter is assumed to have the whole journal."""
+        # A wrong assumption costs one refusal.
         meets = len(self._log) if granted is None else self._meets(granted)
         self._copies.setdefault(voter, _Copy(meets, meets))
 
     def grown(self, voters: Iterable[str], before: int, committed: int) -> list[SendAppend]:
-        """Send what was added after a position to those that had been sent everything before it."""
+        """Returns appends of the entries after ``before`` for the voters that were sent everything up to it."""
         return [self._send(voter, before, committed) for voter in voters if self._copies[voter].sent == before]
 
     def catch_up(self, voters: Iterable[str], committed: int) -> list[SendAppend]:
-        """What the first sending of an adopted journal, or a loss, leaves to send."""
+        """Returns appends for the voters that lack entries or the committed position, after adoption or loss."""
         end = len(self._log)
         late = [each for each in voters if self._copies[each].acked < end or self.heard(each) < committed]
         return [self._send(voter, self._from(voter), committed) for voter in late]
 
     def acknowledged(self, voter: str, answer: Appended) -> None:
-        """Note an acknowledgement.
+        """Records a voter's acknowledgement.
 
         Raises:
-            InvariantViolation: it acknowledges something that this owner did not send.
+            InvariantViolation: the voter acknowledged an entry that this owner did not send.
         """
         known = answer.seq <= len(self._log) and self._hash_at(answer.seq) == answer.hash
         if answer.fence != self._fence or not known:
@@ -74,7 +72,7 @@ class Shipping:
         copy.sent = max(copy.sent, copy.acked)
 
     def follow_up(self, voters: Iterable[str], committed: int) -> list[SendAppend]:
-        """The next chunks of those that are behind, and the word of ``committed`` for those that are not."""
+        """Returns the next chunk for each lagging voter, and the new committed position for the others."""
         return [
             self._send(voter, self._copies[voter].acked, committed)
             for voter in voters
@@ -82,27 +80,27 @@ class Shipping:
         ]
 
     def gap(self, voter: str, answer: Refused, committed: int) -> SendAppend:
-        """Start over where a voter that refused with a gap surely meets this journal."""
+        """Returns an append that restarts a voter that reported a gap from the last position known to match."""
         self._copies[voter].meets = self._meets(answer)
         return self._send(voter, self._from(voter), committed)
 
     def acked(self, seq: int) -> tuple[str, ...]:
-        """Voters that have acknowledged this position under this fence."""
+        """Returns the voters that have acknowledged this position under this fence."""
         return tuple(voter for voter, copy in self._copies.items() if copy.acked >= seq)
 
     def positions(self, above: int) -> list[int]:
-        """All positions above one that are acknowledged by somebody, highest first."""
+        """Returns the voters' acknowledged positions that exceed ``above``, highest first."""
         return sorted({copy.acked for copy in self._copies.values() if copy.acked > above}, reverse=True)
 
     def heard(self, voter: str) -> int:
-        """The committed position that this voter is known to know."""
+        """Returns the committed position that this voter has confirmed."""
         copy = self._copies.get(voter)
         return copy.heard if copy else 0
 
     def _due(self, voter: str, committed: int) -> bool:
         copy = self._copies[voter]
         if copy.acked < copy.sent:
-            return False  # something is under way, and its answer will bring us back here
+            return False  # an append is in flight; its answer triggers this check again
         if copy.acked < len(self._log):
             return True
         return copy.told < committed and copy.heard < committed
@@ -112,7 +110,8 @@ class Shipping:
         return max(copy.acked, copy.meets)
 
     def _meets(self, answer: Granted | Refused) -> int:
-        # Its tip where that is an entry of ours; else what it knows to be committed, on which all journals agree.
+        # The voter's tip if that entry is in this journal; else its committed position, on which all journals
+        # agree.
         tip, end = answer.tip, len(self._log)
         same = tip.seq <= end and self._hash_at(tip.seq) == tip.hash
         return max(tip.seq if same else 0, min(answer.committed, end))
@@ -122,7 +121,7 @@ class Shipping:
 
     def _send(self, voter: str, after: int, committed: int) -> SendAppend:
         asked = after, len(self._log), committed
-        if self._made is None or self._made[0] != asked:  # voters that keep up are all sent the same
+        if self._made is None or self._made[0] != asked:  # up-to-date voters share one cached append
             entries = chunk(self._log, after, self._bounds)
             self._made = asked, Append(self._task, self._fence, after, self._hash_at(after), entries, committed)
         append, copy = self._made[1], self._copies[voter]

@@ -1,8 +1,7 @@
-"""Where a handoff can be, and which entry may stand where: ``TRANSITIONS``, one table.
+"""The states of a handoff and the ``TRANSITIONS`` table of the entry kinds that each state allows.
 
-Everything that draws, checks or explains a handoff's states reads it. The failure this prevents: an entry that the
-state does not allow (a second terminal, a checkpoint of a superseded owner, output without a claim) being written,
-shipped or folded. This file must not know what an entry says (``handoff`` does).
+Validation and the generated diagrams both read this table. It rules out, for example, a second terminal entry, a
+checkpoint outside a run, and output without a claim.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from bridge.push import PUSHES
 
 
 class State(StrEnum):
-    """Where a handoff is. The last six are final."""
+    """The state of a handoff. The last six are final."""
 
     ABSENT = "absent"
     DISPATCHED = "dispatched"
@@ -38,13 +37,13 @@ _ENDS: Final[dict[Kind, State]] = {Kind(state.value): state for state in FINAL}
 
 
 def _anywhere(state: State) -> dict[Kind, State]:
-    # What the outside world may bring at any time between the dispatch and the end; none of it moves the handoff.
+    # Entries from outside the run, allowed at any time between dispatch and end. None changes the state.
     return dict.fromkeys((Kind.INPUT, Kind.CANCEL, Kind.ANSWERED, *PUSHES, Kind.VOTERS), state)
 
 
 def _sealed(state: State) -> dict[Kind, State]:
-    # The end is final. A later owner seals it; a late response, who was told of the end, and what an operator did
-    # about a dead letter may still be recorded.
+    # A final state never changes. The journal may still record a later owner's seal, a late response, push
+    # deliveries and an operator's decision on a dead letter.
     return dict.fromkeys((Kind.CLAIMED, Kind.VOTERS, Kind.ANSWERED, Kind.RESOLVED, *PUSHES), state)
 
 
@@ -76,10 +75,10 @@ TRANSITIONS: Final[dict[State, dict[Kind, State]]] = {
     },
     State.SUSPENDED: {
         **_anywhere(State.SUSPENDED),
-        # A new owner of a task that waits has nothing to run; a checkpoint may have ridden on the question.
+        # A new owner of a waiting task has nothing to run. A checkpoint may arrive with the agent's question.
         **dict.fromkeys((Kind.CLAIMED, Kind.STEP, Kind.ORPHANED), State.SUSPENDED),
         Kind.BOUND: State.RUNNING,
-        Kind.REVIEW: State.REVIEW,  # the answer has come, and of what the lost run did before nobody knows enough
+        Kind.REVIEW: State.REVIEW,  # the client has answered, but an effect of the lost run is unknown
         **_ENDS,
     },
     State.ORPHANED: {**_anywhere(State.ORPHANED), Kind.CLAIMED: State.CLAIMED, Kind.EXPIRED: State.EXPIRED},

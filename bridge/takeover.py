@@ -1,9 +1,8 @@
-"""A claim and the entries that it begins with, in one step: for owners whose only voter is the store they ask.
+"""Single-step takeover for handoffs whose only voter is the store: claim and first append in one transaction.
 
-Where one voter decides, nothing has to be collected in between (``proposer``): whoever has read a journal up to
-its end may claim it and go on with it in one transaction, or not at all. The failures this prevents: a handoff
-that is promised to somebody who died before he wrote a word; and a claim on a journal that has grown since it
-was read, whose last entries would be cut.
+With one voter there are no grants to collect, so a candidate that has read the whole journal claims and continues
+it atomically. The handoff is never left promised to a candidate that died before writing. The claim is refused if
+the journal has grown since it was read, because the append would truncate the new entries.
 """
 
 from __future__ import annotations
@@ -32,18 +31,18 @@ def decide_takeover(
     holder_blocks: bool,
     now_ms: int,
 ) -> tuple[VoterView, AppendPlan, Appended] | Refused:
-    """The only voter's answer to a claim together with its first append.
+    """Decides the sole voter's answer to a claim combined with its first append.
 
     Args:
-        view: what the voter knows.
-        claim: what is asked.
-        append: what follows the journal's end, as the candidate has read it.
+        view: the voter's state.
+        claim: the claim.
+        append: the entries that follow the tip that the candidate has read.
         stored_hash: as for ``decide_append``.
         holder_blocks: as for ``decide_claim``.
         now_ms: the voter's monotonic clock.
 
     Returns:
-        As ``decide_append``; or a refusal, which changes nothing: *gap* where the journal ends elsewhere.
+        As for ``decide_append``. The refusal is *gap* if the journal no longer ends at that tip.
     """
     decision = decide_claim(view, claim, holder_blocks=holder_blocks, now_ms=now_ms)
     if isinstance(decision, Refused):

@@ -1,12 +1,11 @@
-"""What stays of a purged handoff: enough to refuse everything, so that no old copy can bring it back.
+"""Tombstones: the record of a purged handoff, which makes the voter refuse every claim and append for it.
 
-Only a handoff whose terminal is committed may be purged. Then every later owner's journal holds that end, nothing
-but seals can follow it, and one voter's *purged* is the truth about the handoff whatever the other voters say. The
-failure this prevents: a voter that has deleted a finished journal answering like one that never heard of it, and
-the task being run a second time for a late repeat of its message.
+Without a tombstone, a deleted journal would look like a new one, and a late repeat of the message would run the
+task again. A handoff may be purged only after its terminal entry is committed. Every later owner's journal then
+has that entry, so a single voter's *purged* answer is authoritative.
 
-Voters purge each by their own retention; a voter that missed the end may bury its copy on another's tombstone.
-This file must not know how long anything is kept.
+Each voter purges by its own retention. A voter that missed the end may replace its copy with another voter's
+tombstone.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from bridge.quorum import Refusal, Refused, VoterView
 
 
 class Tombstone(NamedTuple):
-    """All that is left of a handoff.
+    """The remains of a purged handoff.
 
     Attributes:
         task: public task id.
-        tip: fence, position and hash of the last entry that was there.
+        tip: fence, position and hash of the journal's last entry.
     """
 
     task: str
@@ -30,16 +29,16 @@ class Tombstone(NamedTuple):
 
 
 def decide_purge(view: VoterView, task: str, terminal_seq: int) -> tuple[VoterView, Tombstone] | None:
-    """Whether a voter may delete a handoff's entries.
+    """Decides whether a voter may delete a handoff's entries.
 
     Args:
-        view: what the voter knows.
+        view: the voter's state.
         task: public task id.
-        terminal_seq: position of the terminal entry in its journal, 0 without one.
+        terminal_seq: position of the terminal entry in the voter's journal; 0 if there is none.
 
     Returns:
-        The view to store in the transaction that deletes the entries, and the tombstone; None, and nothing may be
-        deleted, where no terminal is known to be committed. Of a purged handoff: what is there already.
+        The view to store in the transaction that deletes the entries, and the tombstone (the existing one if
+        already purged). None if no terminal entry is known to be committed: then nothing may be deleted.
     """
     if view.purged or 0 < terminal_seq <= view.committed:
         return view._replace(granted=None, purged=True), Tombstone(task, view.tip)
@@ -47,7 +46,7 @@ def decide_purge(view: VoterView, task: str, terminal_seq: int) -> tuple[VoterVi
 
 
 def bury(view: VoterView, tombstone: Tombstone) -> VoterView:
-    """The view of a voter that learns of another's tombstone; it deletes its entries in the same transaction."""
+    """Returns the view after adopting another voter's tombstone; delete the entries in the same transaction."""
     if view.purged:
         return view
     tip, promised = tombstone.tip, max(view.promised, tombstone.tip.fence)
@@ -55,5 +54,5 @@ def bury(view: VoterView, tombstone: Tombstone) -> VoterView:
 
 
 def tombstone_in(task: str, answer: Refused) -> Tombstone | None:
-    """The tombstone that a refusal shows, if it does."""
+    """Returns the tombstone that a *purged* refusal describes, or None for any other refusal."""
     return Tombstone(task, answer.tip) if answer.reason is Refusal.PURGED else None

@@ -1,13 +1,12 @@
-"""Which voter a stored file is: its vote belongs to what it remembers, not to the host that it stands on.
+"""Voter identity, which belongs to the stored file rather than to the host.
 
-A majority is worth something because each of its voters still has what it said yes to. A file that came back
-empty, from an old copy, or twice has forgotten some of that, so it is another voter: it mints a new random id, and
-under that id it has no vote until a ``voters`` entry admits it. The failure this prevents: an acknowledged entry
-that a majority "has" while one of them has lost it, and a second dispatch of a task that was finished.
+A majority is safe only if each voter remembers its promises and entries. A file that is empty, restored from a
+backup or duplicated may have forgotten some, which could lose an acknowledged entry or dispatch a finished task
+again. Such a file takes a new random id and has no vote until a ``voters`` entry admits it.
 
-The id stands in the file. ``place`` is the shell's word for where that file physically is (host, device, inode):
-it tells a copy from the original. What no file can tell by itself is an old copy put back *in place*, or a whole
-machine put back: the one who restores has to say so.
+The file stores its id and its ``place``, the physical location (host, device, inode) that distinguishes a copy
+from the original. A backup restored in place, or a restored machine, cannot be detected; the operator must declare
+it.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from bridge.quorum import Refusal, Refused, VoterView
 
 
 class VoterFile(NamedTuple):
-    """Who a voter's file says that it is.
+    """The identity stored in a voter's file.
 
     Attributes:
-        id: random; what voter sets name.
-        place: where the file was when it took that id.
+        id: the random id by which voter sets name the voter.
+        place: the file's location when it took that id.
     """
 
     id: str
@@ -30,13 +29,13 @@ class VoterFile(NamedTuple):
 
 
 def recognised(stored: VoterFile | None, place: str, fresh_id: str, *, restored: bool = False) -> VoterFile:
-    """Who the voter with this file is from now on; stored in the file before its first answer.
+    """Returns the voter's identity, which the caller must store in the file before the voter's first answer.
 
     Args:
-        stored: what the file says; None where it is empty.
-        place: where the file is now.
+        stored: the identity in the file; None if the file is empty.
+        place: the file's current location.
         fresh_id: a random id, used if the file cannot keep its own.
-        restored: whoever put the file there says that it is an old copy.
+        restored: the operator declares that the file is an old copy.
     """
     if stored is None or restored or stored.place != place:
         return VoterFile(fresh_id, place)
@@ -44,9 +43,9 @@ def recognised(stored: VoterFile | None, place: str, fresh_id: str, *, restored:
 
 
 def misdirected(view: VoterView, asked: str, me: str) -> Refused | None:
-    """A voter's answer to a request that names another id than its own; None where it is meant.
+    """Returns a refusal if a request is addressed to another voter id, else None.
 
-    Asked before any other rule: what it has promised or stored is another voter's word.
+    It runs before every other rule, because this voter cannot answer for another voter's promises and entries.
     """
     if asked == me:
         return None

@@ -1,18 +1,16 @@
-"""Whose majority counts: the voter sets that a journal names, and how one follows the other.
+"""The voter sets that a journal names, and changes between them by joint consensus.
 
-``dispatched`` fixes a handoff's voters, a ``voters`` entry replaces them. While such an entry is not known to be
-committed, the set before it and the one that it names count *both*, for every claim and every commit: no majority
-of the one is blind to what a majority of the other did. The failures this prevents: two owners, one by the old set
-and one by the new; and an entry behind the change that counts before the change itself does.
+``dispatched`` sets a handoff's voters and a ``voters`` entry replaces them. Until that entry is known to be
+committed, every claim and commit needs a majority of both the old and the new set. So the two sets cannot each
+elect an owner, and no later entry commits before the change does.
 
-- A second change waits for the first to be committed. So only a journal's newest change can be open, and whatever
-  stands before it may be forgotten.
-- A first ``dispatched`` follows in the same way from the sets that its candidate was given, which are more than
-  one only while the member list changes (``placement``).
-- A voter that leaves a set keeps its copy until the handoff is purged: a candidate with an old idea of the set
-  asks it, and must hear of the change and not of an empty journal.
-- Of a set whose majority is lost for good, by an operator's word, whoever is left counts (``remaining``;
-  ``forcing`` says when that may be said, and what it costs).
+- A second change waits until the first is committed. Only the newest change can be open, so older sets may be
+  forgotten.
+- A first ``dispatched`` is treated as a change from the sets that the candidate was given. There are several of
+  those only while the member list changes (``placement``).
+- A voter that leaves a set keeps its copy until the handoff is purged, so that a candidate with an outdated set
+  learns of the change instead of finding an empty journal.
+- If an operator declares a majority of a set lost, only its survivors count (see ``remaining`` and ``forcing``).
 """
 
 from __future__ import annotations
@@ -27,21 +25,20 @@ Voters = tuple[str, ...]
 
 
 def has_majority(sets: Sequence[Voters], yes: Sequence[str]) -> bool:
-    """Whether ``yes`` holds a majority of every voter set."""
+    """Returns whether ``yes`` contains a majority of every voter set."""
     return all(2 * sum(map(yes.__contains__, voters)) > len(voters) for voters in sets)
 
 
 def everyone(sets: Sequence[Voters]) -> Voters:
-    """The voters of all sets, each once, in their order."""
+    """Returns the voters of all sets in order, without duplicates."""
     return tuple(dict.fromkeys(voter for voters in sets for voter in voters))
 
 
 def remaining(sets: Sequence[Voters], lost: Sequence[str]) -> tuple[Voters, ...]:
-    """Whose majorities count once some never vote again, by the operator's word.
+    """Returns the voter sets to use after an operator has declared some voters lost.
 
-    A set that has a majority without the lost is asked as it is, of any other whoever is left. A set of which
-    nobody is left is not asked, unless there is no other: what the lost alone had is lost, and nobody goes on with
-    it.
+    A set that still has a majority is unchanged; any other is reduced to its survivors. A set without survivors is
+    dropped. If no set has survivors, all are kept, so a journal that only lost voters held can never continue.
     """
     left = [tuple(voter for voter in voters if voter not in lost) for voters in sets]
     pairs = zip(sets, left, strict=True)
@@ -50,7 +47,7 @@ def remaining(sets: Sequence[Voters], lost: Sequence[str]) -> tuple[Voters, ...]
 
 
 def named_by(kind: Kind, body: bytes | None) -> Voters | None:
-    """The voter set that an entry names, if it does.
+    """Returns the voter set that an entry names, or None if it names none.
 
     Raises:
         BrokenChain: a ``voters`` entry without a set of distinct names (its ``seq`` is 0).
@@ -63,20 +60,20 @@ def named_by(kind: Kind, body: bytes | None) -> Voters | None:
         if len(everyone((voters,))) == len(voters):
             return voters
     if kind is Kind.DISPATCHED:
-        return None  # the sets that the candidate was given stand
+        return None  # the sets that the candidate was given still apply
     raise BrokenChain(0, "a change of voters that names no set")
 
 
 class VoterSets:
-    """The sets of one journal.
+    """The voter sets of one journal, tracked as its entries are read.
 
     Args:
-        given: what is known without the journal.
-        lost: voters that never vote again (``remaining``).
+        given: the sets known before reading the journal.
+        lost: voters declared lost (``remaining``).
 
     Attributes:
-        newest: the set that was named last; the last given one where none was.
-        since: position of the entry that named it, 0 where none did.
+        newest: the set that the journal named last, or the last given set if it named none.
+        since: position of the entry that named it; 0 if there is none.
         changed: that entry is a ``voters`` entry.
     """
 
@@ -87,7 +84,7 @@ class VoterSets:
         self._before, self._lost = tuple(given), lost
 
     def follow(self, entries: Iterable[Entry]) -> VoterSets:
-        """Go on through these entries.
+        """Applies the voter sets that these entries name, and returns this object.
 
         Raises:
             BrokenChain: a ``voters`` entry names no set.
@@ -101,17 +98,18 @@ class VoterSets:
         return self
 
     def needed(self, committed: int) -> tuple[Voters, ...]:
-        """The sets whose majorities every claim and commit needs, when this much is known to be committed."""
+        """Returns the sets whose majorities every claim and commit needs, given the committed position."""
         over = self.since and self.since <= committed
         if over and not self._lost:
-            return (self.newest,)  # asked at every commit
+            return (self.newest,)  # fast path: called at every commit
         return remaining((self.newest,) if over else (*self._before, self.newest), self._lost)
 
     def check_change(self, drafts: Sequence[Draft | Entry], committed: int, *, owning: bool) -> None:
-        """Check that what is to be appended changes the voters at most once, and when it may.
+        """Checks that the drafts change the voters at most once, and only when a change is allowed.
 
         Raises:
-            InvariantViolation: an earlier change is not committed, or the fence's own ``claimed`` is not.
+            InvariantViolation: there are several changes, or an earlier change or this fence's ``claimed`` is not
+                committed yet.
             BrokenChain: the change names no set.
         """
         changes = [named_by(each.kind, each.body) for each in drafts if each.kind is Kind.VOTERS]
@@ -120,12 +118,12 @@ class VoterSets:
 
 
 def alone(entries: Iterable[Entry], committed: int, me: str) -> bool:
-    """A voter's side: whether it is the only voter, so that what it writes is committed (``decide_append``).
+    """Returns whether this voter is the only one, so that its writes commit at once (``decide_append``).
 
     Args:
-        entries: all that it has of the journal, with those that it is about to store.
-        committed: what it knows to be committed before those.
-        me: its id.
+        entries: the voter's copy of the journal, including the entries that it is about to store.
+        committed: its committed position before storing those.
+        me: its voter id.
     """
     sets = VoterSets(((),)).follow(entries)
     return everyone(sets.needed(committed)) == (me,)

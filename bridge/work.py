@@ -1,25 +1,22 @@
-"""A handoff whose worker is no A2A agent: a program that claims it, keeps checkpoints, and ends it with a result.
+"""Handoffs that a worker runs: a program that claims, checkpoints and completes them without an A2A agent.
 
-It is the same journal by the same table (``handoff``); here is what its entries say beyond that, and what is
-folded from them: what was used of the budget, the checkpoint to resume from, the effects that have a receipt.
-Whoever works on it decides by this fold, so two owners, wherever they are, count alike. The failures this
-prevents: a budget that begins anew with each owner, a resume point that another row of the database has made.
+They use the same journal and transitions as A2A handoffs. This module defines their entry bodies and folds the
+budget usage, the latest checkpoint and the effect receipts. Every owner derives these from the journal alone, so
+the budget and the resume point carry over a takeover.
 
 | kind | body |
 |---|---|
-| dispatched | as any; ``group`` is ``GROUP``, so that no sidecar runs it; ``receipts``: of a retried dead letter |
+| dispatched | ``group`` is ``GROUP``, so no sidecar runs it; ``receipts``: inherited from a retried dead letter |
 | claimed | ``owner``: the worker's id, ``attempt``, ``reason`` |
 | bound | a run begins (``fresh``); with ``refused``: the last result broke the contract, and another is due |
-| step | ``state``: a checkpoint, ``receipts``: effect marks; either may stand alone |
+| step | ``state``: a checkpoint, ``receipts``: effect marks; either may appear alone |
 | spend | ``usd``, ``steps``, ``ms``: used since the last such entry |
 | orphaned, suspended | ``reason``, ``by``, ``ms`` |
-| review | ``reason``, ``detail``, ``attempt``, ``effects`` in question; of an approval ``asked``, ``expires_ms`` |
+| review | ``reason``, ``detail``, ``attempt``, ``effects`` to settle; for an approval ``asked``, ``expires_ms`` |
 | resolved | ``effects``: the same, each with its ``phase``, ``done`` or ``not_done`` |
 | completed | ``result``, ``ms`` |
-| resolved, behind the end | ``by``, and ``retried``; or ``erased`` and ``group`` |
-| failed, expired | ``reason``: ``worker``, or what was used up (a dead letter); ``detail``, ``ms`` |
-
-This file must not know who owns it now, nor the time.
+| resolved, after the end | ``by``, and ``retried``; or ``erased`` and ``group`` |
+| failed, expired | ``reason``: ``worker``, or the exhausted limit (a dead letter); ``detail``, ``ms`` |
 """
 
 from __future__ import annotations
@@ -42,23 +39,23 @@ GROUP: Final = "worker"
 PRINCIPAL: Final = "worker"
 
 _TASKS_KEPT: Final = 1024
-"""Every call of a worker names its handoff, and hashing that costs more than looking it up."""
+"""Size of the task id cache. Every worker call names its handoff, and a lookup is cheaper than the hash."""
 
 NOTHING_TO_PARSE: Final[dict[str, Any]] = {"state": None}
-"""Stands for the body of a checkpoint: its state is read only when somebody asks for it."""
+"""Placeholder for a checkpoint's body, whose state is parsed only on demand."""
 
 
 def intent_of_work(
     kind: str, inputs: dict[str, Any], contract: Contract, *, parent: str | None = None, key: str | None = None
 ) -> Intent:
-    """What is wanted of a worker.
+    """Returns the intent of a handoff for a worker.
 
     Args:
-        kind: of work, as dispatchers and workers call it.
-        inputs: for it.
+        kind: the kind of work, a name that dispatchers and workers agree on.
+        inputs: the inputs of the work.
         contract: see ``Contract``.
-        parent: id of the handoff that this one is part of.
-        key: makes another handoff of what is wanted already.
+        parent: id of the parent handoff.
+        key: distinguishes this handoff from others with an otherwise identical intent.
     """
     intent = Intent(version=INTENT_VERSION, kind=kind, inputs=inputs, contract=contract, parent=parent)
     if key is not None:
@@ -67,18 +64,18 @@ def intent_of_work(
 
 
 def key_of_work(handoff: str) -> MessageKey:
-    """The key under which the dispatch of a handoff is known: whoever wants the same attaches to it."""
+    """Returns the message key of a worker's handoff; dispatching the same intent again finds the same task."""
     return MessageKey("", PRINCIPAL, None, handoff)
 
 
 @lru_cache(_TASKS_KEPT)
 def task_of_work(handoff: str) -> str:
-    """The task id under which the journal of a handoff is kept."""
+    """Returns the task id under which a handoff's journal is stored."""
     return task_id(key_of_work(handoff), 0)
 
 
 def dispatched_work(intent: Intent, receipts: Sequence[Mapping[str, Any]] = ()) -> dict[str, Any]:
-    """Body of the ``dispatched`` entry; ``receipts``: see ``Work.handed_on``."""
+    """Returns the body of the ``dispatched`` entry. For ``receipts`` see ``Work.handed_on``."""
     handoff = handoff_id(intent)
     return {
         "task": task_of_work(handoff),
@@ -93,7 +90,7 @@ def dispatched_work(intent: Intent, receipts: Sequence[Mapping[str, Any]] = ()) 
 
 
 def of_a_worker(entries: Sequence[Entry]) -> bool:
-    """Whether a journal is of such a handoff; of an erased one its last entry, the order to erase it, says so."""
+    """Returns whether a journal belongs to a worker's handoff; if it is erased, its last entry tells."""
     if not entries:
         return False
     telling = entries[0].body or entries[-1].body
@@ -101,15 +98,15 @@ def of_a_worker(entries: Sequence[Entry]) -> bool:
 
 
 class Work:
-    """Fold of such a journal.
+    """The state of a worker's handoff, folded from its journal.
 
     Attributes:
-        handoff: where it is, by the table.
-        budget: its caps.
-        used: of them.
-        checkpoints: how many there were.
-        marks: of effects, oldest first; those that an operator has settled say ``by`` whom.
-        asker: session that has asked for an approval, until a run goes on; else "".
+        handoff: the generic handoff state.
+        budget: the caps.
+        used: the usage so far.
+        checkpoints: number of checkpoints written.
+        marks: effect marks, oldest first; in those that an operator settled, ``by`` names the operator.
+        asker: the session that requested an approval, until a run continues; else "".
         resolved_ms: when the last review was resolved.
     """
 
@@ -126,65 +123,65 @@ class Work:
 
     @classmethod
     def fold(cls, task: str, entries: Iterable[Entry]) -> Work:
-        """The handoff that a journal describes, every entry of it verified.
+        """Verifies every entry of a journal and returns the resulting state.
 
         Raises:
-            BridgeError: at the first entry that may not stand where it does, or that was changed.
+            BridgeError: at the first invalid or altered entry.
         """
         work = cls(task)
         work.read_on(entries)
         return work
 
     def read_on(self, entries: Iterable[Entry]) -> None:
-        """Verify and fold the rest of the journal; errors as ``fold``."""
+        """Verifies and applies further entries; raises like ``fold``."""
         for entry in entries:
             self.apply(entry)
-        if self.checkpoints and self._checkpoint is None:  # the work would begin anew
+        if self.checkpoints and self._checkpoint is None:  # the work would restart from scratch
             raise BrokenChain(self.handoff.cut, "the newest checkpoint has no body")
 
     @property
     def intent(self) -> Intent:
-        """What is wanted."""
+        """The intent that was dispatched."""
         intent: Intent = self.handoff.dispatched["intent"]
         return intent
 
     @property
     def checkpoint(self) -> Any:
-        """The state to resume from, None before the first checkpoint. A new value at each call."""
+        """The state to resume from, or None before the first checkpoint. Each access returns a fresh copy."""
         return None if self._checkpoint is None else parse_stored(self._checkpoint)["state"]
 
     @property
     def end(self) -> dict[str, Any]:
-        """Body of the entry that ended it, empty before."""
+        """The body of the terminal entry; empty until the handoff ends."""
         return {} if self._ended is None else parse_stored(self._ended)
 
     @property
     def over(self) -> str:
-        """The cap that is passed, or ``max_attempts`` where no further attempt may begin; "" if neither."""
+        """The name of the exhausted cap, ``max_attempts`` if no further attempt may begin, or ""."""
         spent = exhausted(self.budget, self.used)
         return spent or ("max_attempts" if self.handoff.charged >= self.budget.attempts else "")
 
     def after(self, noted: Mapping[str, Any]) -> str:
-        """The cap that is passed once this is noted as well, "" if none."""
+        """Returns the name of the cap that this additional usage would exhaust, or ""."""
         return exhausted(self.budget, self.used.plus(noted))
 
     def left_open(self, count: int) -> list[str]:
-        """Steps that were begun within the first ``count`` marks, and of which nothing was said since."""
+        """Returns the steps whose latest mark is ``intended`` and is among the first ``count`` marks."""
         last = {mark["step"]: place for place, mark in enumerate(self.marks)}
         return [step for step, place in last.items() if place < count and self.marks[place]["phase"] == INTENDED]
 
     def handed_on(self, by: str) -> list[dict[str, Any]]:
-        """The marks that a retry begins with, so that it does nothing twice; ``by`` is who orders it.
+        """Returns the marks that a retry inherits so that it repeats no effect; ``by`` is the retrying operator.
 
-        Answers to approvals were never intended, and stay behind. Receipts say by whom they are, as all do whose
-        checkpoint is still to be made.
+        Answers to approvals have no ``intended`` mark and are not inherited. Each receipt gets a ``by`` field,
+        like every receipt that no checkpoint covers yet.
         """
         begun = {mark["step"] for mark in self.marks if mark["phase"] == INTENDED}
         kept = [mark for mark in self.marks if mark["step"] in begun]
         return [{"by": by, **mark} if mark["phase"] == DONE else mark for mark in kept]
 
     def apply(self, entry: Entry, body: dict[str, Any] | None = None, *, trusted: bool = False) -> None:
-        """Move on by one entry, or raise and change nothing. Arguments as ``Handoff.apply``."""
+        """Applies the next entry, or raises and changes nothing. Arguments are those of ``Handoff.apply``."""
         kind, handoff, ended = entry.kind, self.handoff, self.handoff.terminal is not None
         if body is None:
             if entry.body is None and kind is not Kind.STEP:
@@ -225,4 +222,4 @@ class Work:
 _COUNTED: Final = frozenset({Kind.SPEND, Kind.ORPHANED, Kind.SUSPENDED, *TERMINAL})
 
 NOBODY_ACTS: Final = frozenset({State.ORPHANED, State.SUSPENDED, State.REVIEW})
-"""States in which a handoff waits for somebody: whoever has a reason claims it, though its last owner lives."""
+"""States in which no run is active, so the handoff may be claimed even while its last owner is alive."""

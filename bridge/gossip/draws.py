@@ -1,7 +1,7 @@
-"""Choices from a number that the caller drew: the same number and the same state choose the same.
+"""Deterministic random choices, derived from a seed that the caller supplies.
 
-The rules draw nothing themselves. Each input brings one number of 64 random bits; all that has to be chosen while
-it is handled is unfolded from it (splitmix64, Steele, Lea, Flood 2014). So a run can be repeated from its seed.
+Each input to the gossip rules carries 64 random bits. All choices made while handling it are derived from those
+bits (splitmix64; Steele, Lea, Flood 2014), so a run can be replayed from its seed.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ _GOLDEN = 0x9E3779B97F4A7C15
 
 
 class Draws:
-    """What follows from one drawn number.
+    """A pseudo-random number generator (splitmix64).
 
     Args:
-        drawn: 64 random bits.
+        drawn: the seed, 64 random bits.
     """
 
     def __init__(self, drawn: int) -> None:
         self._state = drawn & _WORD
 
     def below(self, bound: int) -> int:
-        """A number from 0 to ``bound`` - 1."""
+        """Returns a number from 0 to ``bound`` - 1."""
         self._state = (self._state + _GOLDEN) & _WORD
         mixed = self._state
         mixed = ((mixed ^ mixed >> 30) * 0xBF58476D1CE4E5B9) & _WORD
@@ -34,7 +34,7 @@ class Draws:
         return (mixed ^ mixed >> 31) % bound
 
     def shuffled(self, things: Iterable[Thing]) -> list[Thing]:
-        """All of them in an order of chance."""
+        """Returns the items in random order."""
         order = list(things)
         for place in range(len(order) - 1, 0, -1):
             other = self.below(place + 1)
@@ -43,20 +43,20 @@ class Draws:
 
 
 class Pool:
-    """Names to choose from; coming, going and choosing cost the same however many there are."""
+    """A set of names with constant-time insertion, removal and random choice."""
 
     def __init__(self) -> None:
         self._names: list[str] = []
         self._places: dict[str, int] = {}
 
     def add(self, name: str) -> None:
-        """A name is in it."""
+        """Adds a name."""
         if name not in self._places:
             self._places[name] = len(self._names)
             self._names.append(name)
 
     def discard(self, name: str) -> None:
-        """A name is in it no more."""
+        """Removes a name if it is present."""
         place = self._places.pop(name, None)
         if place is not None:
             last = self._names.pop()
@@ -65,11 +65,11 @@ class Pool:
                 self._places[last] = place
 
     def some(self, count: int, draws: Draws, without: Collection[str] = ()) -> list[str]:
-        """At most so many different ones, in an order of chance, none of ``without``."""
+        """Returns up to ``count`` distinct random names that are not in ``without``."""
         if len(self._names) <= 2 * (count + len(without)):
             return [name for name in draws.shuffled(self._names) if name not in without][:count]
         chosen: list[str] = []
-        while len(chosen) < count:  # at least every second draw is a new one
+        while len(chosen) < count:  # each draw finds a new name with probability at least 1/2
             name = self._names[draws.below(len(self._names))]
             if name not in chosen and name not in without:
                 chosen.append(name)
@@ -82,5 +82,5 @@ class Pool:
         return len(self._names)
 
     def names(self) -> list[str]:
-        """All of them."""
+        """Returns all names."""
         return list(self._names)

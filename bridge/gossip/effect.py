@@ -1,4 +1,4 @@
-"""What a member's gossip wants done, or wants known: data that the shell carries out. Only shapes live here."""
+"""The outputs of the gossip state machine: commands and notifications, as data for the caller to act on."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ class Send:
     """Send a message; it may be lost.
 
     Attributes:
-        to: name of the member; "" for a seed.
-        url: its peer URL; "" where only a line that leads to it already can bring it.
+        to: name of the recipient; "" for a seed.
+        url: its peer URL; "" if only an existing connection can reach it.
         message: JSON value.
-        seq: of a ping, to be told (``refused``) if nobody is at that address; 0 for everything else.
+        seq: for a ping, the number to pass to ``Gossip.refused`` if the connection is refused; otherwise 0.
     """
 
     to: str
@@ -28,17 +28,17 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class StoreLife:
-    """Others know of a later life of this member than its disk does: its next life must be above this one."""
+    """Persist this life number, which is newer than the stored one; the next start must use a higher one."""
 
     life: int
 
 
 @dataclass(frozen=True, slots=True)
 class NameTaken:
-    """Somebody else speaks under this member's name: a copied disk, or a name given twice. For people.
+    """A warning that another process uses this member's name, from a copied disk or a duplicate name.
 
     Attributes:
-        session: of the other one.
+        session: the other process's session.
     """
 
     session: str
@@ -46,7 +46,7 @@ class NameTaken:
 
 @dataclass(frozen=True, slots=True)
 class OwnerHeard:
-    """A handoff's owner is known anew."""
+    """A notification that a handoff's ownership record has changed."""
 
     record: Owned
 

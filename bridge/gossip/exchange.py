@@ -1,11 +1,9 @@
-"""Anti-entropy: two members find where their tables differ and give each other what the other lacks, in bounds.
+"""Anti-entropy: two members compare their tables and exchange missing records in bounded messages.
 
-One sends the roots of its tables; where they differ it is sent the digests of all buckets, offers what it has in
-some of those that differ, and is answered with what it lacks there. One small message where nothing differs, four
-of bounded size where something does, and again while something was left out and something was new. The failures
-this prevents: what every rumour missed stays missing, and a comparison that costs as much as the tables.
-
-This file must not know when to compare, nor what a difference means.
+This repairs updates that rumours missed. The initiator sends its table roots (sync). If they differ, the peer
+replies with all bucket digests; the initiator offers its records in some differing buckets; and the peer answers
+with the records that the initiator lacks there. Equal tables cost one small message and different ones four. The
+exchange repeats while an answer is truncated and brings new records.
 """
 
 from __future__ import annotations
@@ -21,14 +19,14 @@ from bridge.gossip.roster import Roster
 from bridge.jsontext import write
 
 TABLE_BYTES_MAX = 32_768
-"""Of records of each table in one message."""
+"""Maximum bytes of records per table in one message."""
 
 
 class Exchange:
-    """What one member answers when tables are compared.
+    """Builds one member's messages in a table comparison.
 
     Args:
-        me: its name.
+        me: the member's name.
         roster: its table of members.
         owners: its table of owners.
     """
@@ -37,12 +35,12 @@ class Exchange:
         self._me, self._roster, self._owners = me, roster, owners
 
     def sync(self, to: str) -> Message:
-        """Ask whether tables are equal."""
+        """Returns the message that starts a comparison by sending the table roots."""
         members, owners = self._roster.buckets, self._owners.buckets
         return Message(Kind.SYNC, self._me, to, members=(members.root,), owners=(owners.root,))
 
     def digests(self, sync: Message) -> Message | None:
-        """The digests of tables that differ, for whoever asked; None where none does."""
+        """Returns the reply to a sync: the bucket digests of each table that differs, or None if neither does."""
         members, owners = self._roster.buckets, self._owners.buckets
         of_members = members.digests() if sync.members != (members.root,) else ()
         of_owners = owners.digests() if sync.owners != (owners.root,) else ()
@@ -51,7 +49,7 @@ class Exchange:
         return Message(Kind.DIGESTS, self._me, sync.sender, members=of_members, owners=of_owners)
 
     def offer(self, digests: Message, draws: Draws) -> Message:
-        """What is here in buckets that differ: in those that chance chose, as far as there is room."""
+        """Returns the reply to digests: the local records of as many randomly chosen differing buckets as fit."""
         roster, owners = self._roster, self._owners
         in_members, members = _chosen(roster.buckets, digests.members, draws, roster.of, _size_of_member)
         in_owners, owned = _chosen(owners.buckets, digests.owners, draws, owners.of, _size_of_owned)
@@ -60,18 +58,18 @@ class Exchange:
         )
 
     def answer(self, offer: Message) -> Message:
-        """What whoever offered lacks in the same buckets. What it offered was heard before."""
+        """Returns the reply to an offer: the records that its sender lacks. The offer must be merged first."""
         roster, owners = self._roster, self._owners
         accused = dict(offer.news.accused)
         sent = {told.name: Member(told, accused.get(told.name)) for told in offer.news.told}
         names = [name for bucket in offer.members for name in roster.buckets.keys(bucket)]
-        # Who is gone here is in no bucket: whoever takes it for living has to hear why it is not.
+        # Dead and departed members are in no bucket, but a peer that considers them alive needs their records.
         names += [name for name in sent if roster.state(name) in (State.DEAD, State.LEFT)]
         known = [member for name in names if (member := roster.of(name)) is not None]
         members, more_members = _fitting([each for each in known if _differs(each, sent)], _size_of_member)
         given = {record.task: record for record in offer.news.owned}
         tasks = [task for bucket in offer.owners for task in owners.buckets.keys(bucket)]
-        # In the same way: what is over here is in no bucket.
+        # Likewise, ended and released ownerships are in no bucket.
         records = [owners.of(task) for task in dict.fromkeys((*tasks, *given))]
         lacking = [each for each in records if each is not None and each != given.get(each.task)]
         owned, more_owned = _fitting(lacking, _size_of_owned)
@@ -107,7 +105,7 @@ def _chosen(
         fitting, left_out = _fitting(here, size, room)
         if left_out and buckets:
             break
-        # A bucket that is too large for a message goes in parts, each time another one by chance.
+        # A bucket that is too large for one message is sent in parts, a random one each time.
         buckets.append(bucket)
         chosen += fitting
         room -= sum(map(size, fitting))

@@ -1,12 +1,9 @@
-"""What a member knows, and what it makes of what it hears: take it in, pass it on, or answer back.
+"""A member's gossip state, and the rules for merging, forwarding and refuting received updates.
 
-Everything heard ends in one of the two tables, and goes on to others if it was news. Only what is said of this
-member itself is different: of that it knows better. Accused, it speaks anew under a higher incarnation; and where
-others know of a word of its own that it never said (its disk is an old copy, or somebody else uses its name), it
-speaks above that one, too. The failure this prevents: a member that lives and stays dead in some tables for ever,
-because an old verdict and its new life pass each other by.
-
-This file must not know about messages or probes.
+Each update is merged into the roster or the owner table, and is forwarded if it was new. Updates about this member
+itself are handled differently. It refutes an accusation by publishing its status under a higher incarnation. It
+also outbids a status in its name that it never published (its disk is an old copy, or another process uses its
+name); otherwise a live member could stay dead in some tables forever.
 """
 
 from __future__ import annotations
@@ -23,20 +20,20 @@ from bridge.journal import Fence
 
 
 class Hearsay:
-    """All that one member knows.
+    """One member's gossip state.
 
     Args:
-        me: what it says of itself first.
-        pace: how fast things go.
-        now_ms: a monotonic clock's.
+        me: its initial status.
+        pace: the timing parameters.
+        now_ms: the monotonic clock.
 
     Attributes:
-        me: what it says of itself now.
-        roster: the members.
-        owners: who owns what.
-        spread: what waits to be passed on.
-        slowness: how slow it takes itself for.
-        out: what is to be done or known outside, since it was last looked at.
+        me: its current status.
+        roster: the table of members.
+        owners: the table of handoff owners.
+        spread: the updates waiting to be forwarded.
+        slowness: its local health score.
+        out: the effects produced since the caller last collected them.
     """
 
     def __init__(self, me: Told, pace: Pace, now_ms: int) -> None:
@@ -48,13 +45,14 @@ class Hearsay:
         self.spread.told(me)
 
     def told(self, told: Told, now_ms: int, draws: Draws, *, compared: bool) -> bool:
-        """A member's word was heard; whether it is news.
+        """Merges a member's status and returns whether it was new.
 
         Args:
-            told: the word.
-            now_ms: the clock.
-            draws: chance.
-            compared: it was found by comparing tables. What is new only here is old to most, and not passed on.
+            told: the status.
+            now_ms: the monotonic clock.
+            draws: the source of randomness.
+            compared: it came from a table comparison. A record that was unknown here is then not forwarded,
+                because most members already have it.
         """
         if told.name == self.me.name:
             self._contest(told, now_ms)
@@ -67,7 +65,7 @@ class Hearsay:
         return news
 
     def accused(self, name: str, accused: Accusation, now_ms: int, draws: Draws) -> bool:
-        """Somebody does not answer, it was heard, or this member found; whether it is news."""
+        """Merges an accusation, received or made by this member, and returns whether it was new."""
         if name == self.me.name:
             if accused.incarnation >= self.me.incarnation and not self.me.left:
                 self.slowness.change(1)
@@ -78,17 +76,17 @@ class Hearsay:
         member = self.roster.of(name)
         if news and member is not None and member.accused is not None:
             self.spread.accused(name, member.accused)
-            # About so many look for themselves at once, whoever they are and however many there are.
+            # On average ``checkers`` members probe the accused next, whatever the cluster's size.
             if moved and draws.below(self.roster.minding(name)) < self._pace.checkers:
                 self.roster.hurry(name)
         return news
 
     def owned(self, record: Owned, *, first_hand: bool, compared: bool) -> bool:
-        """Who owns a handoff was heard; whether it is news.
+        """Merges an ownership record and returns whether it was new.
 
         Args:
-            record: what was heard.
-            first_hand: its owner said so itself.
+            record: the received record.
+            first_hand: the owner itself sent it.
             compared: as in ``told``.
         """
         known = self.owners.of(record.task) is not None
@@ -101,13 +99,13 @@ class Hearsay:
         return True
 
     def announce(self, task: str, fence: Fence, tenure: Tenure) -> None:
-        """This member owns a handoff, or does no more."""
+        """Publishes that this member owns a handoff or no longer does."""
         self.spread.owned(self.owners.announce(task, fence, tenure, self.me.incarnation.life))
 
     def speak(self, me: Told, above: Incarnation) -> None:
-        """Say something of oneself, in a word that is newer than any before and than ``above``."""
+        """Publishes this member's status under an incarnation higher than both its current one and ``above``."""
         life, word = max(above, self.me.incarnation)
-        # After the last word of a life the next one is not larger than others take: it begins another life.
+        # Other members reject a counter above WHOLE_MAX, so it overflows into the next life.
         said = Incarnation(life, word + 1) if word < WHOLE_MAX else Incarnation(life + 1, 0)
         if said.life > self.me.incarnation.life:
             self.out.append(StoreLife(said.life))
@@ -116,7 +114,7 @@ class Hearsay:
         self.spread.told(self.me)
 
     def moved(self, moved: list[Moved]) -> None:
-        """Members stand otherwise now."""
+        """Emits state changes as effects, and drops the records of forgotten members."""
         self.out += moved
         for each in moved:
             if each.after is None:
@@ -125,10 +123,10 @@ class Hearsay:
 
     def _contest(self, told: Told, now_ms: int) -> None:
         me = self.me
-        # Other fields may differ: a member of an earlier version passes on what it knows of them.
+        # Other fields may differ: a member on an older release forwards only the fields that it knows.
         same = (told.session, told.left) == (me.session, me.left)
         never_said = told.incarnation > me.incarnation or (told.incarnation == me.incarnation and not same)
-        # Two that live under one name would outbid each other for ever: at least not faster than once a period.
+        # Two live processes with one name would outbid each other forever; limit that to once per period.
         if never_said and now_ms >= self._contest_ms and not me.left:
             self._contest_ms = now_ms + self._pace.period_ms
             if told.session != me.session:

@@ -1,18 +1,16 @@
-"""What is known of one member: what it says of itself, and who accuses it of not answering.
+"""The gossip record of one member: its self-reported status, and the accusations that it does not answer.
 
-The two are kept apart, and each only grows: the word of the member itself by its *incarnation*, accusations by the
-incarnation that they are about. So messages may come late, doubled and in any order, and everybody who has heard
-the same knows the same. A member refutes an accusation by speaking once more, under a higher incarnation. That it
-leaves it can only say itself: nobody suspects a member of having gone where it said that it would go.
+The two parts are kept separately and only grow: the status by its *incarnation*, and accusations by the
+incarnation that they refer to. Merging therefore tolerates late, duplicated and reordered messages. A member
+refutes an accusation by publishing its status under a higher incarnation. Only the member itself can announce that
+it has left, and it is not suspected afterwards.
 
-*Death is never told.* Only accusations travel, each under its accuser's name; every member concludes by itself,
-after a while, from two of them (``roster``). The failures this prevents: one mistaken accuser that has a living
-member taken for dead everywhere, and a dead verdict from the far side of a partition that is believed on the side
-where its subject lives.
+Death is never gossiped. Only accusations are, with their accusers' names, and each member declares death locally
+after two accusers and a timeout (``roster``). So one mistaken accuser cannot make a live member dead everywhere,
+and a verdict from the far side of a partition is not believed on the side where the member is alive.
 
-An incarnation is ``(life, word)``. The life is stored by the member and grows at each start, so a restart refutes
-everything that was said before; the word grows within one life and needs no disk. This file must not
-know about time.
+An incarnation is ``(life, word)``. The member stores ``life`` and increments it at each start, so a restart
+refutes all earlier accusations. ``word`` counts status updates within one life and is not stored.
 """
 
 from __future__ import annotations
@@ -24,18 +22,18 @@ from typing import Any, Final, NamedTuple
 from bridge.gossip import checked
 
 ACCUSERS_MAX = 3
-"""More names than that change nothing: the first accuser and the two confirmations that a suspicion waits for."""
+"""Number of accusers kept: the first one and the two confirmations that shorten the suspicion timeout."""
 
 MEMBER_BUCKETS = 64
-"""Into how many parts members' tables are cut to be compared (``buckets``)."""
+"""Number of buckets into which the member table is split for comparison (``buckets``)."""
 
 
 class Incarnation(NamedTuple):
-    """Which word of a member is newer.
+    """The version of a member's status.
 
     Attributes:
-        life: which life of the member; stored by it, grows with each start.
-        word: how often it has spoken anew in that life.
+        life: a counter that the member stores and increments at each start.
+        word: number of status updates within that life.
     """
 
     life: int
@@ -43,28 +41,28 @@ class Incarnation(NamedTuple):
 
 
 class Role(StrEnum):
-    """What a member is for."""
+    """A member's role in the cluster."""
 
     VOTER = "voter"  # keeps journals, and may run an agent
     STANDBY = "standby"  # runs an agent, has no vote
-    GATEWAY = "gateway"  # clients are at it; it runs nothing
+    GATEWAY = "gateway"  # serves clients, runs no agent
 
 
 class Told(NamedTuple):
-    """What a member says of itself.
+    """The status that a member publishes about itself.
 
     Attributes:
-        name: of the member, the same in every life.
-        incarnation: which of its words this is.
-        session: boot nonce of its life, as in fences.
-        role: what it is for.
-        group: agents that can continue each other's tasks; "" without an agent.
-        url: where A2A clients reach it.
-        peer_url: where other members reach it.
-        ready: its agent can be used.
-        draining: it takes no new work.
-        capacity: how many more handoffs it would take.
-        left: it has said good-bye.
+        name: the member's name, stable across restarts.
+        incarnation: the version of this status.
+        session: boot nonce of the process, as in fences.
+        role: the member's role.
+        group: the group of agents that can continue each other's tasks; "" without an agent.
+        url: the URL for A2A clients.
+        peer_url: the URL for other members.
+        ready: its agent is usable.
+        draining: it accepts no new work.
+        capacity: how many more handoffs it would accept.
+        left: it has left the cluster.
     """
 
     name: str
@@ -81,10 +79,10 @@ class Told(NamedTuple):
 
 
 class Accusation(NamedTuple):
-    """That a member did not answer.
+    """A report that a member did not answer a probe.
 
     Attributes:
-        incarnation: of the member, as its accusers knew it: only a higher one refutes.
+        incarnation: the member's incarnation as its accusers knew it; only a higher one refutes the report.
         by: names of accusers, sorted, at most ``ACCUSERS_MAX``.
     """
 
@@ -93,43 +91,43 @@ class Accusation(NamedTuple):
 
 
 class Member(NamedTuple):
-    """All that travels about one member."""
+    """The gossiped record of one member: its status and any accusation."""
 
     told: Told
     accused: Accusation | None = None
 
     @property
     def suspected(self) -> bool:
-        """Whether it has not refuted yet."""
+        """Whether the member has an accusation that it has not refuted."""
         return self.accused is not None and self.accused.incarnation >= self.told.incarnation
 
     @property
     def accusers(self) -> int:
-        """How many names accuse it of what it has not refuted."""
+        """The number of accusers behind an unrefuted accusation."""
         return len(self.accused.by) if self.accused is not None and self.suspected else 0
 
     @property
     def newest(self) -> Incarnation:
-        """The newest of its incarnations that is known, be it only from its accusers."""
+        """The newest known incarnation, from either the status or the accusation."""
         return self.accused.incarnation if self.accused is not None and self.suspected else self.told.incarnation
 
 
 class State(StrEnum):
-    """How a member stands with this one."""
+    """A member's state in the local view."""
 
-    ALIVE = "alive"  # it answers, or nobody says otherwise
-    SUSPECT = "suspect"  # somebody says that it does not answer, and it has not refuted yet
-    DEAD = "dead"  # two said so, and it had time enough to refute
-    LEFT = "left"  # it said that it leaves
+    ALIVE = "alive"  # it answers, or at least is not accused
+    SUSPECT = "suspect"  # it is accused of not answering and has not refuted that yet
+    DEAD = "dead"  # two members accused it and it did not refute in time
+    LEFT = "left"  # it announced that it is leaving
 
 
 class News(StrEnum):
-    """What can be heard of a member, or concluded."""
+    """An event that can change a member's state."""
 
-    SPOKE = "spoke"  # it said something that no accusation is as new as
-    ACCUSED = "accused"  # somebody accuses it at the newest incarnation that is known
+    SPOKE = "spoke"  # it published a status newer than every accusation
+    ACCUSED = "accused"  # it is accused at its newest known incarnation
     OVERDUE = "overdue"  # it did not refute in time (``roster``)
-    LEFT = "left"  # it says good-bye
+    LEFT = "left"  # it announced that it is leaving
 
 
 MOVES: Final[Mapping[State, Mapping[News, State]]] = {
@@ -138,47 +136,48 @@ MOVES: Final[Mapping[State, Mapping[News, State]]] = {
     State.DEAD: {News.SPOKE: State.ALIVE, News.LEFT: State.LEFT},
     State.LEFT: {News.SPOKE: State.ALIVE},
 }
-"""Where a member's state goes; what is not named keeps it."""
+"""Transitions between member states. An event that is not listed leaves the state unchanged."""
 
 
 def newer(one: Told, other: Told) -> Told:
-    """The newer of two words of one member; of two lives under one incarnation (a copied disk) always the same."""
-    # The rest of the tuple decides only where a member contradicts itself: everybody must take the same word then.
+    """Returns the newer of two statuses of one member; ties (from a copied disk) break deterministically."""
+    # The rest of the tuple matters only if a member contradicts itself; all members must then pick the same
+    # status.
     return max(one, other, key=lambda told: (told.incarnation, told.left, told))
 
 
 def joined(one: Accusation | None, other: Accusation | None) -> Accusation | None:
-    """What two accusations of one member say together."""
+    """Merges two accusations against one member."""
     if one is None or other is None:
         return one or other
     if one.incarnation != other.incarnation:
         return max(one, other)
-    # The smallest names of a union: bounded, and the same in whatever order the parts came.
+    # Keeping the smallest names of the union is bounded and independent of the merge order.
     return Accusation(one.incarnation, tuple(sorted({*one.by, *other.by}))[:ACCUSERS_MAX])
 
 
 def merged(one: Member, other: Member) -> Member:
-    """What two members know together of a third: commutative, associative, idempotent."""
+    """Merges two records of one member; the merge is commutative, associative and idempotent."""
     return Member(newer(one.told, other.told), joined(one.accused, other.accused))
 
 
 def heard(member: Member) -> News:
-    """What a member's record says about where it stands."""
+    """Returns the state event that a member's record implies."""
     if member.told.left:
         return News.LEFT
     return News.ACCUSED if member.suspected else News.SPOKE
 
 
 def told_row(told: Told) -> list[Any]:
-    """A member's word as it travels: a list of its fields."""
+    """Encodes a status for the wire as a list of its fields."""
     return [told.name, *told.incarnation, told.session, told.role.value, *told[4:]]
 
 
 def read_told(value: object) -> Told:
-    """A member's word from outside.
+    """Decodes and validates a received status.
 
     Raises:
-        MalformedGossip: not such a list, or a field beyond its bounds.
+        MalformedGossip: the value is not a valid list, or a field is out of range.
     """
     said, life, word, session, role, group, url, peer_url, ready, draining, capacity, left, *_ = checked.row(
         value, "told", least=12
@@ -199,15 +198,15 @@ def read_told(value: object) -> Told:
 
 
 def accused_row(name: str, accused: Accusation) -> list[Any]:
-    """An accusation as it travels."""
+    """Encodes an accusation for the wire."""
     return [name, *accused.incarnation, *accused.by]
 
 
 def read_accused(value: object) -> tuple[str, Accusation]:
-    """Who is accused, and of what, from outside.
+    """Decodes and validates a received accusation; returns the accused member's name with it.
 
     Raises:
-        MalformedGossip: not such a list, nobody or too many who accuse, or a field beyond its bounds.
+        MalformedGossip: the value is not a valid list, has no or too many accusers, or a field is out of range.
     """
     name, life, word, *by = checked.listed(checked.row(value, "accused", least=4), "accused", 3 + ACCUSERS_MAX)
     incarnation = Incarnation(checked.whole(life, "life"), checked.whole(word, "word"))

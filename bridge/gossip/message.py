@@ -1,10 +1,11 @@
-"""What members send each other: plain JSON values with a version, checked whole before anything of them counts.
+"""The wire format of gossip messages: versioned JSON values, fully validated before any part is used.
 
-Each message says who sends it, to whom, and may carry news of any kind besides its own business. Fields that are
-unknown here are ignored and records may be longer than they are known here, so that the next version can talk to
-this one; ``v`` is the least version that a reader must understand.
+Each message names its sender and recipient and may piggyback updates of any kind. Unknown fields and extra record
+items are ignored, so that a newer release can talk to this one; ``v`` is the lowest version that a reader must
+understand.
 
-A message is for one member: where a host's address now belongs to another member, that one must not answer for it.
+A message addressed to another member is rejected, so a member that inherits an address cannot answer for its
+previous user.
 """
 
 from __future__ import annotations
@@ -25,26 +26,26 @@ WAIT_MS_MAX = 60_000
 
 
 class Kind(StrEnum):
-    """What a message is for."""
+    """The type of a gossip message."""
 
-    PING = "ping"  # answer that you live
-    ACK = "ack"  # the one that was pinged lives
-    ASK = "ask"  # ping that member for me
-    NACK = "nack"  # I live, and it did not answer me either
-    TELL = "tell"  # news, and nothing else
-    SYNC = "sync"  # are our tables equal?
-    DIGESTS = "digests"  # they are not: these are mine, bucket by bucket
-    OFFER = "offer"  # all that I have in the buckets that differ
-    ANSWER = "answer"  # what you lack of them
+    PING = "ping"  # asks the recipient to confirm that it is alive
+    ACK = "ack"  # the pinged member is alive
+    ASK = "ask"  # asks the recipient to ping a target on the sender's behalf
+    NACK = "nack"  # the sender is alive, but the target did not answer it either
+    TELL = "tell"  # carries only updates
+    SYNC = "sync"  # the sender's table roots, to start a comparison
+    DIGESTS = "digests"  # the bucket digests of the tables that differ
+    OFFER = "offer"  # the sender's records in buckets that differ
+    ANSWER = "answer"  # the records in those buckets that the offer lacked
 
 
 class News(NamedTuple):
-    """What a message passes on.
+    """The updates that a message carries.
 
     Attributes:
-        told: words of members.
-        accused: who is accused.
-        owned: who owns what.
+        told: member statuses.
+        accused: accusations, each with the accused member's name.
+        owned: ownership records.
     """
 
     told: tuple[Told, ...] = ()
@@ -57,19 +58,19 @@ NO_NEWS = News()
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """One message.
+    """A gossip message.
 
     Attributes:
-        kind: what it is for; the fields from ``seq`` on are used as ``HAS`` says.
-        sender: name of the member that sends.
-        to: name of the member that is meant; "" where only an address is known.
-        news: what it passes on.
-        seq: which ping an ack, nack belongs to; of the one that asked.
-        target: who shall be pinged.
-        wait_ms: how long the one that asks waits.
-        members: digests, roots (one number) or numbers of buckets of the members' table.
-        owners: the same of the owners' table.
-        more: not everything fitted.
+        kind: the message type; ``HAS`` lists which of the fields from ``seq`` on it uses.
+        sender: name of the sending member.
+        to: name of the recipient; "" if only its address is known.
+        news: the updates that the message carries.
+        seq: the ping number, chosen by the probing member and echoed in an ack or nack.
+        target: the member to ping indirectly.
+        wait_ms: how long the asking member waits for the result.
+        members: for the member table, its root (sync), bucket digests (digests) or bucket numbers (offer).
+        owners: the same for the owner table.
+        more: some records did not fit into this answer.
     """
 
     kind: Kind
@@ -99,7 +100,7 @@ HAS: Final[Mapping[Kind, tuple[str, ...]]] = {
 
 
 def build(message: Message, cluster: str = "") -> dict[str, Any]:
-    """A message as a JSON value."""
+    """Encodes a message as a JSON value."""
     value: dict[str, Any] = {"v": VERSION, "cluster": cluster, "kind": message.kind.value, "from": message.sender}
     value["to"] = message.to
     for field in HAS[message.kind]:
@@ -116,16 +117,16 @@ def build(message: Message, cluster: str = "") -> dict[str, Any]:
 
 
 def parse(value: object, me: str, cluster: str = "") -> Message:
-    """A message from outside, whole and within bounds.
+    """Decodes and fully validates a received message.
 
     Args:
-        value: as ``jsontext.parse`` returns it.
-        me: name of the member that received it.
-        cluster: its cluster.
+        value: the message as ``jsontext.parse`` returns it.
+        me: name of the receiving member.
+        cluster: name of its cluster.
 
     Raises:
-        MalformedGossip: not a message, or any part of it out of shape or bounds.
-        ForeignGossip: of a version that this one cannot read, of another cluster, or for another member.
+        MalformedGossip: any part of the message has the wrong format or is out of range.
+        ForeignGossip: the message has an unsupported version, or is for another cluster or member.
     """
     if type(value) is not dict:
         raise MalformedGossip("a message is no object")
@@ -155,7 +156,7 @@ def _records(value: Mapping[str, object], what: str) -> Any:
 
 
 def _numbers(count: int, what: str) -> Callable[[object, Kind], tuple[int, ...]]:
-    # How long such a list is depends on the kind: one root, no or all digests, or some buckets' numbers.
+    # The list's length depends on the kind: one root, zero or all digests, or some bucket numbers.
     def read(value: object, kind: Kind) -> tuple[int, ...]:
         numbers = checked.listed(value, what, 1 if kind is Kind.SYNC else count)
         if (kind is Kind.SYNC and not numbers) or (kind is Kind.DIGESTS and len(numbers) not in (0, count)):

@@ -1,7 +1,7 @@
-"""All the news of one member that waits to be passed on, and how much of it each message takes along.
+"""A member's queues of updates to spread, and the share of each message that they get.
 
-Members come before handoffs, because routing stands on them, but never with all of the room: a cluster that heals
-must not keep silent about its tasks.
+Membership updates come before ownership updates, because routing depends on them. They get at most three quarters
+of the space, so ownership still spreads while a cluster heals.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _OF_MEMBERS = NEWS_BYTES_MAX * 3 // 4
 
 
 class Spread:
-    """What waits to be passed on."""
+    """The pending status, accusation and ownership updates of one member."""
 
     def __init__(self) -> None:
         self._told: Rumours[Told] = Rumours()
@@ -24,25 +24,25 @@ class Spread:
         self._owned: Rumours[Owned] = Rumours()
 
     def told(self, told: Told) -> None:
-        """A member's newest word, which also answers what was said before it."""
+        """Queues a member's newest status and drops any queued accusation against it."""
         self._told.add(told.name, told, len(write(told_row(told))))
         self._accused.drop(told.name)
 
     def accused(self, name: str, accused: Accusation) -> None:
-        """All that is known of who accuses a member."""
+        """Queues the merged accusation against a member."""
         self._accused.add(name, (name, accused), len(write(accused_row(name, accused))))
 
     def owned(self, record: Owned) -> None:
-        """A handoff's owner."""
+        """Queues a handoff's ownership record."""
         self._owned.add(record.task, record, len(write(owned_row(record))))
 
     def forget(self, name: str) -> None:
-        """Say nothing more about a member."""
+        """Drops the queued status and accusation of a member."""
         self._told.drop(name)
         self._accused.drop(name)
 
     def take(self, repeats: int) -> News:
-        """What one message takes along; each of it counts as told once more."""
+        """Returns the updates to piggyback on one message, and counts each as sent once more."""
         accused, left = self._accused.take(_OF_MEMBERS, repeats, first=True)
         told, left = self._told.take(left, repeats, first=not accused)
         room = NEWS_BYTES_MAX - _OF_MEMBERS + left

@@ -1,18 +1,17 @@
-"""Which sidecar owns which handoff, as far as has been heard: for routing and for people, never for a fence.
+"""The gossiped table of handoff owners; a hint for routing and display, never used for fencing.
 
-Owners announce two things of a handoff: that they own it now, and that they do no more (it ended, or they let go).
-Records merge by the highest fence; at one fence the later word wins; and *ended stays ended*: a higher fence on
-top of an end only seals it. The view may lag and may forget. Who needs to be right asks the handoff's voters.
+An owner announces when it takes a handoff and when it ends or releases it. Records merge by the highest fence;
+under one fence the later tenure wins; and an ended handoff stays ended, because a higher fence only seals it. The
+table may lag or forget, so a caller that needs certainty asks the handoff's voters.
 
-*Memory is bounded.* Beyond ``OVER_MAX`` what is over is forgotten, oldest first. A forgotten record must not
-come back as news, or it would travel for ever between members that forget at different times. So each owner
-numbers its announcements (``Stamp``), and of each owner a *watermark* is kept, the newest stamp that was
-forgotten: an unknown record at or below it is no news. Two things are exempt and still come to rest. A handoff
-that its owner itself says it has is always news; and an owner that hears of a handoff "of its own" which it does
-not have denies it, as news: that is what ends a record whose end went unheard.
+Memory is bounded: beyond ``OVER_MAX``, ended and released records are evicted, oldest first. An evicted record
+must not return as new, or it would circulate forever between members that evict at different times. So each owner
+numbers its announcements (``Stamp``), the table keeps a *watermark* per owner (its newest evicted stamp), and an
+unknown record at or below the watermark is ignored. There are two exceptions, and neither circulates forever. An
+active record that comes directly from its owner is always accepted. And an owner that is told of a handoff in its
+name that it does not have announces a release, which retires a record whose end was missed.
 
-Only handoffs that somebody owns are in ``buckets``: members may differ in what is over. This file must not know
-about members, time or messages.
+Only active records are in ``buckets``, so members may disagree on ended and released ones.
 """
 
 from __future__ import annotations
@@ -24,17 +23,17 @@ from bridge.gossip import checked
 from bridge.gossip.buckets import Buckets
 from bridge.journal import Fence
 
-RECORDS_MAX = 50_000  # about 25 MB; more than this many living handoffs in one cluster cannot all be known
-OVER_MAX = 1_000  # only to tell late news from new: the watermark does that for the older ones
+RECORDS_MAX = 50_000  # about 25 MB; a cluster with more active handoffs is known only in part
+OVER_MAX = 1_000  # kept only to recognize late updates; the watermark covers older ones
 WATERMARKS_MAX = 5_000
 OWNER_BUCKETS = 256
 
 
 class Tenure(StrEnum):
-    """What has become of an ownership."""
+    """The status of an ownership."""
 
-    OWNS = "owns"  # the owner runs it, or waits with it for its client
-    LET_GO = "let_go"  # the owner gave it up, or does not have it; who is next is not known yet
+    OWNS = "owns"  # the owner runs the task or waits for its client
+    LET_GO = "let_go"  # the owner released the handoff or does not have it; the next owner is not known yet
     ENDED = "ended"  # a terminal entry is committed
 
 
@@ -42,11 +41,11 @@ _LATER: Final = {tenure: place for place, tenure in enumerate(Tenure)}
 
 
 class Stamp(NamedTuple):
-    """Which announcement of its owner a record is.
+    """The sequence number of an owner's announcement.
 
     Attributes:
-        life: of the owner, as in its incarnation.
-        number: grows with each announcement of that life.
+        life: the owner's life, as in its incarnation.
+        number: increases with each announcement in that life.
     """
 
     life: int
@@ -54,14 +53,14 @@ class Stamp(NamedTuple):
 
 
 class Owned(NamedTuple):
-    """One handoff's owner.
+    """The ownership record of one handoff.
 
     Attributes:
         task: public task id.
-        fence: of the ownership.
-        owner: name of the member.
-        stamp: of the announcement.
-        tenure: what has become of it.
+        fence: the fence of the ownership.
+        owner: name of the owning member.
+        stamp: the sequence number of the announcement.
+        tenure: the status of the ownership.
     """
 
     task: str
@@ -72,7 +71,7 @@ class Owned(NamedTuple):
 
 
 def merged(one: Owned, other: Owned) -> Owned:
-    """What two records of one handoff say together: commutative, associative, idempotent; nothing goes back."""
+    """Merges two records of one handoff; the merge is commutative, associative, idempotent and monotonic."""
     low, high = sorted((one, other), key=lambda record: (record.fence, record.owner))
     same = (low.fence, low.owner) == (high.fence, high.owner)
     later = high.tenure
@@ -82,14 +81,14 @@ def merged(one: Owned, other: Owned) -> Owned:
 
 
 class OwnerView:
-    """What one member has heard.
+    """One member's table of ownership records.
 
     Args:
-        me: its name.
-        records_max: how many records it keeps.
+        me: the member's name.
+        records_max: maximum number of records.
 
     Attributes:
-        buckets: digests of what somebody owns.
+        buckets: digests of the active records.
     """
 
     def __init__(self, me: str, records_max: int = RECORDS_MAX) -> None:
@@ -101,24 +100,24 @@ class OwnerView:
         self._number = 0
 
     def of(self, task: str) -> Owned | None:
-        """What is known of a handoff; None may mean that it was forgotten."""
+        """Returns a handoff's record, or None if it is unknown or was evicted."""
         return self._living.get(task) or self._over.get(task)
 
     def living(self) -> list[Owned]:
-        """Every handoff that somebody owns, oldest change first."""
+        """Returns the records of all currently owned handoffs, oldest change first."""
         return list(self._living.values())
 
     def announce(self, task: str, fence: Fence, tenure: Tenure, life: int) -> Owned:
-        """This member owns a handoff, or does no more.
+        """Records that this member owns a handoff or no longer does.
 
         Args:
             task: public task id.
-            fence: of its ownership, whose ``claimed`` is committed.
-            tenure: ``ENDED`` only if a terminal entry is known to be committed; also by whoever seals one.
-            life: this member's.
+            fence: this member's fence, whose ``claimed`` entry is committed.
+            tenure: ``ENDED`` only if a terminal entry is known to be committed, including by a seal.
+            life: this member's life.
 
         Returns:
-            What to tell the others.
+            The record to spread.
         """
         self._number += 1
         record = Owned(task, fence, self._me, Stamp(life, self._number), tenure)
@@ -126,22 +125,22 @@ class OwnerView:
         return self._put(record if known is None else merged(known, record))
 
     def hear(self, record: Owned, life: int, *, first_hand: bool = False) -> Owned | None:
-        """Another member says so.
+        """Merges a record received from another member.
 
         Args:
-            record: what it says.
-            life: this member's.
-            first_hand: the record's owner said so itself.
+            record: the received record.
+            life: this member's life.
+            first_hand: the record's owner itself sent it.
 
         Returns:
-            What to pass on; None if it is no news.
+            The record to forward, or None if nothing was new.
         """
         known = self.of(record.task)
         if known is not None:
             both = merged(known, record)
             return None if both == known else self._put(both)
         if record.owner == self._me:
-            # Not in the table, and what is one's own is not forgotten while it lives: somebody missed its end.
+            # This member never evicts its own active records, so the sender must have missed the end of this one.
             if record.tenure is not Tenure.OWNS:
                 return None
             return self.announce(record.task, record.fence, Tenure.LET_GO, life)
@@ -155,7 +154,7 @@ class OwnerView:
         return self._put(record)
 
     def forget(self, owner: str) -> None:
-        """A member is forgotten, and with it what it owned: its records are not to be taken again before it is."""
+        """Drops a forgotten member's records and watermark; callers must not add them back before the member."""
         self._watermark.pop(owner, None)
         for task in [
             task for task, record in (*self._living.items(), *self._over.items()) if record.owner == owner
@@ -177,7 +176,8 @@ class OwnerView:
         return record
 
     def _evict(self) -> None:
-        # What is over first; then what others own. What this member owns itself is bounded by what it can run.
+        # Evict inactive records first, then other members' active ones. This member's own are bounded by its
+        # capacity.
         others = (task for task, record in self._living.items() if record.owner != self._me)
         oldest = next(iter(self._over), None) or next(others, None)
         if oldest is not None:
@@ -185,7 +185,7 @@ class OwnerView:
             assert gone is not None
             self._watermark[gone.owner] = max(gone.stamp, self._watermark.pop(gone.owner, gone.stamp))
             if len(self._watermark) > WATERMARKS_MAX:
-                del self._watermark[next(iter(self._watermark))]  # of whom nothing was forgotten for longest
+                del self._watermark[next(iter(self._watermark))]  # the least recently updated watermark
 
     def _remove(self, task: str) -> Owned | None:
         self.buckets.drop(task)
@@ -194,15 +194,15 @@ class OwnerView:
 
 
 def owned_row(record: Owned) -> list[Any]:
-    """A record as it travels."""
+    """Encodes an ownership record for the wire."""
     return [record.task, *record.fence, record.owner, *record.stamp, record.tenure.value]
 
 
 def read_owned(value: object) -> Owned:
-    """A record from outside.
+    """Decodes and validates a received ownership record.
 
     Raises:
-        MalformedGossip: not such a list, or a field beyond its bounds.
+        MalformedGossip: the value is not a valid list, or a field is out of range.
     """
     task, number, session, owner, life, stamped, tenure, *_ = checked.row(value, "owned", least=7)
     return Owned(

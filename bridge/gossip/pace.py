@@ -1,8 +1,8 @@
-"""How fast gossip goes, each number with its formula and what less or more of it costs.
+"""Gossip timing parameters, with their formulas and trade-offs.
 
-The formulas are those of SWIM (Das, Gupta, Motivala 2002) and of Lifeguard (Dadgar, Phillips, Currey 2018), the
-numbers those that memberlist runs with on local networks; what was measured with them stands in docs/decisions.
-How fast a failure is noticed and when a member is forgotten are separate things: nothing here forgets.
+The formulas come from SWIM (Das, Gupta, Motivala 2002) and Lifeguard (Dadgar, Phillips, Currey 2018). The defaults
+follow memberlist's for local networks; decision 0012 has the measurements. These parameters control failure
+detection only; none of them makes a member be forgotten.
 """
 
 from __future__ import annotations
@@ -15,29 +15,30 @@ from bridge.gossip.member import ACCUSERS_MAX
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """The knobs. All times in milliseconds; what counts messages is per member, whatever the cluster's size.
+    """The timing parameters. Times are in milliseconds; message counts are per member, in any cluster size.
 
     Attributes:
-        period_ms: one probe each. Less: earlier suspicion, more messages; more: the reverse. A failure is noticed
-            by somebody after 1.6 periods on average (e/(e-1)), in a cluster of any size.
-        answer_ms: what a direct answer may take, half a period. Less: more detours by others when the network is
-            slow; more: less time for the detour.
-        scouts: others that are asked to try. With loss p of a message a living member fails all paths with
-            p' = (1-(1-p)^2) * (1-(1-p)^4)^scouts. More: fewer false accusations, more messages at a failure.
-        spread_ms: while there is news, it is sent this often ...
-        spread_to: ... to so many. All have it after about log(n)/log(1 + spread_to) rounds. Nothing is sent where
-            there is no news. More of either: faster, and more messages under load.
-        compare_ms: one comparison of tables with somebody (anti-entropy): 3 small numbers where nothing differs.
-            Less: what was lost is repaired earlier.
-        revive_ms: one ping to somebody dead, for ever: so a healed partition is noticed within this.
-        retry_ms: one greeting to a seed that is not known to live, for ever; each period while nobody is known.
-        suspicion: an accused member has at least suspicion * max(1, log10(n)) periods to refute ...
-        patience: ... and this many times as long while only one accuses it. Less of either: earlier deaths, more
-            of them false.
-        repeats: each news is passed on repeats * ceil(log10(n + 1)) times by each. Less: some are left to the
-            comparison; more: bytes for nothing.
-        slowness_max: a member that misses answers stretches its times up to 1 + this.
-        checkers: how many others look at once after a member that is newly accused, on average.
+        period_ms: interval between probes. Lower: earlier suspicion, more messages. Some member notices a failure
+            after 1.6 periods on average (e/(e-1)), in a cluster of any size.
+        answer_ms: timeout of a direct ping, half a period. Lower: more indirect probes on a slow network;
+            higher: less time left for them.
+        scouts: number of members asked to probe indirectly. With message loss p, a live member fails all paths
+            with p' = (1-(1-p)^2) * (1-(1-p)^4)^scouts. Higher: fewer false accusations, more messages per failure.
+        spread_ms: interval between gossip rounds; nothing is sent while no update is pending.
+        spread_to: recipients per round. An update reaches all members after about log(n)/log(1 + spread_to)
+            rounds. More rounds or recipients: faster spread, more messages under load.
+        compare_ms: interval between table comparisons (anti-entropy), each one small message if nothing differs.
+            Lower: lost updates are repaired sooner.
+        revive_ms: interval between pings to a dead member. They never stop, so a healed partition is noticed.
+        retry_ms: interval between attempts to reach a seed that is not known to be alive. They never stop, and
+            happen every period while no peer is known.
+        suspicion: an accused member has at least suspicion * max(1, log10(n)) periods to refute.
+        patience: multiplier of that timeout while there is only one accuser. Lowering either declares deaths
+            sooner, and more of them falsely.
+        repeats: each member forwards each update repeats * ceil(log10(n + 1)) times. Lower: more is left to
+            anti-entropy; higher: wasted bytes.
+        slowness_max: a member that misses answers stretches its timeouts by a factor of up to 1 + this.
+        checkers: average number of members that promptly probe a newly accused member.
     """
 
     period_ms: int = 1_000
@@ -55,14 +56,14 @@ class Pace:
     checkers: int = 3
 
     def suspicion_ms(self, members: int, accusers: int) -> int:
-        """How long an accused member has to refute: less with every accuser that found the same by itself.
+        """Returns how long an accused member has to refute; each independent accuser shortens the time.
 
         Args:
-            members: that live or are suspected, with this one and the accused.
-            accusers: names that accuse it.
+            members: number of alive or suspected members, including this one and the accused.
+            accusers: number of accusers.
         """
         low = self.suspicion * max(1.0, log10(members)) * self.period_ms
-        wanted = min(ACCUSERS_MAX - 1, members - 2)  # confirmations that can come
+        wanted = min(ACCUSERS_MAX - 1, members - 2)  # confirmations that are possible
         if wanted < 1:
             return int(low)
         high = self.patience * low
@@ -70,15 +71,15 @@ class Pace:
         return int(high - (high - low) * share)
 
     def repeats_of(self, members: int) -> int:
-        """How often each member passes one news on."""
+        """Returns how many times each member forwards an update."""
         return self.repeats * ceil(log10(members + 1))
 
 
 class Slowness:
-    """Lifeguard's local health: who misses answers may be slow itself, and gives others more time.
+    """Lifeguard's local health score: a member that misses answers may be slow itself, so it waits longer.
 
     Args:
-        pace: the knobs.
+        pace: the timing parameters.
 
     Attributes:
         score: 0 for a member whose probes are answered.
@@ -89,9 +90,9 @@ class Slowness:
         self._most = pace.slowness_max
 
     def change(self, by: int) -> None:
-        """More: an answer was missed, an accusation had to be refuted; less: a probe was answered."""
+        """Adjusts the score: up for a missed answer or a refuted accusation, down for an answered probe."""
         self.score = min(self._most, max(0, self.score + by))
 
     def stretched(self, ms: int) -> int:
-        """A time as it is for this member now."""
+        """Returns a duration scaled by the current score."""
         return ms * (1 + self.score)

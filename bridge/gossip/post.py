@@ -1,7 +1,8 @@
-"""How a member's messages go out: with what the addressee must hear, and with news as far as there is room.
+"""Assembly of outgoing gossip messages, with required records and as many piggybacked updates as fit.
 
-Whoever is to answer is told who asks, since it may not know. Whoever is suspected, or said to have left, is told
-so with every message (Lifeguard's buddy): it alone can refute it. This file must not know why a message is sent.
+A request carries the sender's status, because the recipient may not know the sender yet. A recipient that is
+suspected or recorded as having left is told so in every message (Lifeguard's buddy system), because only it can
+refute that.
 """
 
 from __future__ import annotations
@@ -16,17 +17,17 @@ from bridge.gossip.pace import Pace
 
 INTRODUCED: Final = (Kind.PING, Kind.ASK, Kind.SYNC)
 COMPARED: Final = (Kind.OFFER, Kind.ANSWER)
-"""These carry what their business is, and no rumours besides."""
+"""Message kinds that carry only the records being compared, without piggybacked updates."""
 
 
 class Post:
-    """What one member sends.
+    """Builds one member's outgoing messages and queues them as ``Send`` effects.
 
     Args:
-        known: what it knows, and where what it wants done is collected.
-        pace: how fast things go.
-        cluster: named in every message.
-        seq: number of the ping before the first.
+        known: the member's gossip state, which also collects the effects.
+        pace: the timing parameters.
+        cluster: the cluster name that every message carries.
+        seq: the first ping gets this number plus one.
     """
 
     def __init__(self, known: Hearsay, pace: Pace, cluster: str, seq: int) -> None:
@@ -39,27 +40,27 @@ class Post:
         return self._seq + 1
 
     def ping(self, target: str) -> int:
-        """Ping somebody; the ping's number."""
+        """Queues a ping and returns its number."""
         self._seq += 1
         self.send(Kind.PING, target, seq=self._seq)
         return self._seq
 
     def send(self, kind: Kind, to: str, news: News = NO_NEWS, *, seq: int = 0) -> None:
-        """Send something small."""
+        """Queues a message that needs no fields besides ``seq``."""
         self.post(Message(kind, self._known.me.name, to, news, seq))
 
     def post(self, message: Message, url: str = "") -> None:
-        """Send a message.
+        """Adds the piggybacked updates to a message and queues it.
 
         Args:
-            message: its own business.
-            url: where to, if it is for nobody in particular.
+            message: the message without those updates.
+            url: the address to use if the message names no recipient.
         """
         known, (told, accused, owned) = self._known, message.news
         to = known.roster.of(message.to)
         url = url or (to.told.peer_url if to is not None else "")
         if not url and to is None:
-            return  # nobody knows who that is; it will introduce itself
+            return  # unknown recipient; it will introduce itself
         if message.kind in INTRODUCED:
             told = (known.me, *told)
         if to is not None and to.told.left:

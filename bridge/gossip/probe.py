@@ -1,9 +1,8 @@
-"""One probe at a time: ask directly, then through others, and only then accuse.
+"""The SWIM failure probe: ping the target directly, then through other members, and only then accuse it.
 
-The prober knows a target, its scouts (who was asked to try), and what each answered. A scout that says "not me
-either" is worth two things: it shows that the one who asks is not deaf itself, and when all say so, waiting longer
-is of no use. ``Relays`` is the other side: what this member tries for others. This file must not know members,
-accusations or messages.
+A member runs one probe at a time. The members that it asks to ping the target are its *scouts*. A scout's nack
+shows that the prober can still receive messages, and once all scouts have sent one the probe ends early.
+``Relays`` is the scout's side.
 """
 
 from __future__ import annotations
@@ -13,28 +12,28 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 RELAYS_MAX = 256
-# A scout says "not me either" before the one that asked stops waiting for it.
+# A scout sends its nack after this share of the asker's timeout, so that it arrives in time.
 NACK_AT_PERCENT = 80
 
 
 class Step(StrEnum):
-    """Where a probe is."""
+    """The state of a probe."""
 
-    IDLE = "idle"  # there is none
+    IDLE = "idle"  # no probe is running
     DIRECT = "direct"  # the target was pinged
-    INDIRECT = "indirect"  # others were asked to ping it
-    ANSWERED = "answered"  # it lives
-    SILENT = "silent"  # no answer on any path: it is to be accused
+    INDIRECT = "indirect"  # scouts were asked to ping the target
+    ANSWERED = "answered"  # the target is alive
+    SILENT = "silent"  # no answer on any path; the target is to be accused
 
 
 class Sign(StrEnum):
-    """What moves a probe."""
+    """An event that advances a probe."""
 
-    BEGUN = "begun"  # it is somebody's turn
-    ACKED = "acked"  # an answer came, on whatever path
-    REFUSED = "refused"  # there is nobody at the target's address
-    LATE = "late"  # the direct answer has had its time
-    NACKED = "nacked"  # every scout said that it got no answer either
+    BEGUN = "begun"  # a new probe starts
+    ACKED = "acked"  # an ack arrived, directly or through a scout
+    REFUSED = "refused"  # the target's address refused the connection
+    LATE = "late"  # the direct ping timed out
+    NACKED = "nacked"  # every scout sent a nack
     OVER = "over"  # the period is over
 
 
@@ -45,17 +44,17 @@ STEPS: Final[Mapping[Step, Mapping[Sign, Step]]] = {
     Step.ANSWERED: {Sign.BEGUN: Step.DIRECT},
     Step.SILENT: {Sign.BEGUN: Step.DIRECT},
 }
-"""Where a probe goes; what is not named changes nothing."""
+"""Transitions between probe states. An event that is not listed leaves the state unchanged."""
 
 
 class Prober:
-    """This member's own probe.
+    """This member's current probe.
 
     Attributes:
-        step: where the probe is.
-        target: who is probed.
-        seq: number of its ping, also when others ping for it.
-        scouts: who was asked.
+        step: the probe's state.
+        target: name of the probed member.
+        seq: the ping number, also used in requests to scouts.
+        scouts: the members asked to ping the target.
     """
 
     def __init__(self) -> None:
@@ -68,27 +67,27 @@ class Prober:
 
     @property
     def running(self) -> bool:
-        """Whether an answer is waited for."""
+        """Whether the probe is waiting for an answer."""
         return self.step in (Step.DIRECT, Step.INDIRECT)
 
     @property
     def due_ms(self) -> int:
-        """When the running probe moves by itself."""
+        """The time at which the current step times out."""
         return self._late_ms if self.step is Step.DIRECT else self._over_ms
 
     @property
     def unheard(self) -> int:
-        """Scouts that said nothing at all, or 1 where there were none: signs that this member is slow itself."""
+        """The number of silent scouts, or 1 if there were no scouts; a sign that this member itself is slow."""
         return len(self.scouts) - len(self._nacked) if self.scouts else 1
 
     def begin(self, target: str, seq: int, late_ms: int, over_ms: int) -> None:
-        """Probe somebody; a probe that is running is given up without a verdict.
+        """Starts a probe, abandoning any running one without a verdict.
 
         Args:
-            target: who is pinged.
-            seq: number of the ping, of no other one of this member.
-            late_ms: when others are to be asked.
-            over_ms: when it is to be accused.
+            target: name of the member to probe.
+            seq: the ping number, unique for this member.
+            late_ms: when to ask scouts.
+            over_ms: when to accuse the target.
         """
         self.give_up()
         self._move(Sign.BEGUN)
@@ -96,39 +95,39 @@ class Prober:
         self._late_ms, self._over_ms = late_ms, over_ms
 
     def ask(self, scouts: Sequence[str]) -> None:
-        """These were asked to help."""
+        """Records which scouts were asked."""
         self.scouts = tuple(scouts)
 
     def give_up(self) -> None:
-        """There was no fair chance of an answer."""
+        """Abandons the probe without a verdict."""
         self.step = Step.IDLE
 
     def acked(self, sender: str, seq: int) -> bool:
-        """An answer came; whether it is the one that is waited for."""
+        """Handles an ack and returns whether it answers the running probe."""
         mine = self.running and seq == self.seq and sender in (self.target, *self.scouts)
         return mine and self._move(Sign.ACKED)
 
     def nacked(self, sender: str, seq: int) -> bool:
-        """A scout got no answer either; whether that settles it."""
+        """Handles a scout's nack and returns whether it ends the probe."""
         if seq != self.seq or sender not in self.scouts:
             return False
         self._nacked[sender] = None
         return len(self._nacked) == len(self.scouts) and self._move(Sign.NACKED)
 
     def refused(self, seq: int) -> bool:
-        """Nobody is at the target's address; whether others are to be asked now."""
+        """Handles a refused connection to the target and returns whether to ask scouts now."""
         return seq == self.seq and self._move(Sign.REFUSED)
 
     def elapsed(self, now_ms: int) -> bool:
-        """Time passed; whether the probe has moved."""
+        """Applies timeouts and returns whether the probe's state changed."""
         if self.step is Step.DIRECT and now_ms >= self._late_ms:
-            # However late this beat is: scouts get the time that they were meant to have.
+            # Scouts get their full time even if this tick is late.
             self._over_ms = max(self._over_ms, now_ms + self._over_ms - self._late_ms)
             return self._move(Sign.LATE)
         return self.step is Step.INDIRECT and now_ms >= self._over_ms and self._move(Sign.OVER)
 
     def left_ms(self, now_ms: int) -> int:
-        """How long the one that asks still waits."""
+        """Returns the time left until the probe ends."""
         return max(0, self._over_ms - now_ms)
 
     def _move(self, sign: Sign) -> bool:
@@ -138,13 +137,13 @@ class Prober:
 
 
 class Relay(NamedTuple):
-    """A ping for another member.
+    """A ping sent on behalf of another member.
 
     Attributes:
-        asker: who asked.
-        seq: its number for it.
-        target: who is pinged.
-        due_ms: when the asker is told that there was no answer.
+        asker: name of the member that asked.
+        seq: the asker's ping number.
+        target: name of the pinged member.
+        due_ms: when to send the asker a nack.
     """
 
     asker: str
@@ -154,39 +153,39 @@ class Relay(NamedTuple):
 
 
 class Relays:
-    """What is tried for others, by the number of the ping that was sent.
+    """The pending pings on behalf of other members, keyed by this member's own ping number.
 
-    Beyond ``RELAYS_MAX`` nothing more is taken: whoever asks has other scouts.
+    Requests beyond ``RELAYS_MAX`` are ignored; the asker has other scouts.
     """
 
     def __init__(self) -> None:
         self._waiting: dict[int, Relay] = {}
 
     def begin(self, own_seq: int, relay: Relay) -> bool:
-        """Wait for an answer for another; whether there is room."""
+        """Registers a relayed ping; returns False if the table is full."""
         if len(self._waiting) >= RELAYS_MAX:
             return False
         self._waiting[own_seq] = relay
         return True
 
     def acked(self, sender: str, seq: int) -> Relay | None:
-        """An answer came; whom to tell."""
+        """Removes and returns the relay that an ack answers, if any."""
         relay = self._waiting.get(seq)
         return self._waiting.pop(seq) if relay is not None and relay.target == sender else None
 
     def refused(self, seq: int) -> Relay | None:
-        """Nobody was at the address; whom to tell."""
+        """Removes and returns the relay whose connection was refused, if any."""
         return self._waiting.pop(seq, None)
 
     def overdue(self, now_ms: int) -> list[Relay]:
-        """Those that are to be told that there was no answer."""
+        """Removes and returns the relays that have timed out."""
         late = [seq for seq, relay in self._waiting.items() if now_ms >= relay.due_ms]
         return [self._waiting.pop(seq) for seq in late]
 
     def due_ms(self) -> int | None:
-        """When the next of them is due."""
+        """Returns the earliest timeout, or None if no relay is pending."""
         return min((relay.due_ms for relay in self._waiting.values()), default=None)
 
     def clear(self) -> None:
-        """Forget all of it."""
+        """Drops all pending relays."""
         self._waiting.clear()

@@ -1,15 +1,15 @@
-"""All members as one of them knows them: where each stands, whose turn it is to be probed, who is long gone.
+"""One member's table of all members: their states, the probe order, and the eviction of departed members.
 
-A suspect is concluded to be dead when two have accused it and it had its time to refute (``Pace.suspicion_ms``).
-With nobody else left who could accuse, one is enough: a member that is alone must still come to a conclusion, and
-nobody believes it but itself. Whoever answers this member directly gets its time anew, whatever others say.
+A suspect is declared dead once two members have accused it and its time to refute is over (``Pace.suspicion_ms``).
+If no second accuser is possible, one is enough: an isolated member must still reach a verdict, and the verdict
+stays local. A direct message from a suspect restarts its timer, whatever other members report.
 
-Who has no vote talks to those who have one only, and these to everybody: so there may be any number of the former
-without a connection from each to each.
+Non-voters talk only to voters, and voters talk to all members, so any number of non-voters can join without a full
+mesh of connections.
 
-Members that are dead or have left stay known, and the dead are tried again for ever, until there are more than
-``members_max`` in all: then the longest gone is forgotten. They are not in ``buckets``, so members need not agree
-on them, and a newcomer never learns of them. This file must not know what is sent.
+Dead and departed members stay in the table, and dead ones are pinged indefinitely, until the table reaches
+``members_max``; then the one that has been gone longest is evicted. They are not in ``buckets``, so members need
+not agree on them and a newcomer never learns of them.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ MEMBERS_MAX = 5_000
 
 
 class Moved(NamedTuple):
-    """A member stands otherwise.
+    """A change of a member's state.
 
     Attributes:
-        name: of the member.
-        before: how it stood; None where it was unknown.
-        after: how it stands; None where it was forgotten.
+        name: the member's name.
+        before: the previous state; None if the member was unknown.
+        after: the new state; None if the member was evicted.
     """
 
     name: str
@@ -51,18 +51,18 @@ class Moved(NamedTuple):
 
 
 class Roster:
-    """Every member that is known.
+    """The table of all known members.
 
     Args:
-        me: what this member says of itself; it is in the table, and stands outside of all that is decided here.
-        pace: how fast things go.
-        members_max: how many are known in all.
+        me: this member's status; it is in the table but is never probed, suspected or evicted.
+        pace: the timing parameters.
+        members_max: maximum size of the table.
 
     Attributes:
-        buckets: digests of those that live or are suspected.
-        alive: those that live, without this one.
-        voting: those of them that have a vote.
-        dead: those to be tried again.
+        buckets: digests of the alive and suspected members.
+        alive: the alive members, excluding this one.
+        voting: the voters among ``alive``.
+        dead: the dead members, which are still pinged occasionally.
     """
 
     def __init__(self, me: Told, pace: Pace, members_max: int = MEMBERS_MAX) -> None:
@@ -72,58 +72,58 @@ class Roster:
         self._votes = me.role is Role.VOTER
         self._members: dict[str, Member] = {}
         self._states: dict[str, State] = {}
-        self._suspects: dict[str, int] = {}  # since when each has its time to refute
+        self._suspects: dict[str, int] = {}  # when each suspect's time to refute began
         self._gone: dict[str, None] = {}  # dead or left, the longest gone first
-        self._turns: list[str] = []  # who is probed next stands last
+        self._turns: list[str] = []  # probe order; the next target is last
         self.speak(me)
 
     def speak(self, me: Told) -> None:
-        """This member says something new of itself."""
+        """Stores this member's own new status."""
         self._members[self._me] = Member(me)
         self._states[self._me] = State.LEFT if me.left else State.ALIVE
         self.buckets.put(self._me, me.incarnation, False)
 
     def of(self, name: str) -> Member | None:
-        """What is known of a member."""
+        """Returns a member's record, or None if it is unknown."""
         return self._members.get(name)
 
     def state(self, name: str) -> State | None:
-        """How a member stands; None where it is unknown."""
+        """Returns a member's state, or None if it is unknown."""
         return self._states.get(name)
 
     def all(self) -> list[tuple[Member, State]]:
-        """Every member, this one too, in order of their names."""
+        """Returns every member, including this one, sorted by name."""
         return [(self._members[name], self._states[name]) for name in sorted(self._members)]
 
     @property
     def near(self) -> Pool:
-        """Whom this member talks to of its own accord."""
+        """The members that this one contacts: all alive members for a voter, otherwise the alive voters."""
         return self.alive if self._votes else self.voting
 
     @property
     def crowd(self) -> int:
-        """How many share what one member asks of others in a period.
+        """The number of periods between this member's probes: 1 for a voter.
 
-        A voter is pinged by the other voters and by all who have no vote. So that this costs it the same however
-        many those are, they take turns: each waits so many periods.
+        Non-voters probe only voters. They slow down in proportion to their number, so that a voter's load stays
+        constant.
         """
         if self._votes or not len(self.voting):
             return 1
         return -(-(len(self.alive) - len(self.voting) + 1) // len(self.voting))
 
     def minds(self, name: str) -> bool:
-        """Whether this member looks if another one lives."""
+        """Returns whether this member probes the named one, which requires that one of the two is a voter."""
         return self._votes or self._has_vote(name)
 
     def minding(self, name: str) -> int:
-        """How many that live look after a member, this one perhaps among them."""
+        """Returns how many alive members, possibly including this one, probe the named member."""
         return len(self.alive) + 1 if self._has_vote(name) else len(self.voting) + self._votes
 
     def able(self, group: str) -> list[str]:
-        """Who could take over a handoff of this group, as far as is known: for the choice of a standby.
+        """Lists the members that appear able to take over a handoff of this group, for choosing a standby.
 
         Returns:
-            Names in order, this one among them if it could.
+            Sorted names, including this member's if it qualifies.
         """
         return [
             told.name
@@ -132,48 +132,48 @@ class Roster:
         ]
 
     def __len__(self) -> int:
-        """How many live or are suspected, with this one."""
+        """Returns the number of alive and suspected members, including this one."""
         return len(self.alive) + len(self._suspects) + 1
 
     def hear_told(self, told: Told, now_ms: int, draws: Draws) -> tuple[bool, list[Moved]]:
-        """A member's word was heard, from itself or from others.
+        """Merges a member's status, received directly or through other members.
 
         Returns:
-            Whether it is news, and who stands otherwise now.
+            Whether it was new, and the resulting state changes.
         """
         known = self._members.get(told.name)
         if known is not None:
             return self._learn(merged(known, Member(told)), now_ms)
         if told.left:
-            return False, []  # who is gone before it was known is nobody's news
+            return False, []  # ignore a member that left before it was known here
         moved = []
         if len(self._members) >= self._members_max:
             if not self._gone:
                 return False, []
             moved.append(self._forget(next(iter(self._gone))))
-        # Its first turn comes at a place of chance: no newcomer is probed by all at once.
+        # A random position keeps all members from probing a newcomer at the same time.
         self._turns.insert(draws.below(len(self._turns) + 1), told.name)
         news, also = self._learn(Member(told), now_ms)
         return news, moved + also
 
     def hear_accused(self, name: str, accused: Accusation, now_ms: int) -> tuple[bool, list[Moved]]:
-        """Somebody says that a member does not answer. Of unknown members that is no news."""
+        """Merges an accusation and returns as ``hear_told`` does. Accusations of unknown members are ignored."""
         known = self._members.get(name)
         if known is None:
             return False, []
         return self._learn(merged(known, Member(known.told, accused)), now_ms)
 
     def answered(self, name: str, now_ms: int) -> None:
-        """A member was heard directly: whoever accuses it, it has its whole time to refute."""
+        """Restarts a suspect's time to refute, because a message came directly from it."""
         if name in self._suspects:
             self._suspects[name] = now_ms
 
     def slept(self, ms: int) -> None:
-        """This member stood still: what others had to say meanwhile was not heard, and their time did not run."""
+        """Extends every suspect's timer by the time for which this process was paused and received nothing."""
         self._suspects = {name: since + ms for name, since in self._suspects.items()}
 
     def overdue(self, now_ms: int) -> list[Moved]:
-        """Conclude which suspects are dead."""
+        """Declares dead the suspects whose time to refute is over, and returns those changes."""
         if not self._suspects:
             return []
         waits = [self._pace.suspicion_ms(len(self), accusers) for accusers in range(ACCUSERS_MAX + 1)]
@@ -186,7 +186,7 @@ class Roster:
         return moved
 
     def next_turn(self, draws: Draws) -> str | None:
-        """Whom to probe next: everybody once in each round, in an order that chance makes anew for each round."""
+        """Returns the next member to probe. Each round visits every member once, in a new random order."""
         for _ in range(2):
             while self._turns:
                 name = self._turns.pop()
@@ -196,7 +196,7 @@ class Roster:
         return None
 
     def hurry(self, name: str) -> None:
-        """Probe this one next."""
+        """Makes this member the next probe target."""
         self._turns.append(name)
 
     def _learn(self, member: Member, now_ms: int) -> tuple[bool, list[Moved]]:

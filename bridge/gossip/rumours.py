@@ -1,9 +1,7 @@
-"""What is still to be passed on: each news a bounded number of times, the least told first, new before old.
+"""A bounded queue of updates to spread, each a limited number of times: least sent first, then newest first.
 
-Every message has room for so many bytes of it. A news that was replaced by a newer one of the same subject is not
-passed on any more. The failures this prevents: messages and memory that grow with what happens in the cluster, and
-an old story that is told while a new one waits. What falls out here unheard is found by comparing tables
-(``exchange``). This file must not know what the news are.
+A newer update about the same subject replaces the queued one. Message size and memory stay bounded however busy
+the cluster is. Anti-entropy (``exchange``) repairs updates that are dropped before reaching every member.
 """
 
 from __future__ import annotations
@@ -17,24 +15,24 @@ Record = TypeVar("Record")
 
 
 class Rumours(Generic[Record]):
-    """News of one kind that wait to be passed on.
+    """The queued updates of one kind.
 
     Args:
-        kept_max: how many; beyond it the most told and oldest are dropped.
+        kept_max: maximum number of updates; beyond it the most often sent and oldest are dropped.
     """
 
     def __init__(self, kept_max: int = RUMOURS_MAX) -> None:
         self._kept_max = kept_max
-        self._told: list[dict[str, tuple[Record, int]]] = [{}]  # by how often it was told; newest last
+        self._told: list[dict[str, tuple[Record, int]]] = [{}]  # indexed by times sent; newest last
         self._times: dict[str, int] = {}
 
     def add(self, subject: str, record: Record, size: int) -> None:
-        """Something new is known of a subject.
+        """Queues an update, replacing any earlier one about the same subject.
 
         Args:
-            subject: what it is about.
-            record: what to pass on.
-            size: of it in a message, in bytes.
+            subject: the member name or task id that the update is about.
+            record: the update.
+            size: its encoded size in bytes.
         """
         self.drop(subject)
         self._told[0][subject] = (record, size)
@@ -43,21 +41,21 @@ class Rumours(Generic[Record]):
             self.drop(next(iter(next(level for level in reversed(self._told) if level))))
 
     def drop(self, subject: str) -> None:
-        """Nothing of this subject is to be passed on any more."""
+        """Removes the queued update about a subject, if any."""
         times = self._times.pop(subject, None)
         if times is not None:
             del self._told[times][subject]
 
     def take(self, room: int, repeats: int, *, first: bool = False) -> tuple[list[Record], int]:
-        """What one message passes on; each of it counts as told once more.
+        """Selects the updates for one message and counts each as sent once more.
 
         Args:
-            room: bytes that are left in the message.
-            repeats: how often each news is told in all.
-            first: the message holds nothing yet, so even something larger than the room may go.
+            room: bytes left in the message.
+            repeats: total number of times to send each update.
+            first: the message is still empty, so one update may exceed ``room``.
 
         Returns:
-            The records, and the room that is left.
+            The records and the remaining room.
         """
         taken: list[tuple[str, int]] = []
         records: list[Record] = []
@@ -65,7 +63,7 @@ class Rumours(Generic[Record]):
             for subject in reversed(level):
                 record, size = level[subject]
                 if size > room and not (first and not records):
-                    break  # records of one kind are of about one size: what follows would not fit either
+                    break  # records of one kind have similar sizes, so the rest would not fit either
                 room -= size
                 records.append(record)
                 taken.append((subject, times))

@@ -1,17 +1,16 @@
-"""A member of the cluster: SWIM with Lifeguard. Beats and messages in; messages, moves and news out.
+"""The gossip state machine of one member (SWIM with Lifeguard): ticks and messages in, effects out.
 
-Each period one other member is pinged; one that does not answer is pinged by others; one that answers nobody is
-accused, and has time to refute. News rides on all of it, and is sent around while there is some. So each member
-sends the same few messages whatever the cluster's size. What Lifeguard adds: a member that misses answers takes
-itself for slow and gives everybody more time (``Slowness``); an accusation weighs little until others find the
-same (``Pace.suspicion_ms``); and whoever is accused is told so with the next message that it is sent (``post``).
+Each period the member pings one peer. If the peer does not answer, other members ping it; if it answers none of
+them, it is accused and has time to refute. Updates are piggybacked on these messages and also sent on their own
+while any are pending, so each member sends about the same number of messages in any cluster size. Lifeguard adds
+three things: a member that misses answers assumes that it is slow and lengthens its timeouts (``Slowness``); an
+accusation takes effect slowly until others confirm it (``Pace.suspicion_ms``); and an accused member is told so in
+the next message sent to it (``post``).
 
-The shell calls ``tick`` whenever ``due_ms`` has come, hands in what arrives, sends what comes out and loses as
-much of it as it likes. Every call brings the time of a monotonic clock and a drawn number. What must not be lost
-is one thing: ``StoreLife``.
+The caller invokes ``tick`` by ``due_ms``, passes in received messages and carries out the effects. Each of these
+calls takes the monotonic time and 64 random bits. Any effect may be lost except ``StoreLife``.
 
-Nothing here decides who owns what: that is the voters'. The failures this prevents are those of routing and
-patience: a living member that is held for dead, a dead one that is asked, a healed partition that nobody notices.
+Gossip serves routing and early failure detection. Only voters decide ownership.
 """
 
 from __future__ import annotations
@@ -34,15 +33,15 @@ from bridge.journal import Fence
 
 
 class Gossip:
-    """One member in one life.
+    """The gossip state machine of one member, for the lifetime of one process.
 
     Args:
-        me: what it says of itself first, its life higher than any that it stored.
-        seeds: peer URLs of members that may know others.
-        now_ms: a monotonic clock's.
+        me: the initial status; its life must be higher than any that the member has stored.
+        seeds: peer URLs of members to contact first.
+        now_ms: the monotonic clock.
         drawn: 64 random bits.
-        pace: how fast things go.
-        cluster: whose members hear each other.
+        pace: the timing parameters.
+        cluster: the cluster name; messages of other clusters are rejected.
     """
 
     def __init__(
@@ -57,13 +56,13 @@ class Gossip:
     ) -> None:
         draws, self._pace, self._cluster = Draws(drawn), pace or Pace(), cluster
         self._known = Hearsay(me, self._pace, now_ms)
-        # An answer to an earlier life's ping must not pass for an answer to this one's.
+        # Ping numbers start at random, so that an ack from before a restart cannot match a new ping.
         self._post = Post(self._known, self._pace, cluster, draws.below(1 << 32))
         self._exchange = Exchange(me.name, self._known.roster, self._known.owners)
         self._prober, self._relays = Prober(), Relays()
         self._seeds = [seed.rstrip("/") for seed in seeds if seed.rstrip("/") != me.peer_url.rstrip("/")]
         self._beat_ms = now_ms
-        # Members that were started together do not do everything at the same moment.
+        # Jitter keeps members that start together from acting at the same moment.
         self._probe_ms = now_ms + draws.below(self._pace.period_ms)
         self._compare_ms = now_ms + draws.below(self._pace.compare_ms)
         self._revive_ms = now_ms + draws.below(self._pace.revive_ms)
@@ -72,32 +71,32 @@ class Gossip:
 
     @property
     def me(self) -> Told:
-        """What it says of itself."""
+        """This member's current status."""
         return self._known.me
 
     @property
     def roster(self) -> Roster:
-        """The members that it knows: to be read."""
+        """The table of members; callers must not modify it."""
         return self._known.roster
 
     @property
     def owners(self) -> OwnerView:
-        """Who owns what, as far as it heard: to be read."""
+        """The table of handoff owners; callers must not modify it."""
         return self._known.owners
 
     @property
     def slowness(self) -> int:
-        """How slow it takes itself for: 0 while its probes are answered."""
+        """The local health score: 0 while this member's probes are answered."""
         return self._known.slowness.score
 
     @property
     def quiet(self) -> bool:
-        """Whether everything was passed on: whoever has left may go."""
+        """Whether there is no update to spread or no peer to send it to; a leaving member may then exit."""
         return not self._known.spread or not self.roster.near
 
     @property
     def due_ms(self) -> int:
-        """When ``tick`` is to be called, at the latest: at least once in each period."""
+        """The latest time for the next ``tick``; at most one period after the last one."""
         due = [self._beat_ms + self._pace.period_ms]
         if not self.quiet:
             due.append(self._spread_ms)
@@ -108,10 +107,10 @@ class Gossip:
             due += [relay] if (relay := self._relays.due_ms()) is not None else []
         return min(due)
 
-    # What the shell brings.
+    # Inputs from the caller.
 
     def tick(self, now_ms: int, drawn: int) -> list[Effect]:
-        """Time passed."""
+        """Runs the timers that are due and returns the resulting effects."""
         draws = Draws(drawn)
         self._wake(now_ms)
         if not self.me.left:
@@ -130,16 +129,16 @@ class Gossip:
         return self._done()
 
     def receive(self, value: object, now_ms: int, drawn: int) -> list[Effect]:
-        """A message arrived.
+        """Handles a received message and returns the resulting effects.
 
         Args:
-            value: as ``jsontext.parse`` returns it.
-            now_ms: the clock.
+            value: the message as ``jsontext.parse`` returns it.
+            now_ms: the monotonic clock.
             drawn: 64 random bits.
 
         Raises:
-            MalformedGossip: it is none; nothing was changed.
-            ForeignGossip: it is for somebody else; nothing was changed.
+            MalformedGossip: the message is invalid; nothing was changed.
+            ForeignGossip: the message is for another member, cluster or version; nothing was changed.
         """
         message = parse(value, self.me.name, self._cluster)
         draws, known, sender = Draws(drawn), self._known, message.sender
@@ -156,12 +155,12 @@ class Gossip:
             self._HANDLERS[message.kind](self, message, now_ms, draws)
             back = before is State.DEAD and self.roster.state(sender) is State.ALIVE
             if back or (message.more and any(news)):
-                # Two sides of a partition have much to tell each other; and so has whoever could not send it all.
+                # Compare tables at once after a partition heals, or if the peer's answer was truncated.
                 self._post.post(self._exchange.sync(sender))
         return self._done()
 
     def refused(self, seq: int, now_ms: int, drawn: int) -> list[Effect]:
-        """Nobody was at the address that a ping was sent to: the shell need not wait to be sure of that."""
+        """Handles a refused connection for ping ``seq`` without waiting for the timeout."""
         if self._prober.refused(seq):
             self._probe_moved(now_ms, Draws(drawn))
         if (relay := self._relays.refused(seq)) is not None:
@@ -169,9 +168,10 @@ class Gossip:
         return self._done()
 
     def say(self, told: Told) -> None:
-        """This member is otherwise than it said. Its facts count, not who it is nor whether it leaves.
+        """Updates this member's status; the name, incarnation, session and ``left`` of ``told`` are ignored.
 
-        How much capacity is left is told soon, that there is none, or some again, at once.
+        Changes are published at once, except that a change between non-zero capacities waits for the next table
+        comparison.
         """
         me = self.me
         self._facts = told._replace(name=me.name, incarnation=me.incarnation, session=me.session, left=me.left)
@@ -180,11 +180,11 @@ class Gossip:
             self._known.speak(self._facts, me.incarnation)
 
     def leave(self) -> None:
-        """Say good-bye; tick on until ``quiet``."""
+        """Announces that this member is leaving; the caller keeps ticking until ``quiet``."""
         self._known.speak(self.me._replace(left=True), self.me.incarnation)
 
     def announce(self, task: str, fence: Fence, tenure: Tenure) -> None:
-        """This member owns a handoff, or does no more (``OwnerView.announce``)."""
+        """Publishes that this member owns a handoff or no longer does (see ``OwnerView.announce``)."""
         self._known.announce(task, fence, tenure)
 
     # Probing.
@@ -192,7 +192,7 @@ class Gossip:
     def _wake(self, now_ms: int) -> None:
         gap, self._beat_ms = now_ms - self._beat_ms, now_ms
         if gap > 2 * self._pace.period_ms:
-            # This process stood still. What it waited for may lie unread: nobody is to blame but itself.
+            # This process was paused and answers may be waiting unread, so it must not accuse any peer.
             self._prober.give_up()
             self._relays.clear()
             self.roster.slept(gap)
@@ -209,17 +209,17 @@ class Gossip:
     def _probe_moved(self, now_ms: int, draws: Draws) -> None:
         prober, member = self._prober, self.roster.of(self._prober.target)
         if member is None or self.roster.state(prober.target) not in (State.ALIVE, State.SUSPECT):
-            prober.give_up()  # it left meanwhile, or was concluded to be dead
+            prober.give_up()  # the target has left or was declared dead meanwhile
         elif prober.step is Step.INDIRECT:
             prober.ask(self.roster.voting.some(self._pace.scouts, draws, (prober.target,)))
             wait_ms = min(WAIT_MS_MAX, prober.left_ms(now_ms))
-            about = News((member.told,))  # a scout may not know it
+            about = News((member.told,))  # a scout may not know the target
             for name in prober.scouts:
                 self._post.post(Message(Kind.ASK, self.me.name, name, about, prober.seq, prober.target, wait_ms))
         else:
             if prober.scouts or not member.suspected:
                 self._known.slowness.change(prober.unheard)
-            # With as many accusers as count, one more is no news.
+            # Accusers beyond ACCUSERS_MAX add nothing.
             if member.accusers < ACCUSERS_MAX:
                 accusation = Accusation(member.newest, (self.me.name,))
                 self._known.accused(prober.target, accusation, now_ms, draws)
@@ -242,10 +242,10 @@ class Gossip:
             for seed in draws.shuffled(seed for seed in self._seeds if seed not in living)[:1]:
                 self._post.post(self._exchange.sync(""), seed)
 
-    # What the others ask.
+    # Message handlers.
 
     def _pinged(self, message: Message, _now_ms: int, _draws: Draws) -> None:
-        # Whoever accuses it of something that is long refuted has missed its newest word.
+        # A sender that still carries an accusation against this member has missed its newest status.
         accused = any(name == self.me.name for name, _ in message.news.accused)
         self._post.send(Kind.ACK, message.sender, News((self.me,)) if accused else NO_NEWS, seq=message.seq)
 
@@ -265,7 +265,7 @@ class Gossip:
             self._probe_moved(now_ms, draws)
 
     def _told(self, message: Message, _now_ms: int, _draws: Draws) -> None:
-        """News was all that it brought."""
+        """Does nothing: the message carried only updates, which ``receive`` has already merged."""
 
     def _synced(self, message: Message, _now_ms: int, _draws: Draws) -> None:
         if (digests := self._exchange.digests(message)) is not None:
