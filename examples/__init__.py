@@ -1,1 +1,5 @@
-"""Agents to run and read, and the demo that kills them."""
+"""Example agents and workers, written to be run and read.
+
+The ``demo`` and ``handoff_kit`` packages kill them in the middle of a task and check that the task still
+completes.
+"""

@@ -1,11 +1,11 @@
-"""An agent that keeps checkpoints: it fetches pages and counts them, and never fetches one again that is done.
+"""An agent with checkpoints: it fetches and measures web pages, and resumes after the last finished page.
 
     python -m examples.census --port 9101
 
-The message lists one URL a line (or start it with ``--urls FILE``). Each page becomes one row of a CSV: url,
-bytes, sha256, title, words. What to learn here is one argument: ``checkpoint=`` on the last event of a piece of
-work. The row and the state reach the journal as one event, so there is no moment at which one exists without the
-other. Without a sidecar the same code is an ordinary agent.
+The message lists one URL per line (or start the agent with ``--urls FILE``). Each page becomes one CSV row: url,
+bytes, sha256, title, words. The example shows one argument: ``checkpoint=`` on the last event of a unit of work.
+The row and the state reach the journal as one event, so neither exists without the other. Without a sidecar the
+same code is an ordinary agent.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ _NO_TEXT = re.compile(rb"<(script|style)\b.*?</\1>|<[^>]*>", re.IGNORECASE | re.
 
 
 def csv_line(values: Sequence[object]) -> str:
-    """One line of CSV with its line end."""
+    """Returns one line of CSV, including the newline."""
     out = io.StringIO()
     csv.writer(out, lineterminator="\n").writerow(values)
     return out.getvalue()
 
 
 def row_of(url: str, body: bytes) -> str:
-    """What the census says about one page."""
+    """Returns the CSV row for one page."""
     found = _TITLE.search(body)
     title = found[1].decode("utf-8", "replace").strip() if found else ""
     words = len(_NO_TEXT.sub(b" ", body).split())
@@ -51,11 +51,11 @@ def row_of(url: str, body: bytes) -> str:
 
 
 class Census(serving.Cancelable):
-    """Counts pages.
+    """Fetches pages and streams one CSV row for each.
 
     Args:
-        urls: what to count when the message names nothing.
-        pace: seconds of rest after each page.
+        urls: the pages to fetch if the message lists none.
+        pace: seconds to pause after each page.
     """
 
     def __init__(self, urls: Sequence[str], pace: float) -> None:
@@ -63,7 +63,7 @@ class Census(serving.Cancelable):
         self._pace = pace
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
-        """Fetch what the last checkpoint does not have yet."""
+        """Fetches the pages that the last checkpoint does not cover."""
         run = await durable_run(context, event_queue)
         urls = [line for line in context.get_user_input().split() if "://" in line] or self._urls
         rows: list[str] = run.last_checkpoint or []
@@ -72,7 +72,7 @@ class Census(serving.Cancelable):
             return
         if not rows:
             await run.start_work()
-        again = httpx.AsyncHTTPTransport(retries=2)  # a name server that restarts is no reason to leave a page out
+        again = httpx.AsyncHTTPTransport(retries=2)  # a brief DNS outage should not drop a page
         async with httpx.AsyncClient(transport=again, follow_redirects=True, timeout=20) as web:
             for place in range(len(rows), len(urls)):
                 rows.append(await self._count(web, urls[place]))
@@ -109,7 +109,7 @@ class Census(serving.Cancelable):
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Serve the agent."""
+    """Serves the agent."""
     parser = serving.options(__doc__, 9101)
     parser.add_argument("--urls", type=Path, help="file with one URL a line, for messages that name none")
     parser.add_argument("--pace", type=float, default=0.05, help="seconds of rest a page, default 0.05")

@@ -1,8 +1,9 @@
-"""The smallest agent: answers a message with a message, without a task.
+"""The smallest agent: it answers a message with a message, without a task.
 
     python -m examples.echo --port 9100
 
-A reply is one event, so there is nothing to resume: if the agent dies before it, a sidecar asks another one.
+A reply is one event, so there is nothing to resume: if the agent dies before replying, a sidecar asks another
+agent.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ from examples import serving
 
 
 class Echo(serving.Cancelable):
-    """Says what it was told."""
+    """Echoes the client's message."""
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
-        """Answer with one message."""
+        """Replies with one message."""
         text = f"echo: {context.get_user_input()}"
         await event_queue.enqueue_event(
             Message(
@@ -34,7 +35,7 @@ class Echo(serving.Cancelable):
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Serve the agent."""
+    """Serves the agent."""
     args = serving.options(__doc__, 9100).parse_args(argv)
     serving.serve(Echo(), serving.card("echo", "Says what it was told.", args), args)
 

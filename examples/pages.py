@@ -1,11 +1,11 @@
-"""A web server with 60 real pages: Python's own documentation of its standard library, as pydoc renders it.
+"""A web server with 60 real pages: the documentation of Python's standard library, as pydoc renders it.
 
     python -m examples.pages --port 9180
     curl http://127.0.0.1:9180/json.html      a page
-    curl http://127.0.0.1:9180/urls           all addresses, one a line
+    curl http://127.0.0.1:9180/urls           all URLs, one per line
     curl http://127.0.0.1:9180/counts         how often each page was fetched
 
-It counts on its own side of the wire, so what an agent fetched twice is not a matter of what the agent believes.
+The server counts the fetches itself, so repeated fetches are measured independently of the agent.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ MODULES = tuple(_NAMES.split())
 
 
 class Pages(ThreadingHTTPServer):
-    """The pages and their counts.
+    """An HTTP server that serves the pages and counts their fetches.
 
     Args:
-        address: where to listen.
-        latency: seconds that each page takes, as if it came from far away.
+        address: host and port to listen on.
+        latency: seconds of simulated network delay per page.
     """
 
     daemon_threads = True
@@ -49,12 +49,12 @@ class Pages(ThreadingHTTPServer):
 
     @property
     def base(self) -> str:
-        """The address of the server."""
+        """The server's base URL."""
         host, port = self.server_address[:2]
         return f"http://{host!s}:{port}"
 
     def page(self, name: str) -> bytes:
-        """One page, counted before it is rendered: a fetch that is broken off counts too."""
+        """Returns a page. The fetch is counted first, so an aborted one counts too."""
         with self._lock:
             self.counts[name] += 1
         time.sleep(self._latency)
@@ -67,18 +67,18 @@ class Pages(ThreadingHTTPServer):
 
 
 class Request(BaseHTTPRequestHandler):
-    """One request."""
+    """The handler of one HTTP request."""
 
     server: Pages
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
-        """Answer with a page, the addresses or the counts."""
+        """Responds with a page, the list of URLs or the counts."""
         name = self.path.strip("/").removesuffix(".html")
         if name == "counts":
             self._send(json.dumps(self.server.counts).encode(), "application/json")
         elif name == "urls":
-            # Under the name by which the server was called: who asks can reach it there.
+            # Use the request's Host header, since the client can reach the server under that name.
             base = f"http://{self.headers['Host']}"
             self._send("\n".join(f"{base}/{each}.html" for each in MODULES).encode(), "text/plain")
         elif name in MODULES:
@@ -94,11 +94,11 @@ class Request(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Stay silent: the counts are the log."""
+        """Suppresses the access log."""
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Serve until Ctrl-C."""
+    """Serves until Ctrl-C."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--port", type=int, default=9180, help="default 9180, 0 for any")

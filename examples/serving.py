@@ -1,8 +1,7 @@
-"""How each example is served: the SDK's JSON-RPC routes and the card, on uvicorn.
+"""Server code shared by the example agents: the SDK's JSON-RPC routes and the agent card, on uvicorn.
 
-The same for every agent, so it stands here once and the examples show only what they teach. It announces each
-message that arrives, and the end of each run, as a JSON line on stdout with a monotonic time stamp: that is how
-the demo knows, without asking the agent, when a standby was called and whether an agent is still at work.
+It prints a JSON line with a monotonic timestamp to stdout when a message arrives and when a run ends. The demo
+reads these lines to learn when a standby was called and whether an agent is still running.
 """
 
 from __future__ import annotations
@@ -26,25 +25,25 @@ RPC_PATH = "/a2a"
 
 
 class Cancelable(AgentExecutor):
-    """An executor whose running task stops when asked to: the SDK cancels ``execute`` by itself."""
+    """An executor base class that supports cancellation; the SDK itself cancels the running ``execute``."""
 
     async def cancel(self, context: RequestContext, event_queue: EventQueue) -> None:
-        """Say that the task is canceled."""
+        """Marks the task as canceled."""
         await TaskUpdater(event_queue, context.task_id or "", context.context_id or "").cancel()
 
 
 class Announced(AgentExecutor):
-    """Prints a line for each message before the executor sees it, and one when the executor is done with it.
+    """An executor wrapper that prints a line before and after each run.
 
     Args:
-        inner: the agent.
+        inner: the wrapped executor.
     """
 
     def __init__(self, inner: AgentExecutor) -> None:
         self._inner = inner
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
-        """Announce the message, then run the agent."""
+        """Runs the wrapped executor between a "received" line and an "ended" line."""
         self._say("received", context)
         try:
             await self._inner.execute(context, event_queue)
@@ -52,7 +51,7 @@ class Announced(AgentExecutor):
             self._say("ended", context)
 
     async def cancel(self, context: RequestContext, event_queue: EventQueue) -> None:
-        """Hand on."""
+        """Forwards the cancellation to the wrapped executor."""
         await self._inner.cancel(context, event_queue)
 
     @staticmethod
@@ -61,11 +60,11 @@ class Announced(AgentExecutor):
 
 
 def options(description: str | None, port: int) -> argparse.ArgumentParser:
-    """A command line with what every example has.
+    """Returns an argument parser with the options that every example shares.
 
     Args:
-        description: the example's docstring.
-        port: where it listens if nobody says otherwise.
+        description: the help text, usually the example's docstring.
+        port: the default port.
     """
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--host", default="127.0.0.1")
@@ -74,7 +73,7 @@ def options(description: str | None, port: int) -> argparse.ArgumentParser:
 
 
 def card(name: str, description: str, args: argparse.Namespace) -> AgentCard:
-    """An agent's card for JSON-RPC with streaming at the address of the command line."""
+    """Returns an agent card for streaming JSON-RPC at the host and port in ``args``."""
     url = f"http://{args.host}:{args.port}{RPC_PATH}"
     return AgentCard(
         name=name,
@@ -89,7 +88,7 @@ def card(name: str, description: str, args: argparse.Namespace) -> AgentCard:
 
 
 def serve(executor: AgentExecutor, agent_card: AgentCard, args: argparse.Namespace) -> None:
-    """Serve until SIGTERM or Ctrl-C."""
+    """Serves the agent until SIGTERM or Ctrl-C."""
     asyncio.run(_serve(executor, agent_card, args))
 
 

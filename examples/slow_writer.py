@@ -1,10 +1,11 @@
-"""An ordinary streaming agent that knows nothing of durability: it writes a story, word by word.
+"""An ordinary streaming agent with no durability support: it writes a story, word by word.
 
     python -m examples.slow_writer --port 9102 --pace 0.05
 
-No checkpoint, a new random artifact id in every run, one status a paragraph. Behind sidecars it still survives:
-its run is repeated on a standby, what clients already have is recognised and swallowed, and the text goes on where
-it stopped. That works because the agent is deterministic; one that is not is rewound once, visibly, instead.
+It keeps no checkpoints, uses a new random artifact id in every run and sends one status per paragraph. Behind
+sidecars its task still survives a crash: a standby repeats the run, the sidecar suppresses the output that clients
+already have, and the text continues where it stopped. This works because the agent is deterministic; the output of
+a nondeterministic agent is visibly rewound once instead.
 """
 
 from __future__ import annotations
@@ -40,14 +41,14 @@ class SlowWriter(serving.Cancelable):
     """Streams the story.
 
     Args:
-        pace: seconds from word to word.
+        pace: seconds between words.
     """
 
     def __init__(self, pace: float) -> None:
         self._pace = pace
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
-        """Write; nothing here differs from any other SDK agent."""
+        """Streams the story, using only the plain SDK."""
         updater = TaskUpdater(event_queue, context.task_id or "", context.context_id or "")
         if context.current_task is None:
             await event_queue.enqueue_event(
@@ -79,7 +80,7 @@ class SlowWriter(serving.Cancelable):
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Serve the agent."""
+    """Serves the agent."""
     parser = serving.options(__doc__, 9102)
     parser.add_argument("--pace", type=float, default=0.05, help="seconds a word, default 0.05")
     args = parser.parse_args(argv)

@@ -1,13 +1,13 @@
-"""Kill an agent in the middle of its work and watch an ordinary client get the finished task.
+"""A demo that kills an agent in the middle of a task while an ordinary client receives the finished result.
 
-    python -m examples.demo                    all six acts, more than a minute
-    python -m examples.demo --act 1 --act 2    some of them
-    python -m examples.demo --json FILE        leave everything that was measured
-    python -m examples.demo --urls FILE        count other pages (one URL a line) than pydoc's
+    python -m examples.demo                    run all six acts (more than a minute)
+    python -m examples.demo --act 1 --act 2    run selected acts
+    python -m examples.demo --json FILE        write all measurements to FILE
+    python -m examples.demo --urls FILE        fetch these pages (one URL per line) instead of pydoc's
 
-Starts real processes on loopback ports: a page server, agents, and sidecars that share one SQLite store in a
-temporary directory; in acts 5 and 6 each has its own. The last line says whether every promise was kept, and so
-does the exit status.
+It starts real processes on loopback ports: a page server, agents, and sidecars that share one SQLite store in a
+temporary directory; in acts 5 and 6 each sidecar has its own store. The last line and the exit status report
+whether every check passed.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from sidecar.console import file
 
 
 async def perform(plans: Sequence[Plan], stage: Stage, display: Lively | Plain, evidence: Evidence) -> None:
-    """Play these acts.
+    """Runs the acts in order.
 
-    An act's processes start while the act before it is played, after its takeover: an interpreter needs a second
-    to load the SDK, on a small machine several; nobody should wait for that, and no measurement suffer.
+    Each act's processes start during the previous act, once its takeover is complete. Loading the SDK takes a
+    second or more, and this hides the delay without disturbing a measurement.
     """
     playing: asyncio.Task[None] | None = None
     for plan in plans:
@@ -76,13 +76,13 @@ def _play(args: argparse.Namespace, stage: Stage, evidence: Evidence) -> None:
         with choose() as display:
             asyncio.run(until_told_to_stop(display))
     finally:
-        # What was started is stopped even if somebody is impatient.
+        # Ignore further SIGTERMs, so that every started process is stopped.
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         stage.clear()
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the demo; 0 if it is green."""
+    """Runs the demo and returns 0 if every check passed."""
     parser = argparse.ArgumentParser(
         prog="python -m examples.demo", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -1,4 +1,4 @@
-"""All acts but the second: an agent that keeps checkpoints is struck at page 20; no page is counted twice."""
+"""Acts 1 and 3 to 6: a checkpointing agent is interrupted at page 20; no page may be counted twice."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ from examples.demo.takeover import Piece, Scene, play
 
 STRIKE_AT: Final = 20
 LATENCY_S: Final = 0.05
-"""Pages come slowly, so that the blow usually meets one in flight."""
+"""Delay per page, so that the signal usually arrives while a fetch is in flight."""
 
 ROWS, FILE = "census rows", "census.csv"
 
 
 @dataclass(frozen=True, slots=True)
 class Pages:
-    """What is counted.
+    """The pages that the census fetches.
 
     Attributes:
-        server: the page server, of all acts.
-        urls: pages to count instead of the server's own.
-        most: count no more than so many.
+        server: the page server, shared by all acts.
+        urls: pages to fetch instead of the server's own.
+        most: maximum number of pages.
     """
 
     server: Actor
@@ -41,17 +41,17 @@ class Pages:
     most: int | None = None
 
     async def wanted(self, web: httpx.AsyncClient) -> list[str]:
-        """The addresses."""
+        """Returns the URLs to fetch."""
         urls = list(self.urls) if self.urls else (await web.get(f"{self.server.url}/urls")).text.split()
         return urls[: self.most]
 
     async def counts(self, web: httpx.AsyncClient) -> Counter[str]:
-        """How often each page was fetched so far, as the server tells."""
+        """Returns the page server's fetch count for each page."""
         return Counter((await web.get(f"{self.server.url}/counts")).json())
 
 
 def rows_of(seen: Seen) -> list[dict[str, str]]:
-    """The CSV as the client has it so far."""
+    """Returns the CSV rows that the client has received so far."""
     return list(csv.DictReader(io.StringIO(seen.texts.get(ROWS, ""))))
 
 
@@ -62,11 +62,11 @@ def _last_row(seen: Seen) -> str:
 
 
 async def run(scene: Scene, pages: Pages) -> None:
-    """Play the act.
+    """Runs the act.
 
     Args:
-        scene: the stage.
-        pages: what is counted.
+        scene: the act's processes and results.
+        pages: the pages to fetch.
     """
     await scene.stage.ready(pages.server)
     async with httpx.AsyncClient() as web:
@@ -116,13 +116,13 @@ def _check_result(scene: Scene, wanted: Sequence[str]) -> None:
 
 
 def check_fetches(scene: Scene, wanted: Sequence[str], counts: Counter[str], covered: int) -> None:
-    """Whether anything was done twice that need not have been.
+    """Checks that the takeover repeated only the fetches that no checkpoint covered.
 
     Args:
-        scene: gets the findings.
-        wanted: the addresses, in order.
+        scene: receives the results.
+        wanted: the URLs, in order.
         counts: fetches by page, as the page server counted them.
-        covered: how many of the first pages the last checkpoint before the takeover has.
+        covered: number of pages in the last checkpoint before the takeover.
     """
     names = [url.rsplit("/", 1)[1].removesuffix(".html") for url in wanted]
     again = [name for name in names[:covered] if counts[name] != 1]
@@ -139,8 +139,8 @@ def check_fetches(scene: Scene, wanted: Sequence[str], counts: Counter[str], cov
         f"{covered} pages covered at the takeover, again: {', '.join(again) or 'none'} (page server's count)",
     )
     told = f"in flight: {', '.join(flight) or 'none'}; {counts.total()} fetches in all"
-    # What a dead agent left behind is still read and journalled. With the sidecar goes what was on its way there:
-    # on a slow machine that may be a row or two, always those right behind what is covered.
+    # If only the agent dies, the sidecar still journals all that it sent. If the sidecar dies too, rows in
+    # transit are lost: on a slow machine one or two, always those directly after the checkpoint.
     next_ones = list(flight) == names[covered : covered + len(flight)] and set(flight.values()) <= {2}
     if scene.blow is KILL_AGENT:
         scene.act.check("at most the one page in flight was fetched twice", next_ones and len(flight) <= 1, told)
@@ -155,7 +155,7 @@ async def _check_other(scene: Scene) -> None:
     name = f"GetTask on sidecar {other.letter} tells the same"
     try:
         task: Any = await client.get_task(other.sidecar.url, scene.seen.task_id)
-    except Exception as failure:  # noqa: BLE001 - whatever the client met is the finding
+    except Exception as failure:  # noqa: BLE001 - any client error is reported as a failed check
         scene.act.check(name, kept=False, seen=str(failure))
         return
     same = client.task_text(task, ROWS) == scene.seen.texts.get(ROWS) and task.status.state == scene.seen.state

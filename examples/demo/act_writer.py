@@ -1,4 +1,4 @@
-"""Act 2: an agent that knows nothing of durability is killed halfway; its text has no gap and no repetition."""
+"""Act 2: an agent without durability support is killed halfway; its text must have no gap or repetition."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ ASKED: Final = "Tell me a story."
 
 
 def cast(stage: Stage) -> Cast:
-    """Two writers, and the same agent without a sidecar, not killed: it says what the text should be."""
+    """Starts two writers with sidecars, and a third without one that provides the reference text."""
     undisturbed = stage.agent("undisturbed writer", "slow_writer", "--pace", "0")
     return enter(stage, "slow_writer", "writers", "--pace", str(PACE_S), beside=undisturbed)
 
 
 async def run(scene: Scene) -> None:
-    """Play the act."""
+    """Runs the act."""
     undisturbed = scene.cast.beside
     assert undisturbed is not None
     await scene.stage.ready(undisturbed)

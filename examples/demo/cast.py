@@ -1,7 +1,7 @@
-"""Who is on stage in an act, and what is done to whom: two sides, perhaps a gateway, one blow.
+"""The processes of an act (two sides and an optional gateway) and the fault that is injected into them.
 
-A side is an agent with its sidecar. Which of them gets the task is seen, not assumed: behind a gateway either may.
-This file must not know what an agent writes or a client reads. It prevents acts that differ in more than the blow.
+A side is an agent with its sidecar. Behind a gateway either side may get the task, so the demo observes which one
+did.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ Apart = Literal["", "--peers", "--pair"]
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """An agent and the sidecar beside it.
+    """An agent and its sidecar.
 
     Attributes:
         letter: A or B.
-        agent, sidecar: its processes.
+        agent, sidecar: the two processes.
     """
 
     letter: str
@@ -30,23 +30,23 @@ class Side:
     sidecar: Actor
 
     def called(self, since: float) -> list[float]:
-        """When its agent received messages, from a moment on."""
+        """Returns the times at which the agent received messages, from ``since`` on."""
         return [at for at in self.agent.announced("received") if at >= since]
 
     def at_work(self) -> bool:
-        """Whether its agent has a run that has not ended."""
+        """Returns whether the agent has a run in progress."""
         return len(self.agent.announced("received")) > len(self.agent.announced("ended"))
 
 
 @dataclass(frozen=True, slots=True)
 class Blow:
-    """What is done to the side at work.
+    """A fault to inject into the side that runs the task.
 
     Attributes:
-        number: the signal.
-        at: which of its processes get it, in this order.
-        fact: begins the names of the times that are measured from it.
-        destroys: what the side's sidecar has kept is deleted, too.
+        number: the signal to send.
+        at: the processes that get the signal, in this order.
+        fact: prefix for the names of the durations measured from the fault.
+        destroys: also delete the sidecar's store.
     """
 
     number: signal.Signals
@@ -55,7 +55,7 @@ class Blow:
     destroys: bool = False
 
     def fall(self, side: Side) -> tuple[float, str]:
-        """Send the signal. Returns the monotonic time of the first one, and what was done to whom."""
+        """Injects the fault and returns the monotonic time of the first signal and a description."""
         actors = [getattr(side, name) for name in self.at]
         times = [actor.strike(self.number) for actor in actors]
         to = ", ".join(
@@ -70,23 +70,23 @@ class Blow:
 
 KILL_AGENT: Final = Blow(signal.SIGKILL, ("agent",), "kill")
 KILL_BOTH: Final = Blow(signal.SIGKILL, ("sidecar", "agent"), "kill")
-"""The sidecar first: nobody is left to say that the agent is gone."""
+"""Kills the sidecar first, so that it cannot report the agent's death."""
 DESTROY: Final = Blow(signal.SIGKILL, ("sidecar", "agent"), "kill", destroys=True)
-"""A host that does not come back: its disk goes with it."""
+"""Simulates the permanent loss of a host, including its disk."""
 DESTROY_THE_REST: Final = Blow(signal.SIGKILL, ("sidecar",), "kill", destroys=True)
-"""What is left of a host whose agent was killed before."""
+"""Destroys the rest of a host whose agent was killed earlier."""
 DRAIN: Final = Blow(signal.SIGTERM, ("sidecar",), "sigterm")
 
 
 @dataclass(frozen=True, slots=True)
 class Cast:
-    """Everybody in an act.
+    """The processes of one act.
 
     Attributes:
-        sides: two of them.
-        gateway: what the client talks to; without one it talks to the first side's sidecar.
-        beside: an agent that the act needs for comparison, if it does.
-        pair: each side is a host, and the only one that keeps what the other takes in.
+        sides: the two sides.
+        gateway: the client's entry point; without one, the client uses the first side's sidecar.
+        beside: an extra agent for comparison, if the act needs one.
+        pair: the sides are the two hosts of a pair, each the only voter for the other's tasks.
     """
 
     sides: tuple[Side, Side]
@@ -96,34 +96,34 @@ class Cast:
 
     @property
     def door(self) -> Actor:
-        """The one that the client knows."""
+        """The process that the client connects to."""
         return self.gateway or self.sides[0].sidecar
 
     @property
     def door_name(self) -> str:
-        """What people call it."""
+        """The display name of ``door``."""
         return "the gateway" if self.gateway else "sidecar A"
 
     def named(self) -> dict[str, Actor]:
-        """Everybody by the name that people read."""
+        """Returns the gateway, sidecars and agents by display name."""
         named = {"gateway": self.gateway} if self.gateway else {}
         for side in self.sides:
             named |= {f"sidecar {side.letter}": side.sidecar, f"agent {side.letter}": side.agent}
         return named
 
     def everybody(self) -> list[Actor]:
-        """All processes."""
+        """Returns all processes."""
         return [*self.named().values(), *([self.beside] if self.beside else [])]
 
     def states(self) -> dict[str, str]:
-        """Who is how, for the display."""
+        """Returns each process's status text by display name."""
         return {
             name: f"{actor.fate} (pid {actor.pid})" if actor.fate else f"pid {actor.pid}"
             for name, actor in self.named().items()
         }
 
     def stores(self) -> dict[str, str]:
-        """Of hosts that share none: the stores that are left, by whose they are."""
+        """Returns the stores of the surviving hosts by sidecar name; empty if the store is shared."""
         return {
             name: actor.home.store
             for name, actor in self.named().items()
@@ -131,7 +131,7 @@ class Cast:
         }
 
     def other(self, side: Side) -> Side:
-        """The one that is not this one."""
+        """Returns the other side."""
         return self.sides[1] if side is self.sides[0] else self.sides[0]
 
 
@@ -139,15 +139,15 @@ def enter(
     stage: Stage, module: str, group: str, *arguments: str,
     gateway: bool = False, apart: Apart = "", beside: Actor | None = None,
 ) -> Cast:  # fmt: skip
-    """Start two agents of a kind, a sidecar beside each, and a gateway if one is wanted, all at once.
+    """Starts two agents, a sidecar for each and optionally a gateway, without waiting for them.
 
     Args:
-        stage: where.
-        module: the example.
-        group: its name, and the first word of everybody's.
-        arguments: of the agents.
-        gateway: whether the client is to talk to one.
-        apart: everybody is a host of its own and is told of the others by this option; else they share a store.
+        stage: runs the processes.
+        module: the example agent's module.
+        group: the group's name, also the prefix of each process name.
+        arguments: command-line arguments for the agents.
+        gateway: whether to start a gateway for the client.
+        apart: the option that connects sidecars as separate hosts; "" for a shared store.
         beside: see ``Cast``.
     """
     at: Sequence[Home | None] = (None, None, None)

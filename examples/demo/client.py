@@ -1,8 +1,7 @@
-"""The client of the demo: the SDK's own, unmodified, and what it saw.
+"""The demo's client: the unmodified SDK client, and a record of the events that it received.
 
-It is told one address and knows of no sidecar, no attempt and no takeover. What it saw is kept as it came, with
-the time at which it came, and put together as the specification says (append or replace): a repetition or a gap
-would show here. This file must not repair anything.
+The client knows one URL and nothing about sidecars or takeovers. Events are timestamped and assembled as the A2A
+specification prescribes (append or replace). Nothing is repaired, so any repetition or gap shows in the result.
 """
 
 from __future__ import annotations
@@ -28,17 +27,17 @@ from a2a.types import (
 
 @dataclass(slots=True)
 class Seen:
-    """What one client saw of one task.
+    """The events that one client received for one task.
 
     Attributes:
-        times: monotonic arrival of each event.
-        task_id: as the client knows it.
-        state: the last one seen.
-        texts: artifact name to its text so far.
-        files: artifact name to its bytes so far.
-        names: artifact id to its name.
-        chunks: artifact name to the number of chunks that carried something.
-        replaced: artifact chunks that replaced content instead of adding to it.
+        times: monotonic arrival time of each event.
+        task_id: the task id that the client received.
+        state: the latest task state.
+        texts: the text so far, by artifact name.
+        files: the bytes so far, by artifact name.
+        names: artifact names by id.
+        chunks: number of non-empty chunks, by artifact name.
+        replaced: number of artifact chunks that replaced content instead of adding to it.
     """
 
     times: list[float] = field(default_factory=list)
@@ -52,19 +51,19 @@ class Seen:
 
     @property
     def completed(self) -> bool:
-        """Whether the task ended well."""
+        """Whether the task completed successfully."""
         return self.state == TaskState.TASK_STATE_COMPLETED
 
     def after(self, moment: float) -> float | None:
-        """Arrival of the first event after a moment."""
+        """Returns the arrival time of the first event after ``moment``, or None."""
         return next((at for at in self.times if at > moment), None)
 
     def longest_silence(self) -> float:
-        """Seconds between the two neighbouring events that lie farthest apart."""
+        """Returns the longest gap between two consecutive events, in seconds."""
         return max((b - a for a, b in zip(self.times, self.times[1:], strict=False)), default=0.0)
 
     def take(self, event: StreamResponse) -> None:
-        """Fold one event in."""
+        """Records one event."""
         self.times.append(time.monotonic())
         kind = event.WhichOneof("payload")
         if kind == "task":
@@ -89,13 +88,13 @@ class Seen:
 
 
 async def stream(url: str, text: str, seen: Seen, on_event: Callable[[], None] = lambda: None) -> None:
-    """Send one message and follow its stream to the end.
+    """Sends one message and follows its stream to the end.
 
     Args:
-        url: where the client believes the agent to be.
+        url: the agent's URL as the client knows it.
         text: the message.
-        seen: filled as events come.
-        on_event: called after each.
+        seen: records the events as they arrive.
+        on_event: called after each event.
     """
     client = await create_client(url)
     try:
@@ -108,7 +107,7 @@ async def stream(url: str, text: str, seen: Seen, on_event: Callable[[], None] =
 
 
 async def get_task(url: str, task_id: str) -> Task:
-    """What a client that only polls is told."""
+    """Fetches a task with GetTask, as a polling client would."""
     client = await create_client(url)
     try:
         return await client.get_task(GetTaskRequest(id=task_id))
@@ -117,5 +116,5 @@ async def get_task(url: str, task_id: str) -> Task:
 
 
 def task_text(task: Task, name: str) -> str:
-    """Text of a task's artifact of that name."""
+    """Returns the text of the task's artifact with this name."""
     return "".join(part.text for artifact in task.artifacts if artifact.name == name for part in artifact.parts)

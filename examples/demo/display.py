@@ -1,7 +1,6 @@
-"""What a person sees while the demo runs: a live picture on a terminal, plain lines elsewhere.
+"""The demo's output: a live view on a terminal, plain lines elsewhere.
 
-Shows only what it is given; nothing is computed here that the evidence does not hold. It prevents a demo that
-looks alive while nothing happens: every line stands for something that was just observed.
+The displays only render observations that they are given; they compute and animate nothing themselves.
 """
 
 from __future__ import annotations
@@ -26,26 +25,26 @@ PLAIN_STEPS = 6
 
 
 class Display(Protocol):
-    """How progress is told."""
+    """The interface for showing the demo's progress."""
 
     def act(self, title: str, story: str) -> None:
-        """An act begins."""
+        """Shows the start of an act."""
 
     def cast(self, rows: dict[str, str]) -> None:
-        """Who is on stage and how each is: name to state."""
+        """Shows the status of each process, by name."""
 
     def progress(self, done: int, total: int, unit: str, text: str) -> None:
-        """How far the client is, and the end of what it has read."""
+        """Shows the client's progress and the latest text that it received."""
 
     def note(self, note: Note) -> None:
-        """Something happened."""
+        """Shows a timeline event."""
 
     def verdict(self, act: Act) -> None:
-        """An act is over."""
+        """Shows the results of a finished act."""
 
 
 class Plain:
-    """Lines for logs, pipes and people who set NO_COLOR."""
+    """A line-by-line display for logs, pipes and terminals with NO_COLOR set."""
 
     def __init__(self) -> None:
         self._told = 0
@@ -57,15 +56,15 @@ class Plain:
         sys.stdout.flush()
 
     def act(self, title: str, story: str) -> None:
-        """Print the title."""
+        """Prints the title and description."""
         self._told = 0
         print(f"\n{title}\n{story}", flush=True)
 
     def cast(self, rows: dict[str, str]) -> None:
-        """Nothing: each change is also a note."""
+        """Does nothing, because each change is also printed as a note."""
 
     def progress(self, done: int, total: int, unit: str, text: str) -> None:
-        """Print a few steps and the last."""
+        """Prints the progress at a few intervals and at the end."""
         del text
         step = done * PLAIN_STEPS // total > self._told * PLAIN_STEPS // total
         if step or (done == total and self._told != done):
@@ -73,17 +72,17 @@ class Plain:
             print(f"           client has {done} of {total} {unit}", flush=True)
 
     def note(self, note: Note) -> None:
-        """Print what happened and when."""
+        """Prints the event with its time."""
         print(f"{note.at_ms / 1000:8.3f} s {note.who}: {note.what}", flush=True)
 
     def verdict(self, act: Act) -> None:
-        """Print every promise with what was seen."""
+        """Prints every check with its observed values."""
         for line in _verdict_lines(act):
             print(line, flush=True)
 
 
 class Lively:
-    """A live picture, redrawn as things happen; what is over scrolls away above it."""
+    """A live terminal panel, redrawn on each event; finished acts scroll away above it."""
 
     def __init__(self) -> None:
         self._console = Console()
@@ -104,29 +103,29 @@ class Lively:
         self._live.stop()
 
     def act(self, title: str, story: str) -> None:
-        """Clear the picture."""
+        """Resets the panel for a new act."""
         self._title, self._story = title, story
         self._cast, self._notes = {}, []
         self._done, self._total, self._unit, self._text = 0, 1, "", ""
         self._draw()
 
     def cast(self, rows: dict[str, str]) -> None:
-        """Redraw who is on stage."""
+        """Redraws the list of processes."""
         self._cast = dict(rows)
         self._draw()
 
     def progress(self, done: int, total: int, unit: str, text: str) -> None:
-        """Move the bar."""
+        """Updates the progress bar."""
         self._done, self._total, self._unit, self._text = done, total, unit, text
         self._draw()
 
     def note(self, note: Note) -> None:
-        """Add a line to the picture."""
+        """Adds the event to the panel."""
         self._notes.append(note)
         self._draw()
 
     def verdict(self, act: Act) -> None:
-        """Leave the act's notes and promises standing above the picture."""
+        """Prints the act's notes and checks permanently above the panel."""
         for line in [f"[bold]{self._title}[/]", self._story, *(_noted(note) for note in self._notes)]:
             self._console.print(line, highlight=False)
         for check in act.checks:
@@ -151,7 +150,7 @@ class Lively:
 
 
 def choose() -> Lively | Plain:
-    """A live picture where somebody watches, plain lines where not."""
+    """Returns the live display on a terminal without NO_COLOR, and the plain one otherwise."""
     return Lively() if sys.stdout.isatty() and not os.environ.get("NO_COLOR") else Plain()
 
 

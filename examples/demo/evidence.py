@@ -1,7 +1,6 @@
-"""What the demo has measured: a timeline, checks, and what the exported journals say.
+"""The demo's measurements: a timeline, checks and facts from the exported journals, written as JSON.
 
-Numbers come in here from the run and leave as JSON; this file must not start, kill or ask anything. It prevents a
-demo that is green because it forgot to look: without a single check, or with one that failed, it is red.
+A run is green only if every act has at least one check and all checks pass.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ from bridge.journal import TERMINAL, Entry, Kind, from_line
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One promise and whether this run kept it.
+    """The result of one check.
 
     Attributes:
-        name: the promise.
-        kept: the outcome.
-        seen: the numbers behind it.
+        name: the property that was checked.
+        kept: whether the check passed.
+        seen: the observed values.
     """
 
     name: str
@@ -34,12 +33,12 @@ class Check:
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """Something that happened.
+    """An event on the timeline.
 
     Attributes:
         at_ms: milliseconds since the demo began.
         who: a process, or the client.
-        what: for people.
+        what: human-readable description.
     """
 
     at_ms: int
@@ -49,14 +48,14 @@ class Note:
 
 @dataclass(slots=True)
 class Act:
-    """One act's findings.
+    """The results of one act.
 
     Attributes:
-        title: of the act.
-        checks: promises, in the order in which they were looked at.
+        title: the act's title.
+        checks: the checks, in the order in which they ran.
         facts: measured numbers by name.
-        journal: what the exported journal says, see ``journal_facts``.
-        seconds: from the curtain to the verdict.
+        journal: facts from the exported journal; see ``journal_facts``.
+        seconds: the act's duration.
     """
 
     title: str
@@ -66,12 +65,12 @@ class Act:
     seconds: float = 0.0
 
     def check(self, name: str, kept: bool, seen: str) -> None:
-        """Write one promise down."""
+        """Records the result of a check."""
         self.checks.append(Check(name, kept, seen))
 
     @property
     def green(self) -> bool:
-        """Every promise was looked at and kept."""
+        """Whether there is at least one check and all passed."""
         return bool(self.checks) and all(check.kept for check in self.checks)
 
 
@@ -84,17 +83,17 @@ class Evidence:
         self.timeline: list[Note] = []
 
     def act(self, title: str) -> Act:
-        """Begin an act."""
+        """Adds and returns the record of a new act."""
         self.acts.append(Act(title))
         return self.acts[-1]
 
     def note(self, who: str, what: str, at: float | None = None) -> Note:
-        """Write down what happened.
+        """Adds an event to the timeline and returns it.
 
         Args:
             who: a process, or the client.
-            what: for people.
-            at: monotonic seconds; now if left out.
+            what: human-readable description.
+            at: monotonic seconds; defaults to now.
         """
         seconds = (time.monotonic() if at is None else at) - self.began
         note = Note(round(seconds * 1000), who, what)
@@ -103,11 +102,11 @@ class Evidence:
 
     @property
     def green(self) -> bool:
-        """There was at least one act and every one is green."""
+        """Whether there is at least one act and all are green."""
         return bool(self.acts) and all(act.green for act in self.acts)
 
     def broken(self) -> list[str]:
-        """One line for every promise that was not kept, with its act."""
+        """Returns one line for each failed check, naming its act."""
         return [
             f"FAIL {act.title.partition(' — ')[0]}: {check.name}: {check.seen}"
             for act in self.acts
@@ -116,7 +115,7 @@ class Evidence:
         ]
 
     def write(self, path: Path) -> None:
-        """Leave everything as a JSON file."""
+        """Writes all measurements to a JSON file."""
         document = {
             "green": self.green,
             "seconds": round(time.monotonic() - self.began, 3),
@@ -139,12 +138,12 @@ class Evidence:
 
 
 def sorted_notes(notes: Sequence[Note]) -> list[Note]:
-    """In the order of time: some notes are written down after what they tell of."""
+    """Returns the notes sorted by time; some are recorded later than the event that they describe."""
     return sorted(notes, key=lambda note: note.at_ms)
 
 
 def journal_facts(export: bytes) -> dict[str, Any]:
-    """Read an exported journal.
+    """Summarizes an exported journal.
 
     Args:
         export: JSON lines.

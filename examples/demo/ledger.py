@@ -1,7 +1,6 @@
-"""What the journal says afterwards: verified and exported with the command line, as an operator would.
+"""Checks on the journal after an act, verified and exported with the command line as an operator would.
 
-Knows whose claims an act should have left, not what the act was about. It prevents a demo that believes its own
-processes: fences and hashes come from the store that is left.
+Fences and hashes are read from the surviving stores, not reported by the demo's own processes.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ AGREE_S: Final = 10.0
 
 
 async def read_journal(scene: Scene) -> dict[str, Any]:
-    """Verify and export the task's journal, and write down what they say."""
+    """Verifies and exports the task's journal, records the checks and returns the journal's facts."""
     act, task = scene.act, scene.seen.task_id
     if not task:
         act.check("the journal verifies", kept=False, seen="the client never learnt a task id")
@@ -42,7 +41,7 @@ async def read_journal(scene: Scene) -> dict[str, Any]:
 
 
 async def _agreed(scene: Scene, stores: dict[str, str]) -> dict[str, Any]:
-    """What all of them say in the end; the last entries reach each by itself, a moment later."""
+    """Checks that all surviving stores hold the same journal, waiting for the last entries to replicate."""
     deadline = time.monotonic() + AGREE_S
     while True:
         read = await asyncio.gather(*(_read(scene, store) for store in stores.values()))
@@ -62,7 +61,7 @@ async def _agreed(scene: Scene, stores: dict[str, str]) -> dict[str, Any]:
 
 
 async def _kept_by_the_other(scene: Scene) -> dict[str, Any]:
-    """What the other host of a pair says once nothing is left of the one that took the task in."""
+    """Destroys the pair's host that accepted the task and checks the journal on the other host."""
     cast = scene.cast
     gone = scene.side or cast.sides[0]
     at, what = DESTROY_THE_REST.fall(gone)
@@ -79,7 +78,7 @@ async def _kept_by_the_other(scene: Scene) -> dict[str, Any]:
 
 
 async def _read(scene: Scene, store: str) -> tuple[dict[str, Any], str]:
-    """What a store's journal says, and what is wrong with it."""
+    """Returns the facts of the journal in one store, and an error message or ""."""
     task, stage = scene.seen.task_id, scene.stage
     (status, verdict, said), (_, export, _) = await asyncio.gather(
         stage.ask(store, "verify", task, "--json"), stage.ask(store, "export", task)
@@ -92,7 +91,7 @@ async def _read(scene: Scene, store: str) -> tuple[dict[str, Any], str]:
 
 
 def check_claims(scene: Scene, fences: list[dict[str, Any]]) -> None:
-    """Whether the claims are the takeover's: by whom they should be, each under a higher fence."""
+    """Checks that the expected sidecars claimed the task in order, each under a higher fence."""
     cast = scene.cast
     owners = [str(fence["owner"]) for fence in fences]
     wanted = [cast.gateway] if cast.gateway else []

@@ -1,7 +1,4 @@
-"""Which acts there are: what each is called, who plays, what is done to whom.
-
-A table. What is measured and judged stands with the acts. It prevents acts that nobody can ask for one by one.
-"""
+"""The table of acts: each act's title, processes and injected fault. The checks are in the act modules."""
 
 from __future__ import annotations
 
@@ -22,13 +19,13 @@ _PACE: Final = ("--pace", "0")
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One act.
+    """The definition of one act.
 
     Attributes:
-        title, story: for people.
-        blow: what is done to the side at work.
-        enter: starts its processes.
-        run: plays it.
+        title, story: the heading and description to display.
+        blow: the fault to inject into the side that runs the task.
+        enter: starts the act's processes.
+        run: runs the act.
     """
 
     title: str
@@ -39,11 +36,11 @@ class Plan:
 
 
 def programme(stage: Stage, numbers: Sequence[int], urls: Sequence[str] | None, most: int | None) -> list[Plan]:
-    """The acts of these numbers, in order. Starts the page server, if one of them counts pages.
+    """Returns the selected acts in order, and starts the page server if any of them needs it.
 
     Args:
-        stage: where.
-        numbers: of the acts.
+        stage: runs the processes.
+        numbers: the numbers of the acts to run.
         urls: see ``Pages``.
         most: see ``Pages``.
     """

@@ -1,9 +1,8 @@
-"""The processes of the demo: started, waited for, killed by their own pid, asked for their journals.
+"""Process management for the demo: starts processes, waits for them, signals them and reads their journals.
 
-Everything on stage is a real process with its own log files in one temporary directory. Sidecars share one SQLite
-store there, or each has a host's: a directory of its own and peers instead.
-This file must not know what an act wants to see. It prevents two failures: killing anything that the demo did not
-start, and leaving something running after it.
+Each process has its own log files in one temporary directory. Sidecars either share one SQLite store there, or
+simulate separate hosts with a directory each. The demo signals only processes that it started, by pid, and stops
+all of them at the end.
 """
 
 from __future__ import annotations
@@ -32,18 +31,18 @@ FATES: Final = {signal.SIGKILL: "killed", signal.SIGTERM: "told to stop"}
 
 
 class NotReady(RuntimeError):
-    """A process did not come up."""
+    """A process exited at startup or did not become ready in time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """What a host has that no other host sees.
+    """The private directory and peer settings of one simulated host.
 
     Attributes:
-        directory: holds its sidecar's journals.
-        peer_port: where the other hosts reach its sidecar.
-        peers: the addresses of all hosts' sidecars.
-        told: the option that tells them.
+        directory: holds the sidecar's journals.
+        peer_port: the port at which the other hosts reach the sidecar.
+        peers: the peer URLs of all hosts, comma-separated.
+        told: the sidecar option that takes ``peers``: ``--peers`` or ``--pair``.
     """
 
     directory: Path
@@ -53,27 +52,27 @@ class Home:
 
     @property
     def store(self) -> str:
-        """Of its sidecar."""
+        """The URL of the sidecar's store."""
         return f"sqlite:///{self.directory / 'journal.db'}"
 
     def destroy(self) -> None:
-        """Nothing that was kept there can be read again."""
+        """Deletes the host's directory with its journals."""
         shutil.rmtree(self.directory)
 
 
 class Actor:
-    """One process.
+    """A child process of the demo, started on construction.
 
     Args:
-        name: for people.
-        command: what runs.
-        directory: where its output goes.
-        url: where it serves.
+        name: the display name.
+        command: the command line.
+        directory: the directory for its log files.
+        url: the URL at which it serves.
         probe: URL that answers 200 when it is ready.
-        home: of a sidecar that shares no store.
+        home: the simulated host, for a sidecar with its own store.
 
     Attributes:
-        fate: what was done to it, "" while nothing was.
+        fate: a description of the signal that it was sent, or "".
     """
 
     def __init__(
@@ -86,10 +85,10 @@ class Actor:
         self.fate = ""
         self.out = directory / f"{self.label}.out"
         self.err = directory / f"{self.label}.err"
-        # What the operator's shell says about sidecars must not change what the demo shows.
+        # Sidecar settings in the user's environment must not affect the demo.
         env = {key: value for key, value in os.environ.items() if not key.startswith("DHP_SIDECAR_")}
         with self.out.open("wb") as out, self.err.open("wb") as err:
-            self._process = subprocess.Popen(  # noqa: S603 - its own examples and the sidecar
+            self._process = subprocess.Popen(  # noqa: S603 - runs only the examples and the sidecar
                 command, stdout=out, stderr=err, cwd=ROOT, env=env
             )
 
@@ -100,7 +99,7 @@ class Actor:
 
     @property
     def label(self) -> str:
-        """Its name in one word: of its files, and of a sidecar in the journal."""
+        """The name without spaces, used for log files and as a sidecar's name in the journal."""
         return self.name.replace(" ", "-")
 
     @property
@@ -109,19 +108,19 @@ class Actor:
         return self._process.poll()
 
     def strike(self, number: signal.Signals) -> float:
-        """Send a signal to exactly this process. Returns the monotonic time of it."""
+        """Sends a signal to this process only and returns the monotonic time of sending."""
         at = time.monotonic()
         os.kill(self.pid, number)
         self.fate = FATES[number]
         return at
 
     def ask_to_stop(self) -> None:
-        """SIGTERM."""
+        """Sends SIGTERM if the process is still running."""
         if self.status is None:
             self._process.terminate()
 
     def stop(self) -> None:
-        """Wait for its end; insist after a while."""
+        """Waits for the process to exit, and kills it after ``STOP_S``."""
         try:
             self._process.wait(STOP_S)
         except subprocess.TimeoutExpired:
@@ -129,12 +128,12 @@ class Actor:
             self._process.wait()
 
     def announced(self, what: str) -> list[float]:
-        """Monotonic times at which an example agent "received" a message or "ended" a run."""
+        """Returns the monotonic times at which an example agent "received" a message or "ended" a run."""
         lines = self.out.read_text(encoding="utf-8", errors="replace").splitlines()
         return [float(json.loads(line)[what]) for line in lines if line.startswith(f'{{"{what}"')]
 
     def complaint(self) -> str:
-        """The last lines it wrote, for a report of what went wrong."""
+        """Returns the last lines of the process's stderr, for error reports."""
         written = self.err.read_text(encoding="utf-8", errors="replace").strip().splitlines()
         return " / ".join(written[-3:])
 
@@ -153,13 +152,13 @@ class Stage:
         self._ports: set[int] = set()
 
     def example(self, name: str, module: str, probe: str, *arguments: str) -> Actor:
-        """Start one of the examples.
+        """Starts one of the examples.
 
         Args:
-            name: for people.
-            module: below ``examples``.
+            name: the display name.
+            module: the module's name within ``examples``.
             probe: path that answers 200 when it is ready.
-            arguments: its own.
+            arguments: further command-line arguments.
         """
         port = self._port()
         url = f"http://127.0.0.1:{port}"
@@ -167,11 +166,11 @@ class Stage:
         return self._start(name, command, url, url + probe)
 
     def agent(self, name: str, module: str, *arguments: str) -> Actor:
-        """Start an example agent; ready when it shows its card."""
+        """Starts an example agent, which counts as ready once it serves its card."""
         return self.example(name, module, "/.well-known/agent-card.json", *arguments)
 
     def homes(self, *names: str, told: str = "--peers") -> list[Home]:
-        """As many hosts, each with a directory of its own; their sidecars are one another's peers, or a pair."""
+        """Creates one simulated host per name, each with its own directory, configured as peers or as a pair."""
         ports = [self._port() for _ in names]
         peers = ",".join(f"http://127.0.0.1:{port}" for port in ports)
         homes = [Home(self.directory / name, port, peers, told) for name, port in zip(names, ports, strict=True)]
@@ -180,7 +179,7 @@ class Stage:
         return homes
 
     def sidecar(self, name: str, group: str, agent: Actor | None, home: Home | None = None) -> Actor:
-        """Start a sidecar on the shared store or on a host's own, beside an agent or as a gateway."""
+        """Starts a sidecar for an agent, or a gateway if ``agent`` is None, on the shared store or in ``home``."""
         port, control = self._port(), self._port()
         options = {
             "--port": str(port),
@@ -198,21 +197,21 @@ class Stage:
         return self._start(name, command, url, probe, home)
 
     async def ready(self, *actors: Actor) -> None:
-        """Wait until all of them answer.
+        """Waits until all these processes are ready.
 
         Raises:
-            NotReady: one ended, or took too long.
+            NotReady: a process exited or timed out.
         """
         async with httpx.AsyncClient(timeout=2) as web:
             await asyncio.gather(*(self._ready(web, actor) for actor in actors))
 
     async def ask(self, store: str, command: str, *arguments: str) -> tuple[int, bytes, str]:
-        """Run a read-only command of the sidecar's command line.
+        """Runs a read-only command of the sidecar's command line.
 
         Args:
-            store: on which.
+            store: the store's URL.
             command: ``verify`` or ``export``.
-            arguments: the task.
+            arguments: the task id and any options.
 
         Returns:
             Exit status, standard output, standard error.
@@ -227,7 +226,7 @@ class Stage:
         return process.returncode or 0, out, err.decode("utf-8", "replace").strip()
 
     def clear(self) -> None:
-        """End everything that was started."""
+        """Stops every process that was started."""
         for actor in self.actors:
             actor.ask_to_stop()
         for actor in self.actors:

@@ -1,9 +1,7 @@
-"""What all acts have in common: one client, one blow in the middle of the work, and the clock beside it.
+"""The scenario that all acts share: stream one task, inject a fault halfway and time the takeover.
 
-Knows the order of things, not what an agent writes. It prevents an act from measuring something else than it says:
-all times come from one monotonic clock that every process on this machine shares. And it prevents a blow that
-falls too late: if a slow machine lets the client see the middle when the agent has ended already, the client asks
-again.
+All times come from the monotonic clock that every process on the machine shares. If the agent has already finished
+when the fault is due, which can happen on a slow machine, the client retries with a new task.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from examples.demo.evidence import Act, Evidence
 from examples.demo.stage import Stage
 
 STREAM_S: Final = 60.0
-"""A task that is not finished after this long has failed, however slow the machine is."""
+"""Timeout of a task's stream, long enough for a slow machine."""
 
 GRACE_S: Final = 25.0
 """How long a sidecar may take to drain: the product's own default, ``drain_s``."""
@@ -33,20 +31,20 @@ TRIES: Final = 3
 
 @dataclass(slots=True)
 class Scene:
-    """One act's stage: everything that its code needs.
+    """The processes, outputs and measurements of one act.
 
     Attributes:
-        stage, display, evidence, act: where things run, are shown and are written down.
+        stage, display, evidence, act: run the processes, show progress and record results.
         cast: agents, sidecars, gateway.
-        blow: what will be done to the side at work.
-        seen: what the client saw.
+        blow: the fault to inject into the side that runs the task.
+        seen: the events that the client received.
         began: when the client sent its message.
-        side: the one that the blow fell on, None before it.
-        struck: monotonic time of the blow, None before it.
-        called: when the standby got the task.
-        shown: when the client got its next event.
-        gone: when the struck sidecar had ended.
-        moved: set once the takeover is seen at the client.
+        side: the side that the fault hit; None before the fault.
+        struck: monotonic time of the fault; None before it.
+        called: when the standby's agent received the task.
+        shown: when the client received its next event.
+        gone: when the signalled sidecar was seen to have exited.
+        moved: set once the client has received an event after the takeover.
     """
 
     stage: Stage
@@ -65,19 +63,19 @@ class Scene:
     moved: asyncio.Event = field(default_factory=asyncio.Event)
 
     def since(self, moment: float) -> float:
-        """Milliseconds from the blow to a moment."""
+        """Returns the milliseconds from the fault to ``moment``."""
         return round((moment - (self.struck or moment)) * 1000, 1)
 
     def after(self, moment: float) -> str:
-        """The same for people."""
+        """Formats the time since the fault for display."""
         return f"{self.since(moment)} ms after the {self.blow.number.name}"
 
     def fact(self, what: str, moment: float) -> None:
-        """Write down when something was, counted from the blow."""
+        """Records the time from the fault to ``moment`` as a named fact."""
         self.act.facts[f"{self.blow.fact}_to_{what}_ms"] = self.since(moment)
 
     def note(self, who: str, what: str, at: float | None = None) -> None:
-        """Write down and show."""
+        """Records and displays a timeline event."""
         self.display.note(self.evidence.note(who, what, at))
 
 
@@ -87,13 +85,13 @@ async def _nothing() -> None:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """What is played.
+    """The act-specific parts of the scenario.
 
     Attributes:
-        message: what the client asks.
-        due: whether the client has seen enough for the blow.
-        progress: shows how far the client is.
-        before: done before each attempt.
+        message: the text that the client sends.
+        due: returns whether the client has received enough for the fault to be injected.
+        progress: displays the client's progress.
+        before: runs before each attempt.
     """
 
     message: str
@@ -103,11 +101,11 @@ class Piece:
 
 
 async def play(scene: Scene, piece: Piece) -> None:
-    """Stream one task, strike when it is due, and follow the stream to its end.
+    """Streams one task, injects the fault when it is due, and follows the stream to its end.
 
     Args:
-        scene: gets ``seen``, the moments of the takeover and its facts.
-        piece: what is asked, and when to strike.
+        scene: receives ``seen``, the times of the takeover and the results.
+        piece: the message and the condition for the fault.
     """
     await scene.stage.ready(*scene.cast.everybody())
     scene.display.cast(scene.cast.states())
@@ -125,7 +123,7 @@ async def play(scene: Scene, piece: Piece) -> None:
 
 
 async def follow(scene: Scene, piece: Piece) -> str:
-    """One message and its stream. Returns what broke it, "" if nothing did."""
+    """Sends one message and follows its stream; returns the error that broke the stream, or ""."""
     scene.seen, scene.began = Seen(), time.monotonic()
     scene.note("client", f"connects to {scene.cast.door_name} and sends one message", scene.began)
     missed = False
@@ -145,7 +143,7 @@ async def follow(scene: Scene, piece: Piece) -> str:
             await asyncio.wait({watcher}, timeout=scene.struck + GRACE_S - time.monotonic())
     except TimeoutError:
         return f"not finished after {STREAM_S:.0f} s"
-    except Exception as failure:  # noqa: BLE001 - whatever the client met is the finding
+    except Exception as failure:  # noqa: BLE001 - any client error is reported as a failed check
         return f"{type(failure).__name__}: {failure}"
     finally:
         watcher.cancel()
@@ -153,7 +151,7 @@ async def follow(scene: Scene, piece: Piece) -> str:
 
 
 def strike(scene: Scene) -> bool:
-    """Let the blow fall on the side at work; False if none is: then it would show nothing."""
+    """Injects the fault into the side that runs the task; returns False if neither side is running it."""
     side = next((each for each in scene.cast.sides if each.called(scene.began) and each.at_work()), None)
     if side is None:
         return False
@@ -166,7 +164,7 @@ def strike(scene: Scene) -> bool:
 
 
 async def watch(scene: Scene) -> None:
-    """Look for what only shows in processes; returns when there is nothing more to look for."""
+    """Polls the processes until the standby has been called and the signalled sidecar's fate is recorded."""
     while scene.called is None or scene.gone is None:
         await asyncio.sleep(LOOK_S)
         if scene.side is None or scene.struck is None:
@@ -182,7 +180,7 @@ async def watch(scene: Scene) -> None:
 
 
 def look_for_call(scene: Scene, standby: Side, struck: float) -> None:
-    """Note when the standby wrote down that it got the task."""
+    """Records the time at which the standby's agent received the task, if it has."""
     scene.called = next(iter(standby.called(struck)), None)
     if scene.called is not None:
         scene.fact("standby", scene.called)
@@ -191,7 +189,7 @@ def look_for_call(scene: Scene, standby: Side, struck: float) -> None:
 
 
 def look_for_event(scene: Scene) -> None:
-    """Note the first event that the client got after the standby was called."""
+    """Records the first event that the client received after the standby was called."""
     if scene.called is None or scene.shown is not None:
         return
     scene.shown = scene.seen.after(scene.called)
@@ -202,7 +200,7 @@ def look_for_event(scene: Scene) -> None:
 
 
 def judge(scene: Scene) -> None:
-    """Whether there was a takeover, and only one."""
+    """Checks that exactly one takeover happened."""
     act, cast = scene.act, scene.cast
     runs = {side.letter: len(side.called(scene.began)) for side in cast.sides}
     act.facts["messages_to_agents"] = runs

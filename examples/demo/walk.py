@@ -1,11 +1,10 @@
-"""The client of the container walk: it streams one census through the gateway while somebody kills containers.
+"""The client of the container demo: it streams one census through the gateway while containers are killed.
 
     python -m examples.demo.walk http://127.0.0.1:8470 http://pages:9180
 
-It waits for both to be there, sends one message, prints a line for each page that arrives, and says at the end
-whether the one stream brought everything, in order, each once. The number that begins a line is the machine's
-monotonic clock in seconds, which all containers of one machine share. This file must not know which container is
-killed, nor that any is: it is a client.
+It waits for the gateway and the page server, sends one message and prints a line for each page that arrives. At
+the end it reports whether the single stream delivered every page once and in order. Each line starts with the
+monotonic clock in seconds, which all containers on one machine share. Like any client, it is unaware of the kills.
 """
 
 from __future__ import annotations
@@ -31,15 +30,15 @@ CARD: Final = "/.well-known/agent-card.json"
 
 
 def say(what: str) -> None:
-    """One line with the time."""
+    """Prints a line prefixed with the monotonic time."""
     print(f"{time.monotonic():.3f}  {what}", flush=True)
 
 
 async def there(web: httpx.AsyncClient, url: str) -> str:
-    """The text at an address, as soon as somebody answers there.
+    """Polls a URL until it answers 200 and returns the response text.
 
     Raises:
-        SystemExit: nobody did in time.
+        SystemExit: it did not answer within ``WAIT_S``.
     """
     deadline, last = time.monotonic() + WAIT_S, ""
     while time.monotonic() < deadline:
@@ -55,7 +54,7 @@ async def there(web: httpx.AsyncClient, url: str) -> str:
 
 
 def judged(seen: Seen, wanted: Sequence[str]) -> str:
-    """What is wrong with what the client has in the end; "" if nothing is."""
+    """Returns a description of the first defect in the client's final result, or ""."""
     text = seen.texts.get(ROWS, "")
     rows = list(csv.DictReader(io.StringIO(text)))
     if not seen.completed:
@@ -70,7 +69,7 @@ def judged(seen: Seen, wanted: Sequence[str]) -> str:
 
 
 async def walk(url: str, pages: str) -> int:
-    """Stream the census; 0 if everything came."""
+    """Streams the census and returns 0 if the result is complete and correct."""
     seen, shown, silence = Seen(), 0, 0.0
     async with httpx.AsyncClient(timeout=5) as web:
         wanted = (await there(web, f"{pages}/urls")).split()
@@ -91,7 +90,7 @@ async def walk(url: str, pages: str) -> int:
     try:
         async with asyncio.timeout(STREAM_S):
             await stream(url, "\n".join(wanted), seen, on_event)
-    except Exception as fault:  # noqa: BLE001 - whatever the client met is the finding
+    except Exception as fault:  # noqa: BLE001 - any client error is reported as a failure
         say(f"the stream broke: {type(fault).__name__}: {fault}")
         return 1
     wrong = judged(seen, wanted)
@@ -106,7 +105,7 @@ async def walk(url: str, pages: str) -> int:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the client."""
+    """Runs the client."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("url", help="where the client believes the agent to be")
     parser.add_argument("pages", help="the page server")

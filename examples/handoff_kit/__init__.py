@@ -1,1 +1,4 @@
-"""A worker dies after it has committed a receipt, another one finishes, and there is one receipt."""
+"""An example of an effect that happens exactly once across a worker crash.
+
+One worker commits a receipt and is killed. A second worker finishes the handoff without writing another receipt.
+"""

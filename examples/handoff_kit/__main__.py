@@ -1,10 +1,10 @@
-"""Kill a worker that has just committed a receipt, have another one finish, and count the receipts.
+"""A demo that kills a worker just after it commits a receipt, lets another finish, and counts the receipts.
 
-    python -m examples.handoff_kit                    prints what happened
-    python -m examples.handoff_kit --evidence FILE    and leaves it there as a JSON document
+    python -m examples.handoff_kit                    print what happened
+    python -m examples.handoff_kit --evidence FILE    also write the evidence to FILE as JSON
 
-Two worker processes, one SIGKILL, a fresh directory. The last line says whether every promise was kept, and so
-does the exit status. The worker is ``worker.py``, and can be read in a minute.
+It uses two worker processes, one SIGKILL and a temporary directory. The last line and the exit status report
+whether every check passed. The worker's code is in ``worker.py``.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ from sidecar.console import file
 from sidecar.worker import Store, dispatch, status
 
 KINDS = ["dispatched", "claimed", "bound", "step", "claimed", "bound", "step", "completed"]
-"""What an audit of this run has to show; the last step is the receipt that the killed worker could not tell of."""
+"""The expected entry kinds of the run. The last step is the receipt that the killed worker did not journal."""
 
 ANSWERS_S = 60.0
 
 
 def start(directory: Path, handoff: str, name: str, *more: str) -> subprocess.Popen[str]:
-    """A worker, as a process of its own."""
+    """Starts a worker process."""
     command = [sys.executable, "-m", "examples.handoff_kit.worker", str(directory), handoff, name, *more]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)  # noqa: S603 - an example of ours
+    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)  # noqa: S603 - our own worker
 
 
 def asked(command: str, directory: Path, task: str) -> bytes:
-    """What ``dhp-sidecar`` says of the task; a command that finds something wrong fails."""
+    """Runs a ``dhp-sidecar`` command on the task and returns its output; raises if the command fails."""
     store = f"sqlite:///{directory / 'handoffs.db'}"
     words = [sys.executable, "-m", "sidecar.cli", command, "--store", store, task]
     return subprocess.run(words, check=True, stdout=subprocess.PIPE, timeout=ANSWERS_S).stdout  # noqa: S603 - ours
 
 
 def perform(directory: Path, say: Callable[[str], None]) -> tuple[dict[str, bool], dict[str, Any]]:
-    """Play it; which promises were kept, and the evidence."""
+    """Runs the scenario and returns the result of each check, and the evidence."""
     with Store(directory) as store:
         handoff = dispatch(store, "shop.book", {"order": "A-17"}, budget={"max_attempts": 3})
         say(f"dispatched handoff {handoff[:12]}…")
@@ -83,7 +83,7 @@ def perform(directory: Path, say: Callable[[str], None]) -> tuple[dict[str, bool
 
 
 def main() -> int:
-    """Run it; 0 if every promise was kept."""
+    """Runs the demo and returns 0 if every check passed."""
     parser = argparse.ArgumentParser(
         prog="python -m examples.handoff_kit", description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,

@@ -1,8 +1,8 @@
 """A worker that books an order and writes its receipt into a shop's own database.
 
-The receipt must not be written twice, whatever dies when. The one line that sees to it is ``work.effect``. With
-``stop`` the process goes to sleep at the worst of all moments: the shop has the receipt, and the handoff's journal
-does not know it yet.
+The call to ``owned.effect`` ensures that the receipt is written only once, whenever a worker dies. With the
+argument ``stop``, the process pauses at the worst moment: the shop has the receipt, but the handoff's journal does
+not yet.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ SHOP = "shop.db"
 
 
 def write_receipt(cursor: Any, order: str) -> dict[str, Any]:
-    """Put the receipt into the shop's table; what it returns is recorded with it."""
+    """Inserts the receipt into the shop's table and returns the result to record with it."""
     cursor.execute("CREATE TABLE IF NOT EXISTS receipts (number INTEGER PRIMARY KEY, for_order TEXT)")
     cursor.execute("INSERT INTO receipts (for_order) VALUES (?)", (order,))
     return {"receipt": cursor.lastrowid, "order": order}
 
 
 def work(directory: Path, handoff: str, name: str, *, stop: bool) -> None:
-    """Claim the handoff, as soon as nobody living has it, and bring it to its end."""
+    """Claims the handoff as soon as no live worker owns it, and completes it."""
     shop = sqlite3.connect(directory / SHOP)
     with Store(directory) as store, recover(store, handoff, worker_id=name, wait_s=30) as owned:
         commit = SqlEffect(shop, lambda cursor: write_receipt(cursor, owned.inputs["order"]))
