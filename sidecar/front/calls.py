@@ -39,6 +39,11 @@ def check_version(scope: Scope, version: str = V10) -> None:
     effective_version(header(scope, b"a2a-version"), _version_in_query(scope), (version,))
 
 
+def names_version(scope: Scope) -> bool:
+    """Returns whether a request names its version of A2A, in a header or in its query."""
+    return bool((header(scope, b"a2a-version") or "").strip() or _version_in_query(scope))
+
+
 def caller_of(params: Json, tenant: str) -> Caller:
     """Who asks.
 

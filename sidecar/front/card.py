@@ -15,11 +15,12 @@ from hashlib import sha256
 from http import HTTPStatus
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
+from uuid import uuid4
 
 from bridge import jsontext
 from bridge.a2a import addresses
 from bridge.a2a import card as rules
-from bridge.a2a.faults import REFUSALS, http_failure_object, refusal_object
+from bridge.a2a.faults import ERRORS, REFUSALS, http_failure_object, refusal_object
 from bridge.a2a.interfaces import interfaces
 from bridge.a2a.labels import normalise
 from bridge.a2a.source import digest, digested
@@ -90,6 +91,7 @@ class CardDesk:
         self._seen: Json | None = None
         self._places: Places | None = None
         self._unusable = ""
+        self._version_optional = False
         self.text = b""
         self._card: Json = {}
         self._served: dict[str, Served] = {}
@@ -228,6 +230,26 @@ class CardDesk:
             scope = self._places.at_agent(scope)
         return await _ask(self._agent, scope, receive, body, self._absent_s)
 
+    async def version_is_optional(self, scope: Scope, receive: Receive) -> bool:
+        """Returns whether the agent answers a JSON-RPC method of 1.0 that comes without ``A2A-Version``.
+
+        The specification has it refused, but many agents ignore the header and their clients do not send it. The
+        agent is asked for a task that does not exist, with this request's headers; a yes is kept with the card.
+        """
+        if not self._version_optional and self._places is not None:
+            probe = {"jsonrpc": "2.0", "id": 1, "method": "GetTask", "params": {"id": str(uuid4())}}
+            body = jsontext.write(probe)
+            headers = [
+                pair for pair in scope["headers"] if pair[0] not in (b"content-length", b"transfer-encoding")
+            ]
+            asked = self._places.at_agent({**scope, "headers": [*headers, (b"content-length", b"%d" % len(body))]})
+            _, answer = await _ask(self._agent, asked, receive, body, self._absent_s)
+            error = answer.get("error") if isinstance(answer, dict) else None
+            self._version_optional = (
+                isinstance(error, dict) and error.get("code") == ERRORS["TaskNotFound"].jsonrpc
+            )
+        return self._version_optional
+
     async def admitted(self, scope: Scope, receive: Receive) -> bytes:
         """The card, for a caller that the agent would show it to. Raises as ``extended``."""
         source = self._agent.source
@@ -267,6 +289,7 @@ class CardDesk:
         return addresses.as_called(self._public_url, host) if host else self._public_url
 
     def _take(self, card: Json) -> None:
+        self._version_optional = False
         rewritten = rules.rewrite(card, self._public_url, self._grpc, self._agent_url)
         body = jsontext.write(self._signatures.on(card, rewritten))
         prefix = urlsplit(self._public_url).path

@@ -6,6 +6,7 @@ and gets no proper answer.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
 from bridge import jsontext
@@ -14,10 +15,11 @@ from bridge.a2a.faults import A2AFault
 from bridge.a2a.legacy import METHODS
 from bridge.a2a.shapes import settle_request
 from bridge.errors import MalformedJson
+from sidecar.errors import AgentError, RpcError
 from sidecar.front import jsonrpc, legacy
 from sidecar.front.answers import Answers
 from sidecar.front.asgi import JSON, BodyTooLarge, ClientGone, Receive, Scope, Send, header, read_body, respond
-from sidecar.front.calls import call_of, caller_of, check_version
+from sidecar.front.calls import call_of, caller_of, check_version, names_version
 from sidecar.front.card import CardDesk
 from sidecar.front.errors import too_large, unusable
 from sidecar.front.fasta2a import Fasta2aRpc, is_marked
@@ -80,7 +82,8 @@ class JsonRpc:
             return bytes(body)
         wording = legacy.rpc_wording(request.id, operation) if name else jsonrpc.wording(request.id)
         try:
-            params = await _params(operation, request, version, scope, body)
+            params = await _params(operation, request, version, body)
+            await self._check_version(version, scope, receive)
             if operation.kind == "card":
                 translated = version == V10 and await self._desk.translated(
                     scope, "JSONRPC", params.get("tenant", "")
@@ -98,6 +101,13 @@ class JsonRpc:
         except Exception as error:  # noqa: BLE001 - a client is always answered
             await self._answers.refuse(error, wording, send)
         return None
+
+    async def _check_version(self, version: str, scope: Scope, receive: Receive) -> None:
+        if version == V10 and not names_version(scope):
+            with suppress(AgentError, RpcError):
+                if await self._desk.version_is_optional(scope, receive):
+                    return
+        check_version(scope, version)
 
     async def _extended(
         self, scope: Scope, receive: Receive, body: bytes | bytearray, id_text: bytes, send: Send
@@ -131,19 +141,14 @@ def _is_foreign(scope: Scope, body: bytes | bytearray) -> bool:
     )
 
 
-async def _params(
-    operation: Operation, request: jsonrpc.Request, version: str, scope: Scope, body: bytes | bytearray
-) -> Json:
-    """The parameters of a request that says which version it is of.
+async def _params(operation: Operation, request: jsonrpc.Request, version: str, body: bytes | bytearray) -> Json:
+    """Returns the checked parameters of a request, in 1.0.
 
     Raises:
-        RpcError, A2AFault: they are none, or it says another version than its method is of.
+        RpcError, A2AFault: they are invalid.
     """
     if version == V03:
-        params = await legacy.params_of_rpc(body)
-        check_version(scope, V03)
-        return params
+        return await legacy.params_of_rpc(body)
     if type(request.params) is not dict:
         raise A2AFault("InvalidParams", "params must be an object")
-    check_version(scope)
     return settle_request(operation.name, request.params)

@@ -174,6 +174,10 @@ class Endings:
         log.warning(told, *self._about(error), extra=self._extra())
         return False
 
+    def release_clients(self) -> None:
+        """Ends the responses that wait for this turn. The task stays open, and its agent is still followed."""
+        self._write(Kind.ANSWERED, {"messageId": "paused", "paused": True})
+
     def not_resumed(self, relay: Relay, end: RunEnd) -> bool:
         """The agent did not go on with the task; whether to try again."""
         if end.refuses_caller:

@@ -88,6 +88,8 @@ def notes_of(entries: Iterable[Entry]) -> list[Note]:
         elif kind is Kind.ANSWERED:
             said = parse(body)
             error, response = said.get("error") or None, said.get("response")
-            if error or response:
+            if said.get("paused"):
+                notes.append(Note(entry.seq, None, pauses=True))
+            elif error or response:
                 notes.append(Note(entry.seq, None, error=error, answers=said.get("input", 0), response=response))
     return notes

@@ -42,6 +42,7 @@ PAUSE_FIRST_S = 0.02
 PAUSE_MOST_S = 2.0
 FAULT_PAUSE_S = 1.0
 BROKEN_MAX = 2
+IDLE_AFTER_RESULT_S = 3.0
 _TASK_NOT_FOUND = ERRORS["TaskNotFound"].jsonrpc
 
 
@@ -154,9 +155,26 @@ class Pursuit:
         if self.relay.heard == 0:
             return await self._nothing_heard(request, end, due)
         self._broken = 0
+        return await self._ended_early(end)
+
+    async def _ended_early(self, end: RunEnd) -> Request | None:
+        """Handles a stream that carried events and ended before the task did."""
         if not self.relay.ids.agent_task or not self.relay.run.shown.begun:
             return await self._unnamed_run_ended(end)
-        return await self._reattach(end=end)
+        if end.kind is not EndKind.CLEAN or self._turn is None or not self._turn.looks_complete:
+            return await self._reattach(end=end)
+        releasing = self._asides.start(self._release_clients_if_idle())
+        try:
+            return await self._reattach(end=end)
+        finally:
+            releasing.cancel()
+
+    async def _release_clients_if_idle(self) -> None:
+        """Answers the client of an agent that sends its result, closes its stream and leaves its Task working."""
+        moved = self.relay.moved
+        await asyncio.sleep(IDLE_AFTER_RESULT_S)
+        if self.relay.moved == moved and not self._settled():
+            self._endings.release_clients()
 
     def _too_large(self, excess: str) -> None:
         """Fail the task: asking again, or running it again, would meet the same limit."""
@@ -174,7 +192,7 @@ class Pursuit:
 
     async def _unnamed_run_ended(self, end: RunEnd) -> Request | None:
         """The stream ended before the task did, and it named no task that the agent could be asked about."""
-        if end.kind is EndKind.BROKEN and await self._node.link.probe() is Probe.REFUSED:
+        if end.error is None and await self._node.link.probe() is Probe.REFUSED:
             self._endings.orphan("agent_gone")
             return None
         return await self._run_is_gone(end, keeps_tasks=False)

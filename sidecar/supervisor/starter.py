@@ -47,7 +47,7 @@ class Starter:
         now, tries = time.monotonic(), self._tries.get(handoff, _Tries(0, 0.0))
         if handoff in self._running or len(self._running) >= self._most or now < tries.next_at:
             return None
-        self._tries[handoff] = _Tries(tries.times + 1, now + min(WAIT_MAX_S, WAIT_S * 2**tries.times))
+        self._tries[handoff] = _Tries(tries.times + 1, now + min(WAIT_MAX_S, WAIT_S * 2 ** min(tries.times, 32)))
         words = [word.replace(HANDOFF, handoff) for word in self._command]
         try:
             # A new session keeps Ctrl-C away from the child. Standard output is reserved for the supervisor's

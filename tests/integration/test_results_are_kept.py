@@ -219,3 +219,41 @@ async def test_work_behind_an_empty_stream_is_found_and_not_sent_again(stage):
         sidecar = await started(stage, agent)
         assert (await stage.rpc(sidecar, "SendMessage", params))["task"]["artifacts"] == RESULT
         assert "SendMessage" not in play.asked
+
+
+async def test_a_call_returns_where_the_agent_sends_its_result_and_never_ends_the_task(stage):
+    play = Play(
+        SendStreamingMessage=stream(task(WORKING), chunk("all", append=False, last=True)), GetTask=stored(WORKING)
+    )
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        answered, seen = await asyncio.gather(
+            stage.rpc(sidecar, "SendMessage", message("go")), streamed(stage, sidecar)
+        )
+        assert (answered["task"]["status"]["state"], said(answered["task"]["artifacts"])) == (WORKING, "all")
+        assert (seen.state, seen.text, seen.rpc_error) == (WORKING, "all", None)
+        subscriber = stage.subscribe(sidecar, seen.task_id)
+        await wait_for(lambda: subscriber.frames)
+        play.parts["GetTask"] = stored()
+        await subscriber.ended()
+        assert subscriber.completed
+        assert len(play.sent) == 2
+    await stage.verify()
+
+
+@pytest.mark.parametrize(("probe", "served"), [(-32001, True), (-32009, False)])
+async def test_a_call_without_a_version_is_served_if_the_agent_would_serve_it(stage, probe, served):
+    play = Play(
+        SendStreamingMessage=stream(task(COMPLETED, artifacts=RESULT)), GetTask=answer(error={"code": probe})
+    )
+    async with RawAgent(play) as agent:
+        await started(stage, agent)
+        gateway = stage.gateway()
+        await stage.ready()
+        body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message("go")}
+        answered = (await stage.web.post(gateway.url + "/rpc", json=body, timeout=30)).json()
+        if served:
+            assert answered["result"]["task"]["artifacts"] == RESULT
+            assert await stage.task_ids() == [answered["result"]["task"]["id"]]
+        else:
+            assert (answered["error"]["code"], play.sent) == (-32009, [])

@@ -200,3 +200,9 @@ def test_reads_are_skipped_only_under_load_at_an_agent_that_streams_everything()
     assert policy.should_read(2, has_result=False)
     policy.note(added=True)
     assert all(policy.should_read(2, has_result=True) for _ in range(50))
+
+
+def test_an_event_of_an_unknown_kind_in_a_journal_changes_nothing():
+    shown = Shown()
+    shown.apply(Kind.EVENT, {"event": {"newer": {}}})
+    assert (shown.begun, shown.replies) == (False, [])
