@@ -1,3 +1,6 @@
-"""The process beside an A2A agent: sockets, disk, timers, and nothing that could be a rule."""
+"""The sidecar process, which runs beside an A2A agent and journals its tasks so that a standby can continue them.
+
+This package does the I/O: sockets, disk and timers. The protocol's rules are pure functions in ``bridge``.
+"""
 
 __version__ = "0.1.0"

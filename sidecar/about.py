@@ -1,8 +1,7 @@
-"""What the log lines of this coroutine are about: task, fence and session.
+"""The logging context of the current coroutine: task, fence and session.
 
-Every layer logs through the standard library; whoever works for a task says so once, and ``ops.logs`` writes these
-fields into every line that is logged meanwhile, in coroutines started meanwhile too. This file must not know how
-lines look. The failure it prevents: a line about a takeover that does not say which one.
+Code that works on a task sets these fields once. ``ops.logs`` adds them to every log line, including the lines of
+coroutines that are started while they are set.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ _SUBJECT: ContextVar[Mapping[str, str | int]] = ContextVar("dhp_log_subject", de
 
 @contextmanager
 def about(**fields: str | int) -> Iterator[None]:
-    """Put fields (``task``, ``fence``, ``session``, …) on every line logged inside the block."""
+    """Adds fields (``task``, ``fence``, ``session``, …) to every line logged inside the block."""
     mark = _SUBJECT.set({**_SUBJECT.get(), **fields})
     try:
         yield
@@ -25,10 +24,10 @@ def about(**fields: str | int) -> Iterator[None]:
 
 
 def note(**fields: str | int) -> None:
-    """Put fields on every line that this coroutine (and what it starts) logs from now on."""
+    """Adds fields to every line that this coroutine, or one that it starts, logs from now on."""
     _SUBJECT.set({**_SUBJECT.get(), **fields})
 
 
 def subject() -> Mapping[str, str | int]:
-    """The fields that hold here."""
+    """Returns the current logging fields."""
     return _SUBJECT.get()

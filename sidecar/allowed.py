@@ -1,11 +1,8 @@
-"""Where somebody else may have this process post to: into the public internet, and where an operator says so.
+"""The addresses that webhooks may be sent to: the public internet, plus the operator's allow list.
 
-A client names the address that it wants to be told at, and the sidecar stands where that client does not: beside
-the cloud's metadata service, databases and consoles. An address is judged as the number that is dialled, never as
-the name that led there. The failures this prevents: a notification that reads an internal page for a stranger, and
-one that is posted to a name which meant something else when it was checked.
-
-This file must not look names up.
+Clients choose webhook URLs, and the sidecar can reach internal services that they cannot, such as cloud metadata,
+databases and consoles (server-side request forgery). The check applies to the IP address that is dialled and not
+to the host name, because a name can resolve differently after it was checked.
 """
 
 from __future__ import annotations
@@ -23,11 +20,11 @@ Address = IPv4Address | IPv6Address
 
 @dataclass(frozen=True, slots=True)
 class Allowed:
-    """What an operator allows besides the public internet.
+    """The operator's allow list, in addition to the public internet.
 
     Attributes:
-        hosts: names, in lower case: whatever they mean is allowed.
-        networks: addresses, whoever names them.
+        hosts: host names in lower case; any address that they resolve to is allowed.
+        networks: allowed address ranges, under any host name.
     """
 
     hosts: frozenset[str] = frozenset()
@@ -35,10 +32,10 @@ class Allowed:
 
     @classmethod
     def of(cls, text: str) -> Allowed:
-        """Read a list of host names, addresses and networks (``10.1.0.0/16``), with commas between them.
+        """Parses a comma-separated list of host names, addresses and networks (``10.1.0.0/16``).
 
         Raises:
-            ConfigError: one of them is none of these.
+            ConfigError: an item is malformed.
         """
         hosts, networks = set(), []
         for each in filter(None, (part.strip() for part in text.split(","))):
@@ -52,10 +49,10 @@ class Allowed:
         return cls(frozenset(hosts), tuple(networks))
 
     def address(self, text: str) -> bool:
-        """Whether an address may be connected to.
+        """Whether the sidecar may connect to an IP address.
 
         Args:
-            text: as it is dialled; a zone (``%eth0``) does not count.
+            text: the address as dialled; a zone (``%eth0``) is ignored.
         """
         found = ip_address(text.partition("%")[0])
         inside = _inside(found)
@@ -70,7 +67,7 @@ def _public(address: Address) -> bool:
 
 
 def _inside(address: Address) -> Address:
-    """The IPv4 address that is reached by an IPv6 one (mapped, translated, tunnelled); else the address itself."""
+    """Returns the IPv4 address embedded in an IPv6 one (mapped, NAT64 or 6to4), else the address itself."""
     if isinstance(address, IPv4Address):
         return address
     if address in _NAT64:

@@ -1,8 +1,7 @@
-"""The command line: ``dhp-sidecar run|tasks|show|…``: ``COMMANDS`` are all of them.
+"""The ``dhp-sidecar`` command line: argument parsing, and dispatch to the commands in ``COMMANDS``.
 
-Flags come from the one table in ``config``; what a command does stands in ``sidecar.main`` (run),
-``sidecar.ops.inspect`` (the reading ones), ``sidecar.ops.cluster`` and ``sidecar.storm``, imported when used. The
-failure it prevents: a command that is there and nobody finds.
+Flags come from the option table in ``config``. The commands are implemented in ``sidecar.main`` (run),
+``sidecar.doctor``, ``sidecar.ops`` and ``sidecar.storm`` (chaos), and are imported on use.
 """
 
 from __future__ import annotations
@@ -44,8 +43,8 @@ COMMANDS = (
     "chaos",
     "version",
 )
-READING = ("store.url", "config")  # the options that matter to who only reads
-ASKING = {  # and to who asks a running sidecar
+READING = ("store.url", "config")  # options of the commands that read the store
+ASKING = {  # options of the commands that call a running sidecar
     "host": "where it listens",
     "control_port": "its control port",
     "config": "the TOML file that it was started with, instead of the two",
@@ -83,23 +82,23 @@ or configuration, 3 the store, 4 no such task"""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run a command; the process's exit code."""
+    """Runs a command and returns the exit code."""
     arguments = sys.argv[1:] if argv is None else list(argv)
     return ended("dhp-sidecar", lambda: dispatch(arguments, os.environ))
 
 
 def conform() -> int:
-    """``dhp-conform``, a command of its own; the process's exit code."""
-    from sidecar.conform.command import carry_out  # noqa: PLC0415 - a server needs none of it
+    """Runs the ``dhp-conform`` command and returns the exit code."""
+    from sidecar.conform.command import carry_out  # noqa: PLC0415 - the server does not need it
 
     return ended("dhp-conform", lambda: carry_out(sys.argv[1:], os.environ))
 
 
 def dispatch(arguments: Sequence[str], env: Mapping[str, str]) -> int:
-    """Parse and carry out one command.
+    """Parses the arguments, runs the command and returns its exit code.
 
     Raises:
-        SidecarError: with what went wrong.
+        SidecarError: the command failed.
     """
     parser = build()
     if arguments and not arguments[0].startswith("-") and arguments[0] not in COMMANDS:
@@ -138,12 +137,12 @@ def dispatch(arguments: Sequence[str], env: Mapping[str, str]) -> int:
 
 
 def run(config: Config) -> int:
-    """Start the sidecar and stay until it is told to stop."""
-    # A container's process 1 ignores what it has no handler for: told to stop while it starts, it would be killed
-    # only after the engine's patience. There is nothing to hand over yet; the server sets its own handlers.
+    """Starts the sidecar and blocks until it stops."""
+    # PID 1 in a container ignores signals that have no handler, so a SIGTERM during start-up would have no effect
+    # until the engine's kill timeout. There is nothing to hand over yet; the server installs its own handlers.
     signal.signal(signal.SIGTERM, _end)
     ready = ready_to_run(config)
-    from sidecar.main import run as serve  # noqa: PLC0415 - the server's libraries, which reading does not need
+    from sidecar.main import run as serve  # noqa: PLC0415 - read-only commands skip the server's libraries
 
     return serve(ready) or 0
 
@@ -153,7 +152,7 @@ def _end(*_: object) -> NoReturn:
 
 
 def read(given: argparse.Namespace, config: Config) -> int:
-    """Carry out one of the commands that only read."""
+    """Runs one of the read-only commands."""
     from sidecar.ops import reading  # noqa: PLC0415 - prometheus, SQLAlchemy: not for --help
     from sidecar.ops.inspect import Screen  # noqa: PLC0415
 
@@ -162,7 +161,7 @@ def read(given: argparse.Namespace, config: Config) -> int:
 
 
 def about_task(given: argparse.Namespace, config: Config) -> int:
-    """List what waits for a person, or have a running sidecar do something about a task."""
+    """Lists the tasks that wait for an operator, or carries out an operator's order for a task."""
     from sidecar.ops import inspect, waiting  # noqa: PLC0415
 
     screen = inspect.Screen(sys.stdout, sys.stdout.buffer, _colour(config), given.json)
@@ -178,7 +177,7 @@ def _directly(config: Config, order: TaskOrder) -> dict[str, Any]:
 
 
 def purge(given: argparse.Namespace, config: Config) -> int:
-    """Delete workers' handoffs that are over."""
+    """Deletes workers' finished handoffs."""
     from sidecar.ops import inspect, waiting  # noqa: PLC0415
     from sidecar.store.direct import DirectVoter  # noqa: PLC0415
 
@@ -191,7 +190,7 @@ def purge(given: argparse.Namespace, config: Config) -> int:
 
 
 def cluster(given: argparse.Namespace, config: Config) -> int:
-    """Ask a running sidecar about its cluster, or have it changed."""
+    """Shows or changes the cluster through a running sidecar."""
     from sidecar.ops import cluster as asked  # noqa: PLC0415
     from sidecar.ops.inspect import Screen  # noqa: PLC0415
 
@@ -204,7 +203,7 @@ def cluster(given: argparse.Namespace, config: Config) -> int:
 
 
 def build() -> Parser:
-    """The parser of all commands."""
+    """Builds the parser for all commands."""
     parser = Parser(
         prog="dhp-sidecar", description=_ABOUT, epilog=_EXAMPLES, allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,

@@ -1,8 +1,8 @@
-"""The one table of options: every setting, its default, its formula and what either direction costs.
+"""The option table: every setting with its default, its meaning and the cost of a smaller or larger value.
 
-The dataclasses below *are* the table: flags, ``DHP_SIDECAR_*`` variables, keys of the TOML file, ``--help`` and
-docs/options.md all come from it. Flag over variable over file over default. Nothing else of the product reads
-the environment. The failure it prevents: two places that disagree about what a setting is called or defaults to.
+The dataclasses here and in ``sections`` are the single source for flags, ``DHP_SIDECAR_*`` variables, TOML keys,
+``--help`` and docs/options.md. A flag overrides a variable, a variable the file, and the file the default. Other
+modules take their settings from ``Config``, not from the environment.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from sidecar.sections import (
 
 SECRET_LEAST = 16
 
-# A table reads best as one.
+# The formatter is off to keep the table compact.
 # fmt: off
 
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """All settings of one sidecar, checked. Made by ``load``."""
+    """All validated settings of one sidecar. Created by ``load``."""
 
     agent: AgentOptions = field(default_factory=AgentOptions)
     host: str = option("127.0.0.1", "address to listen on, for clients and for control", flag="--host")
@@ -125,13 +125,13 @@ class Config:
 
     @property
     def grpc_address(self) -> str:
-        """Where gRPC clients call, as ``host:port``."""
+        """The ``host:port`` that gRPC clients call."""
         host = urlsplit(self.public_url).hostname or ""
         return self.public_grpc or f"{f'[{host}]' if ':' in host else host}:{self.grpc_port}"
 
     @property
     def peer_urls(self) -> tuple[str, ...]:
-        """The configured peers, this sidecar perhaps among them; with ``join`` it is not."""
+        """The configured peer URLs. They may include this sidecar's own, except with ``join``."""
         named = self.peers or self.pair or self.join
         return tuple(named.split(",")) if named else ()
 
@@ -141,14 +141,14 @@ OPTIONS: tuple[Option, ...] = table(Config)
 
 
 def load(flags: Mapping[str, str], env: Mapping[str, str]) -> Config:
-    """The configuration from flags, environment and the file that one of them names.
+    """Loads the configuration from flags, the environment, and the TOML file that either one names.
 
     Args:
         flags: dotted option names and the text given on the command line.
-        env: the environment; only ``DHP_SIDECAR_*``, ``XDG_STATE_HOME``, ``HOME`` and ``NO_COLOR`` count.
+        env: the environment; only ``DHP_SIDECAR_*``, ``XDG_STATE_HOME``, ``HOME`` and ``NO_COLOR`` are read.
 
     Raises:
-        ConfigError: an unknown name, a value that does not fit, or a file that cannot be read.
+        ConfigError: an unknown name, an invalid value, or an unreadable file.
     """
     said = {**from_env(OPTIONS, env), **from_flags(OPTIONS, flags)}
     path = str(said.get("config", ""))
@@ -161,14 +161,14 @@ def load(flags: Mapping[str, str], env: Mapping[str, str]) -> Config:
 
 
 def default_store(env: Mapping[str, str]) -> str:
-    """The store's address where nobody gives one (XDG base directories; a relative value is to be ignored)."""
+    """Returns the default store URL, in the XDG state directory. A relative ``XDG_STATE_HOME`` is ignored."""
     state = env.get("XDG_STATE_HOME", "")
     base = Path(state) if state.startswith("/") else Path(env.get("HOME") or "/var/lib") / ".local/state"
     return f"sqlite:///{base / 'dhp-sidecar' / 'journal.db'}"
 
 
 def read_toml(path: Path) -> dict[str, Any]:
-    """The content of a configuration file.
+    """Parses a configuration file.
 
     Raises:
         ConfigError: it cannot be read, or is not TOML.
@@ -182,10 +182,10 @@ def read_toml(path: Path) -> dict[str, Any]:
 
 
 def ready_to_run(config: Config) -> Config:
-    """The configuration of a sidecar that is about to listen; its name is filled in.
+    """Validates the settings that a running sidecar needs, and fills in its name and peer settings.
 
     Raises:
-        ConfigError: no agent is named, or the listener would be open to others without anyone saying so.
+        ConfigError: the settings cannot work, for example no agent, or a public listener without ``--insecure``.
     """
     if config.gateway and config.agent.url:
         raise ConfigError("a gateway has no agent", "leave out --gateway or --agent")
@@ -210,10 +210,10 @@ def ready_to_run(config: Config) -> Config:
 
 
 def cluster_secret(config: Config) -> str:
-    """What all sidecars of the cluster know, "" where nothing is set.
+    """Returns the cluster secret from its option or its file; "" if neither is set.
 
     Raises:
-        ConfigError: it is given twice, or cannot be read.
+        ConfigError: both are set, or the file cannot be read.
     """
     secret = config.cluster_secret
     if config.cluster_secret_file:
@@ -246,13 +246,14 @@ def _ready_for_peers(config: Config) -> Config:
 
 
 def kept_name(store: Path, port: int) -> str:
-    """A random name, kept in a file beside the store.
+    """Returns the sidecar's generated name, which is persisted in a file beside the store.
 
-    The file is per port: two sidecars on one store must not share a name, or the newer would replace the older. A
-    free port (0) says nothing about which sidecar this is, so nothing is kept for it.
+    There is one file per port: two sidecars on one store must not share a name, or the newer would replace the
+    older. Port 0 does not identify a sidecar, so its name is not persisted.
 
     Raises:
-        StoreError: the store's directory cannot be used. ConfigError: the file holds no text.
+        StoreError: the store's directory cannot be used.
+        ConfigError: the file is not valid text.
     """
     fresh, path = f"sidecar-{secrets.token_hex(4)}", store.with_name(f"{store.name}-{port}.name")
     if port == 0:

@@ -1,9 +1,8 @@
-"""One client's connection: HTTP/1.1, bounded before anybody has understood a request.
+"""The HTTP/1.1 protocol of one client connection, with size limits and timeouts.
 
-Lives here: what a head may cost in bytes and time, how long a body may stand still, and what is said to whoever
-speaks no HTTP. This file must not know paths. The failures it prevents: connections that cost memory for ever, an
-answer that goes on for a client that has gone, an error written into the middle of another answer, and a body that
-is lost because its client would rather have spoken HTTP/2.
+It limits the size and duration of a request head and the silence within a body, and rejects malformed requests. It
+notifies running handlers of a disconnect, never writes an error into another response, and declines protocol
+upgrades without losing the request body.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ if TYPE_CHECKING:
 HEAD_BYTES_MAX = 64 << 10
 HEAD_WITHIN_S = 30.0
 BODY_SILENT_S = 60.0
-"""How long a body may stand still: a lost network comes back sooner, and what waits costs a connection."""
+"""The longest silence within a request body. Network outages are usually shorter; waiting holds a connection."""
 SLICE = 16 << 10
 
 
 class BoundedHttp(HttpToolsProtocol):
-    """HTTP/1.1 whose requests end: heads after so many bytes and so long, bodies when nothing more comes.
+    """HTTP/1.1 with limits on the size and duration of request heads, and on silence within bodies.
 
-    Counted is what arrives without leading to anything: a head that is complete and a piece of a body begin the
-    count anew, so trailers and the extensions of chunks are bounded as well.
+    The size limit counts the bytes since the last complete head or body chunk, so it also bounds trailers and
+    chunk extensions.
     """
 
     _fruitless = 0
@@ -38,10 +37,10 @@ class BoundedHttp(HttpToolsProtocol):
     _body_timer: asyncio.TimerHandle | None = None
     _heard_at = 0.0
     _served: RequestResponseCycle | None = None
-    """What is being answered: a client may have sent more behind it, and ``cycle`` is the last of that."""
+    """The request being answered. With pipelining it differs from ``cycle``, the last request received."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """One client more, unless there are too many."""
+        """Accepts a connection, or responds with 503 if there are too many."""
         super().connection_made(transport)
         if self.limit_concurrency is not None and len(self.connections) > self.limit_concurrency:
             self._refuse(503, "Too many connections")
@@ -49,7 +48,7 @@ class BoundedHttp(HttpToolsProtocol):
         self._await_head()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The connection is gone."""
+        """Cancels the timers and notifies the running handlers."""
         self._forget_head()
         self._forget_body()
         self._tell_gone()
@@ -57,7 +56,7 @@ class BoundedHttp(HttpToolsProtocol):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        """Parse what arrived, piece by piece."""
+        """Parses received data in slices, and enforces the limits."""
         self._heard_at = self.loop.time()
         for at in range(0, len(data), SLICE):
             if self.transport.is_closing():
@@ -84,10 +83,10 @@ class BoundedHttp(HttpToolsProtocol):
             self._refuse(400, "Invalid HTTP request received")
 
     def _decline(self, rest: bytes) -> None:
-        """Parse a head again without its offer to speak another protocol (RFC 9110 §7.8).
+        """Parses a request head again without its ``Upgrade`` header (RFC 9110 §7.8).
 
-        The parser takes what follows an offer for that protocol, so the body would be lost. Java's client makes
-        one (h2c) with every first request of a connection.
+        The parser treats the bytes after an upgrade request as the new protocol, so the body would be lost. Java's
+        client requests an upgrade (h2c) in the first request of every connection.
         """
         if self.parser.get_method() == b"CONNECT":
             self._refuse(400, "Not a proxy")
@@ -95,29 +94,29 @@ class BoundedHttp(HttpToolsProtocol):
         kept = [b"%b: %b" % pair for pair in self.headers if pair[0] != b"upgrade"]
         head = b"\r\n".join([b"%b %b HTTP/1.1" % (self.parser.get_method(), self.url), *kept, b"", b""])
         self.parser = httptools.HttpRequestParser(self)
-        self.parser.set_dangerous_leniencies(lenient_data_after_close=True)  # as the first one
+        self.parser.set_dangerous_leniencies(lenient_data_after_close=True)  # as in uvicorn's own parser
         self._feed(head + rest)
 
     def on_message_begin(self) -> None:
-        """The first byte of a head."""
+        """Notes that a request head has begun."""
         self._head_begun = True
         super().on_message_begin()
 
     def on_headers_complete(self) -> None:
-        """A head has ended."""
+        """Stops the head timer and starts handling the request."""
         if self.parser.should_upgrade():
-            return  # it will come again, without the offer
+            return  # ``_decline`` parses the head again without the upgrade
         self._fruitless, self._head_begun, self._in_body = 0, False, True
         self._forget_head()
         super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
-        """A piece of a body."""
+        """Resets the size count and forwards a chunk of the body."""
         self._fruitless = 0
         super().on_body(body)
 
     def on_message_complete(self) -> None:
-        """A request has ended."""
+        """Stops the body timer at the end of a request."""
         if self.parser.should_upgrade():
             return
         self._in_body = False
@@ -126,17 +125,17 @@ class BoundedHttp(HttpToolsProtocol):
 
     @property
     def _idle(self) -> bool:
-        """No answer is under way, and the server does not count the time until the next request either."""
+        """Whether no response is in progress and no keep-alive timer is running."""
         return self.timeout_keep_alive_task is None and not self._answering
 
     @property
     def _answering(self) -> bool:
-        cycle: RequestResponseCycle | None = self.cycle  # declared as if there were always one
+        cycle: RequestResponseCycle | None = self.cycle  # uvicorn's annotation omits None
         return cycle is not None and not cycle.response_complete
 
     @property
     def _answerable(self) -> bool:
-        """Whether an answer now would be taken for one to what came last: no other is due before it."""
+        """Whether a response written now would belong to the latest request, with no other response due first."""
         if self._in_body:
             return not self.pipeline and not self.cycle.response_started
         return not self._answering
@@ -158,7 +157,7 @@ class BoundedHttp(HttpToolsProtocol):
         self._body_timer = None
         left_s = self._heard_at + BODY_SILENT_S - self.loop.time()
         if self.flow.read_paused or self.cycle.response_started:
-            left_s = BODY_SILENT_S  # it is we who do not read, or both talk at their leisure
+            left_s = BODY_SILENT_S  # the server has paused reading, or the exchange is full-duplex
         if left_s > 0:
             self._body_timer = self.loop.call_later(left_s, self._body_is_silent)
         elif not self.transport.is_closing():
@@ -166,20 +165,20 @@ class BoundedHttp(HttpToolsProtocol):
 
     def _head_is_late(self) -> None:
         self._head_timer = None
-        if self._answering:  # the client may write ahead as slowly as it reads
+        if self._answering:  # a pipelining client may send its next head as slowly as it reads
             self._await_head()
         elif not self.transport.is_closing():
             self._refuse(408, "Request head incomplete")
 
     def _refuse(self, status: int, told: str) -> None:
-        """Close the connection, with an answer where none is under way."""
+        """Closes the connection, with an error response unless another response is in progress."""
         self._forget_head()
         if self._answerable:
             body = told.encode()
             head = f"HTTP/1.1 {status} {told}\r\ncontent-type: text/plain\r\ncontent-length: {len(body)}"
             self.transport.write(head.encode() + b"\r\nconnection: close\r\n\r\n" + body)
         self.transport.close()
-        self._tell_gone()  # whoever answers must know at once: writing to a closed connection is an error
+        self._tell_gone()  # notify the handler now: writing to a closed connection raises
 
     def _start_asgi_task(self, cycle: RequestResponseCycle, app: ASGI3Application) -> None:
         self._served = cycle

@@ -1,8 +1,4 @@
-"""What all commands have in common: how they are told what is wrong, say it, and end.
-
-This file must not know a command. The failures it prevents: an error that says what is wrong but not what to do,
-and two commands that mean different things by one exit code.
-"""
+"""Helpers shared by all commands: argument types, error reporting and exit codes."""
 
 from __future__ import annotations
 
@@ -23,24 +19,24 @@ REASON_MAX = 2000
 
 
 class Parser(argparse.ArgumentParser):
-    """An argument parser whose faults are ``ConfigError``."""
+    """An argument parser that raises ``ConfigError`` for usage errors."""
 
     def error(self, message: str) -> NoReturn:
-        """Raise instead of exiting, so that every fault of usage ends in one place."""
+        """Raises instead of exiting, so that all usage errors are reported in one place."""
         raise ConfigError(message, f"see {self.prog} --help")
 
 
 def ended(name: str, command: Callable[[], int]) -> int:
-    """Carry out a command; the process's exit code.
+    """Runs a command and returns the exit code, mapping exceptions to their codes.
 
     Args:
-        name: of the command, as it was typed.
-        command: returns the code where nothing goes wrong.
+        name: the command's name, for error messages.
+        command: runs the command and returns its exit code.
     """
     try:
         return command()
     except BrokenPipeError:
-        # Whoever read our output has seen enough; Python's own flush at exit must not complain.
+        # The reader closed the pipe. Redirect stdout so that Python's flush at exit does not fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_PIPE
     except KeyboardInterrupt:
@@ -50,7 +46,7 @@ def ended(name: str, command: Callable[[], int]) -> int:
 
 
 def complain(name: str, error: SidecarError, stream: TextIO) -> int:
-    """Say what went wrong and what to do; the exit code that stands for it."""
+    """Prints an error and its hint, and returns the matching exit code."""
     stream.write(f"{name}: {error.message}\n" + (f"  {error.hint}\n" if error.hint else ""))
     if isinstance(error, ConfigError):
         return EXIT_USAGE
@@ -60,21 +56,21 @@ def complain(name: str, error: SidecarError, stream: TextIO) -> int:
 
 
 def whole(text: str) -> int:
-    """An argument that is a number from 0."""
+    """Parses a non-negative integer argument."""
     if not text.isdecimal():
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number")
     return int(text)
 
 
 def positive(text: str) -> int:
-    """An argument that is a number from 1."""
+    """Parses a positive integer argument."""
     if not text.isdecimal() or int(text) < 1:
         raise argparse.ArgumentTypeError(f"{text!r} is not a number above 0")
     return int(text)
 
 
 def said(text: str) -> str:
-    """An argument in words, which others read later."""
+    """Validates a free-text argument: it must be encodable as UTF-8."""
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -83,40 +79,40 @@ def said(text: str) -> str:
 
 
 def place(text: str) -> str:
-    """An argument that says where something is, or is to be."""
+    """Validates a path argument. The path need not exist."""
     try:
         os.lstat(said(text))
     except OSError as error:
         if error.errno in (errno.ENAMETOOLONG, errno.ELOOP):
             raise argparse.ArgumentTypeError(f"{text!r:.80}: {error.strerror}") from None
-    except ValueError:  # a null character: whoever opens it says so
+    except ValueError:  # a null character; opening the path reports it
         pass
     return text
 
 
 def directory(text: str) -> Path:
-    """An argument that is a directory."""
+    """Parses the path of an existing directory."""
     if not Path(place(text)).is_dir():
         raise argparse.ArgumentTypeError(f"{text!r} is no directory: make it first")
     return Path(text)
 
 
 def file(text: str) -> Path:
-    """Written when everything is over: that it cannot be is worth knowing before."""
+    """Parses an output file's path, checking its directory now because the file is written only at the end."""
     if Path(place(text)).is_dir() or not Path(text).parent.is_dir():
         raise argparse.ArgumentTypeError(f"{text!r} cannot be written: it is a directory, or in none")
     return Path(text)
 
 
 def reason(text: str) -> str:
-    """Why something is ordered."""
+    """Validates the reason that an operator gives for an order."""
     if not 0 < len(said(text)) <= REASON_MAX:
         raise argparse.ArgumentTypeError(f"a reason has 1 to {REASON_MAX:,} characters, not {len(text):,}")
     return text
 
 
 def moment(text: str) -> str:
-    """A moment of the world's clock, in ISO 8601."""
+    """Validates an ISO 8601 timestamp with a time zone."""
     try:
         known = datetime.fromisoformat(text).utcoffset() is not None
     except ValueError:
@@ -127,7 +123,7 @@ def moment(text: str) -> str:
 
 
 def duration(text: str) -> float:
-    """An argument that is a time, in whatever unit."""
+    """Parses a positive duration; the unit depends on the option."""
     try:
         value = float(text)
     except ValueError:

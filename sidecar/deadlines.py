@@ -1,8 +1,7 @@
-"""Timeouts for calls whose answer may be a Task of any permitted size.
+"""Timeouts for calls whose response may be a Task of any permitted size.
 
-A fixed timeout would make a large Task unreadable however often it is asked for. So the deadline moves while the
-answer arrives, and a call that timed out gets longer the next time, because the agent may need that long to
-serialise its answer.
+With a fixed timeout, every retry for a large Task would fail. The deadline is therefore extended while data
+arrives. A call that timed out also gets longer next time, because the agent may need that long to serialise.
 """
 
 from __future__ import annotations
@@ -21,9 +20,9 @@ _running: ContextVar[tuple[asyncio.Timeout, ...]] = ContextVar("deadlines", defa
 
 
 def arrived(size: int) -> None:
-    """Extend the deadlines around the caller by the time that receiving and parsing so many bytes may take."""
+    """Extends the enclosing deadlines by the time allowed for receiving and parsing this many bytes."""
     for timeout in _running.get():
-        with suppress(RuntimeError):  # it has expired, or belongs to the task that started this one and has ended
+        with suppress(RuntimeError):  # already expired, or inherited from a parent task that has ended
             timeout.reschedule((timeout.when() or 0.0) + size / SLOWEST_BYTES_PER_S)
 
 
@@ -39,12 +38,12 @@ class Deadlines:
         self._longer: dict[str, float] = {}
 
     def seconds(self, key: str) -> float:
-        """Return the timeout of the next call."""
+        """Returns the timeout of the next call."""
         return self._longer.get(key, self._first_s)
 
     @asynccontextmanager
     async def of(self, key: str) -> AsyncIterator[None]:
-        """Bound a call; raises TimeoutError."""
+        """Applies the key's timeout to the block; raises TimeoutError."""
         seconds = self.seconds(key)
         try:
             async with asyncio.timeout(seconds) as timeout:

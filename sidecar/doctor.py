@@ -1,4 +1,4 @@
-"""``dhp-sidecar doctor``: reports what a sidecar would make of an agent.
+"""The ``dhp-sidecar doctor`` command, which checks whether a sidecar would work with an agent.
 
 It uses the sidecar's own agent link, so it finds the same card and the same endpoint. It reads the card and asks
 for a task that does not exist; it sends a message only if asked to. It opens no store and no port.
@@ -35,7 +35,7 @@ from sidecar.records import Json
 _LINE_MAX = 400
 _EXCERPT_MAX = 120
 _SECRET_LEAST = 6
-"""Shorter query values are hidden only after their name: alone they would match ordinary words."""
+"""Shorter query values are redacted only after their name, because alone they could match ordinary words."""
 _OVERRIDES = "--agent-endpoint, --agent-binding and --agent-protocol-version"
 
 
@@ -59,19 +59,19 @@ class Report:
         return any(severity == "problem" for severity, _, _ in self.findings)
 
     def fact(self, label: str, text: str) -> None:
-        """Add a line."""
+        """Adds a line."""
         self.facts.append((label, text))
 
     def problem(self, text: str, fix: str) -> None:
-        """Add something that keeps the sidecar from working."""
+        """Adds a finding that keeps the sidecar from working."""
         self.findings.append(("problem", text, fix))
 
     def warning(self, text: str, fix: str) -> None:
-        """Add something that the sidecar copes with."""
+        """Adds a finding that the sidecar can work around."""
         self.findings.append(("warning", text, fix))
 
     def clean(self, text: object, longest: int = _EXCERPT_MAX) -> str:
-        """One printable line without secrets."""
+        """Returns the text as one printable, truncated line with secrets redacted."""
         line = str(text)
         for secret in sorted(filter(None, self.secrets), key=len, reverse=True):
             line = line.replace(secret, "***")
@@ -80,7 +80,7 @@ class Report:
         return line if len(line) <= longest else line[: longest - 1] + "…"
 
     def text(self) -> str:
-        """The whole report."""
+        """Renders the report."""
         rows = list(self.facts)
         for severity, text, fix in self.findings:
             rows += [(severity, text), ("  fix", fix)]
@@ -89,14 +89,14 @@ class Report:
 
 
 def run(config: Config, message: str | None, wait_s: float) -> int:
-    """Examine the agent and print the report; returns 1 if it has a problem, else 0.
+    """Examines the agent and prints the report; returns 1 if there is a problem, else 0.
 
     Raises:
         ConfigError: no agent is named.
     """
     if not config.agent.url:
         raise ConfigError("no agent is named", "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT")
-    logging.disable()  # the report says the same, escaped
+    logging.disable()  # the report has the same information, escaped
     try:
         report = asyncio.run(examine(config, message, wait_s))
     finally:
@@ -107,7 +107,7 @@ def run(config: Config, message: str | None, wait_s: float) -> int:
 
 
 async def examine(config: Config, message: str | None, wait_s: float) -> Report:
-    """The report on an agent. ``message`` is sent to it unless it is None, and awaited for ``wait_s``."""
+    """Examines the agent. If ``message`` is given, sends it and waits up to ``wait_s`` for the response."""
     link = HttpAgentLink(config.agent.url, AgentSettings.of(config))
     try:
         return await _Doctor(config, link).examine(message, wait_s)
@@ -146,7 +146,7 @@ class _Doctor:
         return report
 
     def _hide_queries(self) -> None:
-        """Query values may be keys, except those that the card itself shows in a path."""
+        """Marks query values as secrets, since they may be keys, unless the card itself shows them in a path."""
         paths = " ".join(urlsplit(each.url).path for each in interfaces(self._link.card or {}))
         for query in (self._address.query, urlsplit(self._config.agent.endpoint).query):
             pairs = [*parse_qsl(query), *(pair.partition("=")[::2] for pair in query.split("&"))]
@@ -264,7 +264,7 @@ class _Doctor:
         report.problem(f"no A2A endpoint answers at {where}: {self._failure(failure)}", fix)
 
     async def _send(self, text: str, wait_s: float) -> str | None:
-        """Send one message; a summary of the answer, or None if there was none."""
+        """Sends one message and returns a summary of the response, or None if there was none."""
         report, answer, began = self._report, _Answer(), time.monotonic()
         params = {"message": {"role": "ROLE_USER", "messageId": str(uuid.uuid4()), "parts": [{"text": text}]}}
         run = await self._link.start(params, self._headers)
@@ -303,7 +303,7 @@ class _Doctor:
 
 @dataclass(slots=True)
 class _Answer:
-    """What the events of one message amount to. Any member may be missing or of another type."""
+    """A summary of the events that one message produced. Tolerates missing and mistyped members."""
 
     events: int = 0
     task: str = ""

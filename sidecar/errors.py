@@ -1,41 +1,41 @@
-"""Everything that can go wrong outside the rules, with stable codes.
+"""The sidecar's exceptions, with their stable codes. The rules' own exceptions are in ``bridge.errors``.
 
     SidecarError
-    ├── ConfigError            config               an option or key is unknown or does not fit
-    ├── StoreError             store                the store could not do what was asked
-    │   ├── StoreUnavailable   store_unavailable    busy, locked or gone for now; retry
+    ├── ConfigError            config               an option or key is unknown or invalid
+    ├── StoreError             store                a store operation failed
+    │   ├── StoreUnavailable   store_unavailable    temporarily busy, locked or missing; retry
     │   ├── StoreReadOnly      store_read_only      the file or its file system cannot be written
     │   ├── StoreFull          store_full           no space left
     │   ├── StoreCorrupt       store_corrupt        the file is not a database, or is damaged
     │   ├── SchemaNewer        store_schema_newer   written by a newer release
-    │   ├── NetworkFilesystem  store_network_fs     locks cannot be trusted there
-    │   └── PeerUnavailable    peer_unavailable     a peer does not answer; the outcome is unknown
+    │   ├── NetworkFilesystem  store_network_fs     the file system's locks are unreliable
+    │   └── PeerUnavailable    peer_unavailable     a peer does not respond; the outcome is unknown
     ├── Fenced                 fenced               another session owns the handoff
     ├── WorkError              work                 a worker's call was refused; nothing was changed
-    │   ├── BadInput           bad_input            an argument that cannot be taken
-    │   ├── UnknownHandoff     unknown_handoff      nobody has dispatched it here
-    │   ├── Held               held                 somebody who lives is working on it
-    │   ├── NotNow             not_now              it waits for a person, or was given elsewhere
-    │   ├── Ended              ended                it has ended, with a result or without
-    │   ├── CapabilityDenied   capability_denied    the dispatcher did not allow that
-    │   ├── ApprovalDenied     approval_denied      somebody said no, or nobody anything
-    │   ├── ResultRejected     result_rejected      the result breaks the contract
-    │   └── BudgetExhausted    budget_exhausted     a cap or the deadline is passed; it is a dead letter
-    ├── DeclaredLost           declared_lost        this store's voter was given up: it must not go on
-    ├── OrderRefused           order_refused        an operator's word about a task cannot be carried out, and why
-    │   └── MembersUnchanged   members_unchanged    the member list is as it was, and why
-    ├── SecretUnreadable       secret_unreadable    what a client said in confidence was encrypted elsewhere
-    ├── AgentError             agent                the agent could not be used (see ports.RunEnd for streams)
+    │   ├── BadInput           bad_input            an argument is invalid
+    │   ├── UnknownHandoff     unknown_handoff      this store has no such handoff
+    │   ├── Held               held                 a live session owns the handoff
+    │   ├── NotNow             not_now              it waits for a person, or was moved to another store
+    │   ├── Ended              ended                it has ended, with or without a result
+    │   ├── CapabilityDenied   capability_denied    the dispatcher did not grant the capability
+    │   ├── ApprovalDenied     approval_denied      approval was refused, or never given
+    │   ├── ResultRejected     result_rejected      the result violates the contract
+    │   └── BudgetExhausted    budget_exhausted     a cap or the deadline was exceeded; it is a dead letter
+    ├── DeclaredLost           declared_lost        this store's voter was declared lost and must stop
+    ├── OrderRefused           order_refused        an operator's order for a task cannot be carried out
+    │   └── MembersUnchanged   members_unchanged    a change of the member list was refused
+    ├── SecretUnreadable       secret_unreadable    a client's secret was encrypted with another key
+    ├── AgentError             agent                a call to the agent failed (see ports.RunEnd for streams)
     │   ├── AgentUnavailable   agent_unavailable    it refuses connections
-    │   ├── AgentRefuses       agent_refuses        it does not take the credentials
-    │   ├── AgentBusy          agent_busy           it asks to be called again later
-    │   ├── AgentTooLarge      agent_too_large      its answer is above the size limits
+    │   ├── AgentRefuses       agent_refuses        it rejects the credentials
+    │   ├── AgentBusy          agent_busy           it asks for a retry later
+    │   ├── AgentTooLarge      agent_too_large      its response exceeds the size limits
     │   ├── AgentLacksOperation agent_lacks_operation it does not implement the operation
-    │   └── AgentTimeout       agent_timeout        it does not answer
-    └── RpcError               (A2A's own codes)    what an A2A client is told
+    │   └── AgentTimeout       agent_timeout        it does not respond
+    └── RpcError               (A2A's own codes)    an error for an A2A client
 
-Libraries' exceptions are translated where they are met: nothing above an adapter sees one. ``hint`` says what
-to do, ``retryable`` whether the same call may work later.
+Adapters translate library exceptions into these, so no code above an adapter sees one. ``hint`` suggests a fix,
+and ``retryable`` says whether the same call may succeed later.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ if TYPE_CHECKING:
 
 
 class SidecarError(Exception):
-    """Base of the tree.
+    """The base class of all sidecar errors.
 
     Args:
-        message: what happened, to which task or file.
-        hint: what to do about it.
+        message: what failed, and on which task or file.
+        hint: how to fix it.
 
     Attributes:
         response: the agent's HTTP failure behind the error, which a client should see as the agent sent it.
@@ -68,7 +68,7 @@ class SidecarError(Exception):
         self.hint = hint
 
     def with_response(self, response: AgentResponse | None) -> Self:
-        """Set ``response`` and return the error."""
+        """Sets ``response`` and returns the error."""
         self.response = response
         return self
 
@@ -77,19 +77,19 @@ class SidecarError(Exception):
 
 
 class ConfigError(SidecarError):
-    """An option, environment variable or key is unknown or has a value that does not fit."""
+    """An option, environment variable or key is unknown or has an invalid value."""
 
     code = "config"
 
 
 class StoreError(SidecarError):
-    """The store could not do what was asked; nothing was half written."""
+    """A store operation failed. It left no partial write."""
 
     code = "store"
 
 
 class StoreUnavailable(StoreError):
-    """Busy, locked or gone for now."""
+    """The store is temporarily busy, locked or missing."""
 
     code = "store_unavailable"
     retryable = True
@@ -122,44 +122,44 @@ class SchemaNewer(StoreError):
 
 
 class NetworkFilesystem(StoreError):
-    """The store lies on a file system whose locks cannot be trusted."""
+    """The store is on a file system whose locks are unreliable."""
 
     code = "store_network_fs"
 
 
 class PeerUnavailable(StoreError):
-    """A peer does not answer, or its connection broke: whether it did what was asked is unknown."""
+    """A peer does not respond, or its connection broke. The outcome of the request is unknown."""
 
     code = "peer_unavailable"
     retryable = True
 
 
 class Fenced(SidecarError):
-    """Another session owns the handoff: this one's writes do not count any more."""
+    """Another session owns the handoff, so this session's writes are refused."""
 
     code = "fenced"
 
 
 class WorkError(SidecarError):
-    """What a worker or a dispatcher asked for was refused; unless its class says otherwise nothing was changed."""
+    """A worker's or dispatcher's call was refused. Nothing was changed, unless the subclass says otherwise."""
 
     code = "work"
 
 
 class BadInput(WorkError):
-    """An argument cannot be taken: of the wrong type, out of bounds, no JSON, no schema."""
+    """An argument is invalid: wrong type, out of range, not JSON, or not a schema."""
 
     code = "bad_input"
 
 
 class UnknownHandoff(WorkError):
-    """This store has no such handoff: nobody has dispatched it here, or it was purged or erased."""
+    """This store has no such handoff: it was never dispatched here, or it was purged or erased."""
 
     code = "unknown_handoff"
 
 
 class Held(WorkError):
-    """Somebody who lives owns the handoff."""
+    """A live session owns the handoff."""
 
     code = "held"
     retryable = True
@@ -172,30 +172,30 @@ class NotNow(WorkError):
 
 
 class Ended(WorkError):
-    """The handoff has ended: nothing more is taken for it."""
+    """The handoff has ended and accepts no further work."""
 
     code = "ended"
 
 
 class CapabilityDenied(WorkError):
-    """What a worker wants to use is not among the capabilities that its handoff was dispatched with."""
+    """A worker tried to use a capability that its handoff was not dispatched with."""
 
     code = "capability_denied"
 
 
 class ApprovalDenied(WorkError):
-    """A worker asked before it did something, and was not allowed to."""
+    """A worker asked for approval of an action and did not get it."""
 
     code = "approval_denied"
 
 
 class ResultRejected(WorkError):
-    """The result does not satisfy the contract. It has used up an attempt.
+    """The result does not satisfy the contract. This uses up an attempt.
 
     Args:
-        message: what is wrong with it.
-        hint: what can be done.
-        final: no attempt is left: the handoff has failed.
+        message: the violation.
+        hint: how to fix it.
+        final: no attempt is left, so the handoff has failed.
     """
 
     code = "result_rejected"
@@ -206,12 +206,12 @@ class ResultRejected(WorkError):
 
 
 class BudgetExhausted(WorkError):
-    """A cap or the deadline of the handoff is passed: it has failed and is kept whole, as a dead letter.
+    """The handoff exceeded a cap or its deadline. It has failed and is kept as a dead letter.
 
     Args:
-        cap: which one: ``max_attempts``, ``max_steps``, ``max_spend_usd``, ``max_wallclock_s`` or ``deadline``.
-        message: what happened.
-        hint: what can be done.
+        cap: ``max_attempts``, ``max_steps``, ``max_spend_usd``, ``max_wallclock_s`` or ``deadline``.
+        message: a description of the failure.
+        hint: how to proceed.
     """
 
     code = "budget_exhausted"
@@ -228,12 +228,12 @@ class DeclaredLost(SidecarError):
 
 
 class OrderRefused(SidecarError):
-    """What an operator ordered of a task cannot be carried out; nothing was changed.
+    """An operator's order for a task cannot be carried out; nothing was changed.
 
     Args:
-        why: which of the reasons it is, a stable word for programs.
-        message: what stands in the way.
-        hint: what to do about it.
+        why: a stable, machine-readable reason code.
+        message: the human-readable reason.
+        hint: how to proceed.
     """
 
     code = "order_refused"
@@ -244,32 +244,32 @@ class OrderRefused(SidecarError):
 
 
 class MembersUnchanged(OrderRefused):
-    """What an operator wanted changed in the member list was not, and nothing of it will be."""
+    """An operator's change of the member list was not applied, and will not be applied later."""
 
     code = "members_unchanged"
 
 
 class SecretUnreadable(SidecarError):
-    """What a client said in confidence was encrypted with a key that is not here."""
+    """A client's secret was encrypted with a key that this sidecar does not have."""
 
     code = "secret_unreadable"
 
 
 class AgentError(SidecarError):
-    """The agent could not be used."""
+    """A call to the agent failed."""
 
     code = "agent"
 
 
 class AgentUnavailable(AgentError):
-    """The agent refuses connections: it saw nothing of the request."""
+    """The agent refuses connections, so it did not receive the request."""
 
     code = "agent_unavailable"
     retryable = True
 
 
 class AgentRefuses(AgentError):
-    """The agent, or what stands before it, does not take the credentials: HTTP status 401 or 403."""
+    """The agent or its proxy rejects the credentials: HTTP status 401 or 403."""
 
     code = "agent_refuses"
 
@@ -282,12 +282,12 @@ class AgentBusy(AgentError):
 
     @property
     def retry_after_s(self) -> float:
-        """How long the agent asks to be left alone; 0 if it does not say."""
+        """The delay that the agent's ``Retry-After`` asks for; 0 if there is none."""
         return 0.0 if self.response is None else self.response.retry_after_s
 
 
 class AgentTooLarge(AgentError):
-    """The agent's answer is above the size limits; asking again does not help."""
+    """The agent's response exceeds the size limits; a retry does not help."""
 
     code = "agent_too_large"
 
@@ -299,18 +299,18 @@ class AgentLacksOperation(AgentError):
 
 
 class AgentTimeout(AgentError):
-    """The agent does not answer."""
+    """The agent did not respond in time."""
 
     code = "agent_timeout"
     retryable = True
 
 
 class RpcError(SidecarError):
-    """What an A2A client is told.
+    """An error to return to an A2A client.
 
     Args:
         number: the JSON-RPC error code.
-        message: for people.
+        message: human-readable text.
         data: the JSON-RPC ``data`` member, if any.
     """
 

@@ -1,20 +1,17 @@
-"""Named places at which a test lets this process die, wait or fail, around every commit.
+"""Failpoints: named places around every commit at which a test can make the process die, block or fail.
 
-Crash safety is a claim about every place between two writes. Naming the places makes the claim testable: a test
-starts a sidecar that kills itself at one of them, starts it again, and looks at what is left. Nothing here may be
-switched on by accident: without ``DHP_FAILPOINTS_OK=1`` a process that is given failpoints refuses to start, and
-without ``DHP_FAILPOINTS`` a passing costs one look into an empty set.
+A crash test starts a sidecar that kills itself at one failpoint, restarts it, and checks the surviving state. To
+prevent accidents, a process with failpoints refuses to start unless ``DHP_FAILPOINTS_OK=1`` is set too. Without
+``DHP_FAILPOINTS``, each failpoint costs one lookup in an empty set. ``POINTS`` lists the names.
 
-    DHP_FAILPOINTS="NAME=kill:3, NAME=sleep:50"    what to do at which point
-        kill[:N]       SIGKILL itself at the N-th passing (default: the first)
-        kill-after:MS  SIGKILL itself so many milliseconds after the first passing
-        sleep:MS       block the passing thread so long, at every passing
-        hold-while:F   block the passing thread as long as a file F exists
-        fail:N         be unable to use the store at one in N passings, always the same ones
-        fail-while:F   the same at every passing, as long as a file F exists
-        fail-some-while:F   the same at one in three passings
-
-This file must not know what the places mean to the code around them. ``POINTS`` is the one table of their names.
+    DHP_FAILPOINTS="NAME=kill:3, NAME=sleep:50"    the action for each point
+        kill[:N]            SIGKILL the process at the N-th hit (default: the first)
+        kill-after:MS       SIGKILL the process MS milliseconds after the first hit
+        sleep:MS            block the calling thread for MS milliseconds at every hit
+        hold-while:F        block the calling thread while file F exists
+        fail:N              raise StoreUnavailable at one in N hits, in a repeatable sequence
+        fail-while:F        raise it at every hit while file F exists
+        fail-some-while:F   raise it at one in three hits while file F exists
 """
 
 from __future__ import annotations
@@ -83,10 +80,10 @@ POINTS: Mapping[str, str] = {
         for moment, state in _MOMENTS.items()
     },
 }
-"""Every failpoint and what is true when it is reached."""
+"""Every failpoint, with the state that holds when it is reached."""
 
 ARMED: frozenset[str] = frozenset()
-"""The points at which something happens in this process. Empty in every process that serves anybody."""
+"""The active failpoints of this process. Always empty in production."""
 
 HOLD_LOOK_S = 0.005
 
@@ -94,24 +91,24 @@ _acts: dict[str, Callable[[], None]] = {}
 
 
 def reach(name: str) -> None:
-    """This place is being passed."""
+    """Runs the failpoint's action if it is armed."""
     if name in ARMED:
         _acts[name]()
 
 
 def reach_each(kinds: Iterable[str], moment: str) -> None:
-    """The same for several things that are written at once; ask ``ARMED`` before, where it is passed often."""
+    """Reaches the failpoint of each entry kind in one write. On hot paths, check ``ARMED`` first."""
     for kind in dict.fromkeys(kinds):
         reach(f"{kind}.{moment}")
 
 
 def arm(env: Mapping[str, str]) -> None:
-    """Switch on what the environment names; called once, before anything runs.
+    """Arms the failpoints named in the environment. Called once at start-up.
 
     Raises:
-        ConfigError: an unknown point, an action that is none, or no consent.
+        ConfigError: an unknown point, an invalid action, or ``DHP_FAILPOINTS_OK=1`` is missing.
     """
-    global ARMED  # noqa: PLW0603 - the one switch; a lookup in an empty set is what it costs when off
+    global ARMED  # noqa: PLW0603 - a module-level set keeps disarmed failpoints cheap
     said = [part.strip() for part in env.get(VARIABLE, "").split(",") if part.strip()]
     if not said:
         return
@@ -156,7 +153,7 @@ class _KillAfter:
 
 class _FailSome:
     def __init__(self, name: str, among: str) -> None:
-        # Not every N-th: whoever passes N times between two tries would fail for ever at the same step.
+        # Pseudo-random, not every N-th: a caller with N hits per retry would fail at the same step for ever.
         self._name, self._among, self._chance = name, int(among), random.Random(name)  # noqa: S311 - no secret
 
     def pass_by(self) -> None:

@@ -1,7 +1,4 @@
-"""Options as flags of a command: how a row of the table in ``config`` is offered, and a number that must fit.
-
-This file must not know commands. The failure it prevents: one option that two commands describe in two ways.
-"""
+"""Conversion of the options in ``config`` to argparse flags, so that all commands describe them alike."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from sidecar.options import Option
 
 
 def add(parser: argparse.ArgumentParser, row: Option) -> None:
-    """Offer an option."""
+    """Adds an option's flag to a parser."""
     if row.type is bool:
         parser.add_argument(row.flag, dest=row.name, action="store_const", const="true", help=row.text)
         return

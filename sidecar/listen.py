@@ -1,8 +1,7 @@
-"""Listening: sockets that are bound before anything starts, and HTTP servers that leave signals alone.
+"""Listening sockets, the connection limit, and HTTP servers that install no signal handlers.
 
-A port that is taken must be known before a session is registered, or the sidecar that has it would be fenced by
-one that cannot even listen. How many connections there may be is decided here, too; what each of them may cost,
-in ``connection``.
+Ports are bound before the session is registered. Otherwise a second sidecar that cannot even listen would fence
+the one that holds the port. The limits on each single connection are in ``connection``.
 """
 
 from __future__ import annotations
@@ -24,9 +23,9 @@ BACKLOG = 2048
 CLOSE_WITHIN_S = 2
 DESCRIPTORS_MAX = 1 << 20
 DESCRIPTORS_KEPT = 64
-"""For the store, the control side's listener and the logs: never given to connections."""
+"""File descriptors reserved for the store, the control listener and the logs."""
 _CLOSED = "the handler is closed"
-"""What uvloop says of a connection that has ended, before it tells anybody else."""
+"""The text of uvloop's error for a write to a closed connection, raised before it reports the disconnect."""
 _NOT_OURS = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 App = Callable[
@@ -40,15 +39,15 @@ App = Callable[
 
 
 def bind(host: str, port: int, what: str) -> socket.socket:
-    """A listening socket.
+    """Returns a bound, listening socket.
 
     Args:
-        host: address or name.
-        port: 0 takes a free one.
-        what: what listens there, for the message.
+        host: an address or a host name.
+        port: 0 picks a free port.
+        what: the listener's name, for the error message.
 
     Raises:
-        ConfigError: the address cannot be had.
+        ConfigError: the address cannot be bound.
     """
     raise_descriptor_limit()
     bare = host.strip("[]")
@@ -80,18 +79,18 @@ def _hint(error: OSError) -> str:
 
 
 def raise_descriptor_limit() -> int:
-    """Take as many descriptors as this process may have; returns how many that are."""
+    """Raises the file descriptor limit as far as allowed, and returns the new limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = DESCRIPTORS_MAX if hard == resource.RLIM_INFINITY else min(hard, DESCRIPTORS_MAX)
     if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # macOS allows less than it says
+        with suppress(OSError, ValueError):  # macOS allows less than its hard limit
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             soft = wanted
     return DESCRIPTORS_MAX if soft == resource.RLIM_INFINITY else soft
 
 
 def connections_max() -> int:
-    """How many clients one of our two servers takes: each of theirs may need a connection to the agent as well."""
+    """Returns the connection limit for each of the two servers. Each client may also need an agent connection."""
     return max(16, (raise_descriptor_limit() - DESCRIPTORS_KEPT) // 3)
 
 
@@ -105,7 +104,7 @@ class Server(uvicorn.Server):
 
 
 def for_who_is_there(app: App) -> App:
-    """An application for which a client that leaves while it is written to is no fault, only gone."""
+    """Wraps an ASGI application so that a client's disconnect during a write does not raise an error."""
 
     async def served(
         scope: MutableMapping[str, Any],
@@ -132,12 +131,12 @@ def for_who_is_there(app: App) -> App:
 
 
 def _unforeseen(record: logging.LogRecord) -> bool:
-    """Whether it is a complaint about something else than answers that are cut on purpose (decision 0005)."""
+    """Filters out uvicorn's error about responses that the sidecar aborts on purpose (decision 0005)."""
     return record.msg != "ASGI callable returned without completing response."
 
 
 def server(app: App) -> Server:
-    """A server for an ASGI application; it gets its socket when it is run."""
+    """Creates a server for an ASGI application. Its socket is passed when it is run."""
     logging.getLogger("uvicorn.error").addFilter(_unforeseen)
     return Server(
         uvicorn.Config(
@@ -148,7 +147,7 @@ def server(app: App) -> Server:
             access_log=False,
             log_config=None,
             server_header=False,
-            proxy_headers=False,  # nothing here reads where a client is
+            proxy_headers=False,  # the client's address is never used
             limit_concurrency=connections_max(),
             timeout_keep_alive=75,
             timeout_graceful_shutdown=CLOSE_WITHIN_S,

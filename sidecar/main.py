@@ -1,6 +1,6 @@
-"""The composition root: the only place that wires adapters together.
+"""The composition root: wires the adapters together, runs them, and shuts them down.
 
-Nothing is decided here. Reading ``Sidecar.__init__`` from top to bottom shows what plugs in where.
+``Sidecar.__init__`` shows how the components are connected.
 """
 
 from __future__ import annotations
@@ -60,15 +60,15 @@ CLOSE_PART_S = 5.0
 
 
 class Sidecar:
-    """One sidecar, wired.
+    """The connected components of one sidecar.
 
     Args:
-        config: its settings, complete.
+        config: the complete configuration.
         store: an open store.
-        session: registered in it.
-        metrics: what it counts.
-        cluster: the peers, if it has any.
-        signatures: what becomes of those of the agent's card.
+        session: this process's session, registered in the store.
+        metrics: the metrics registry.
+        cluster: the peers, if there are any.
+        signatures: how to treat the signatures of the agent's card.
         follows_host: the public URL is the default one; see ``FrontSettings``.
     """
 
@@ -118,7 +118,7 @@ class Sidecar:
         return HttpAgentLink(config.agent.url, settings, on_ready=changed, on_lost=changed)
 
     def reasons_not_ready(self) -> list[str]:
-        """Why no client should be sent here (``ops.control.Health``)."""
+        """Returns the reasons why clients should not be routed here (``ops.control.Health``)."""
         reasons = []
         if self.link.reason:
             reasons.append(f"no agent: {self.link.reason}")
@@ -128,7 +128,7 @@ class Sidecar:
             reasons.append("draining")
         if self.membership.superseded:
             reasons.append(f"another sidecar named {self.node.name} has started: stop one of them")
-        if self.bypass.reason:  # it serves all the same, and says so
+        if self.bypass.reason:  # still ready in bypass mode; ``warnings`` reports it
             return reasons
         if not self.membership.superseded and (self.membership.problem or self.membership.lapsed):
             reasons.append(f"the session cannot be renewed: {self.membership.problem or 'lapsed'}")
@@ -139,31 +139,34 @@ class Sidecar:
         return reasons
 
     def _kept_from_writing(self) -> str:
-        """Why no task can be begun although the journal takes what is written, "" where one can."""
+        """Returns the reason why no task can start although the store is writable, or ""."""
         if self.cluster is not None and self.cluster.problem:
             return self.cluster.problem
         return "the session has lapsed and cannot be renewed" if self.membership.lapsed else ""
 
     def warnings(self) -> list[str]:
-        """What an operator should know of a sidecar that serves (``ops.control.Health``)."""
+        """Returns the conditions that degrade a sidecar without making it unready (``ops.control.Health``)."""
         return [f"messages go to the agent unjournalled: {reason}"] if (reason := self.bypass.reason) else []
 
     def orders(self) -> Orders:
-        """Who carries out what operators order of tasks."""
+        """Creates the handler for operators' orders about tasks."""
         erase = self.cluster.erasing.erase if self.cluster is not None else self.store.erase
         return Orders(self.node, self.ownership, self.tasks, self.supervisor.look_at_all, erase)
 
     async def drain(self) -> None:
-        """Hand over what runs here, and let clients read on meanwhile."""
+        """Hands over this sidecar's tasks while it continues to serve reads."""
         await drain(self.node, self.ownership, self.membership, lambda: self.front.open_responses)
 
     async def _look_at_group(self) -> GroupView:
-        """What a gateway needs: its group (the only one there is, where none was named), card, a way in."""
+        """Returns a gateway's view of its group: the card and a ready member's URL.
+
+        If no group is configured and the store has exactly one, the gateway adopts it.
+        """
         node = self.node
         others = [row for row in await node.living() if row.group and row.session != node.session]
         groups, problem = {row.group for row in others}, ""
         if not node.config.group and node.group not in groups:
-            # Nobody of the group lives: those that were here before tell as much as is needed for reads.
+            # The group has no live member. The cards that earlier members stored are enough to serve reads.
             known = groups or ({node.group} if node.group else await self.store.kept_names(of_group("")))
             node.group = min(known) if len(known) == 1 else node.group
             if len(known) > 1 and not node.group:
@@ -187,13 +190,13 @@ class Sidecar:
 
 
 async def serve(config: Config) -> int:
-    """Run until SIGTERM or SIGINT.
+    """Runs the sidecar until SIGTERM or SIGINT.
 
     Returns:
         The process's exit status.
     """
     log.info("sidecar %s is starting, store %s", config.name, config.store.url)
-    signatures = signatures_of(config.front)  # before anything is opened that a wrong key would leave open
+    signatures = signatures_of(config.front)  # first, so that a bad key leaves nothing open
     listener = bind(config.host, config.port, "the A2A side")
     control = bind(config.host, config.control_port, "the control side") if config.control_port else None
     port = listener.getsockname()[1]
@@ -254,7 +257,7 @@ async def serve(config: Config) -> int:
 async def _close(
     sidecar: Sidecar, servers: Sequence[Server], work: Sequence[asyncio.Task[None]], *, at_once: bool
 ) -> None:
-    """Let go of everything, in the order in which the parts need each other."""
+    """Shuts down all components in dependency order."""
     sidecar.front.drain()
     for each in servers:
         each.should_exit = True
@@ -280,13 +283,13 @@ async def _close(
 
 
 def _told(stop: asyncio.Event, at_once: asyncio.Event) -> None:
-    """A signal has come: the first one begins the drain, a later one ends it."""
+    """Handles a signal: the first one starts the drain, and a second one aborts it."""
     (at_once if stop.is_set() else stop).set()
 
 
 def run(config: Config) -> int:
-    """Start a sidecar and stay until it is told to stop; returns the exit status."""
-    # The writer's thread gets its turn beside a busy event loop without waiting five milliseconds for it.
+    """Runs a sidecar until it is stopped, and returns the exit status."""
+    # With the default interval, the store's writer thread waits 5 ms for the GIL while the event loop is busy.
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     settle()
     configure(config.log, sidecar=config.name)

@@ -1,8 +1,7 @@
-"""How this process looks after its memory: nothing is looked through for no reason, and what is free goes back.
+"""Tuning of the garbage collector and of malloc, so that freed memory returns to the operating system.
 
-glibc keeps blocks of any size once it has freed one of that size, and small ones settle between them: a sidecar
-that was sent a few large bodies kept 25 MB more from then on. The failure this prevents: a process that grows for
-hours by what its clients send, and looks like a leak.
+After glibc frees one large block, it serves blocks of that size from the heap, where small blocks fragment it.
+Untuned, a few large request bodies add 25 MB permanently, which looks like a leak.
 """
 
 from __future__ import annotations
@@ -14,45 +13,45 @@ import time
 from contextlib import suppress
 
 COLLECT_AFTER = (20_000, 10, 5)
-"""Allocations before the cyclic collector looks, and how many looks before it looks at what is older.
+"""The garbage collector's thresholds (see ``gc.set_threshold``).
 
-A streamed event makes a dozen containers and no cycle: at the interpreter's 700, a quarter of a stream's time went
-into looking through folds that are in use. An error makes cycles, and they hold a task's journal: a gateway whose
-hosts kept dying had 30 MB of them after five minutes when the old were looked at twenty times more rarely."""
+A streamed event allocates a dozen containers and no cycle. At the default of 700, collection takes a quarter of a
+stream's time. Errors do create cycles, which retain a task's journal: with full collections twenty times rarer, a
+gateway whose hosts keep failing accumulates 30 MB in five minutes.
+"""
 
 LARGE_BYTES = 1 << 20
-"""Blocks from this size are the system's own, and go back to it at once."""
+"""Blocks of this size or more are allocated with mmap, and return to the system as soon as they are freed."""
 
 TRIM_EVERY_S = 10.0
-"""Free pages between blocks in use stay the process's until it says otherwise: under odd requests of all sizes
-they were 4 MB more after five minutes, while what was in use stayed the same."""
+"""Free pages between used blocks stay with the process until trimmed: 4 MB in five minutes of mixed requests."""
 
 TRIM_SHARE = 0.002
-"""Of its time, a process with much in use spends no more than this on it."""
+"""The largest share of the process's time that trimming may take."""
 
 _LIBC = ctypes.CDLL(None)
 _M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8  # of glibc's malloc.h
 
 
 def settle() -> None:
-    """Call this when everything is imported and before anything is served."""
+    """Configures the collector and malloc. Call it after all imports and before serving."""
     gc.collect()
-    gc.freeze()  # what was imported stays: it is not looked through again
+    gc.freeze()  # exclude imported objects from future collections
     gc.set_threshold(*COLLECT_AFTER)
-    with suppress(AttributeError):  # another C library has its own ways
+    with suppress(AttributeError):  # not glibc
         _LIBC.mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)
-        _LIBC.mallopt(_M_ARENA_MAX, 1)  # else each thread keeps the most that it has ever needed
+        _LIBC.mallopt(_M_ARENA_MAX, 1)  # otherwise each thread's arena keeps its peak size
 
 
 def trim() -> None:
-    """Give the system back the pages on which nothing is in use."""
-    gc.collect()  # the interpreter counts allocations, not bytes: a few cycles hold megabytes for minutes
+    """Collects garbage and returns free pages to the operating system."""
+    gc.collect()  # the thresholds count allocations, not bytes, so a few cycles can hold megabytes for minutes
     with suppress(AttributeError):
         _LIBC.malloc_trim(0)
 
 
 async def trim_forever() -> None:
-    """``trim`` now and then."""
+    """Calls ``trim`` periodically."""
     took_s = 0.0
     while True:
         await asyncio.sleep(max(TRIM_EVERY_S, took_s / TRIM_SHARE))

@@ -1,8 +1,7 @@
-"""Names of hosts, looked up; where the name server is slow or away, the address that was good a while ago.
+"""A DNS resolver that falls back to a recently cached address when the name server is slow or down.
 
-A container that dies has the engine's name server reload, and whoever asks in that moment waits for seconds: just
-then a standby has to call its agent. A changed address is found as soon as the name server answers at all.
-This file must not know who is called. The failure it prevents: a takeover that waits for a name which was known.
+When a container dies, the engine's name server reloads and lookups stall for seconds, just when a standby must
+call its agent. Every call still queries the name server, so a changed address is picked up as soon as it responds.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from aiohttp import ThreadedResolver
 from aiohttp.abc import AbstractResolver, ResolveResult
 
 PATIENCE_S = 0.2
-"""A name server nearby answers within milliseconds."""
+"""The wait for a lookup before a cached address is used. A nearby name server responds within milliseconds."""
 
 KEPT_S = 300.0
 
@@ -31,11 +30,11 @@ class _Answer:
 
 
 class RememberingResolver(AbstractResolver):
-    """A resolver for one session of a client. Belongs to one event loop.
+    """A resolver with a fallback cache, for one HTTP client session on one event loop.
 
     Args:
-        asks: the name server behind it; the system's by default.
-        patience_s: how long an answer is waited for where an older one is known.
+        asks: the underlying resolver; the system's by default.
+        patience_s: how long to wait for a lookup when a cached result exists.
     """
 
     def __init__(self, asks: AbstractResolver | None = None, patience_s: float = PATIENCE_S) -> None:
@@ -47,10 +46,10 @@ class RememberingResolver(AbstractResolver):
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
     ) -> list[ResolveResult]:
-        """Addresses of a host.
+        """Returns the addresses of a host.
 
         Raises:
-            OSError: there is none, and none was known lately.
+            OSError: the lookup failed and no recent result is cached.
         """
         asked = (host, port, int(family))
         known = self._lately(asked)
@@ -66,7 +65,7 @@ class RememberingResolver(AbstractResolver):
         return asking.result()
 
     async def close(self) -> None:
-        """Ask no more."""
+        """Cancels pending lookups and closes the underlying resolver."""
         for asking in self._asking.values():
             asking.cancel()
         await self._asks.close()

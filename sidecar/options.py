@@ -1,8 +1,6 @@
-"""What an option is, and how its value is read from a flag, a variable or a file.
+"""The ``Option`` type, and the parsing of option values from flags, environment variables and files.
 
-``config`` declares the options; this file turns text into checked values and wrong text into a sentence. It must
-not know any single option, nor where files lie. The failure it prevents: a misspelt setting that is silently
-ignored, found months later by the outage it should have prevented.
+``config`` declares the options. An unknown name is an error, so a misspelt setting is never silently ignored.
 """
 
 from __future__ import annotations
@@ -35,23 +33,23 @@ _KUBERNETES = "Kubernetes sets such variables for a Service named dhp-sidecar: u
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """One row of the table.
+    """One row of the option table.
 
     Attributes:
         name: dotted name; also its key in the file.
         type: ``str``, ``int``, ``float``, ``bool`` or a ``Literal`` of strings.
-        default: used when nobody says otherwise.
-        text: what it decides, with its formula.
-        unit: ``ms``, ``s``, ``bytes`` or nothing.
-        less, more: what a smaller and a larger value cost.
-        flag: on the command line, or nothing.
-        shape: ``text``, ``url``, ``urls``, ``agent``, ``endpoint``, ``address``, ``port`` or ``store``: what the
-            value must look like.
-        at_least: the smallest number that makes sense.
+        default: the default value.
+        text: the help text.
+        unit: ``ms``, ``s``, ``bytes`` or empty.
+        less, more: the cost of a smaller and of a larger value.
+        flag: the command-line flag, if it has one.
+        shape: the value's format: ``text``, ``url``, ``urls``, ``agent``, ``endpoint``, ``address``, ``port`` or
+            ``store``.
+        at_least: the minimum of a numeric value.
         alias: a second, shorter name (``agent`` for ``agent.url``).
-        shown: how help and docs write a default that is found out at run time.
-        in_file: False for what only a flag or a variable can say.
-        secret: never shown, not even in a traceback.
+        shown: the text that help and docs show for a default that is computed at run time.
+        in_file: False if only a flag or a variable can set it.
+        secret: the value is never shown, not even in a traceback.
     """
 
     name: str
@@ -76,7 +74,7 @@ class Option:
 
     @property
     def default_text(self) -> str:
-        """Its default, for people."""
+        """The default, formatted for help and docs."""
         if self.shown:
             return self.shown
         if self.unit == "bytes" and self.default % (1 << 20) == 0:
@@ -85,7 +83,7 @@ class Option:
 
     @property
     def expected(self) -> str:
-        """What a value must be, for people."""
+        """A description of the valid values, for error messages."""
         if self.type is bool:
             return "true or false"
         if get_origin(self.type) is Literal:
@@ -110,12 +108,12 @@ class Option:
 
 
 def option(default: Any, text: str, **rest: Any) -> Any:
-    """Declare a field of a configuration dataclass as an option (see ``Option`` for ``rest``)."""
+    """Declares a field of a configuration dataclass as an option (see ``Option`` for ``rest``)."""
     return field(default=default, metadata={_MARK: {"text": text, **rest}}, repr=not rest.get("secret"))
 
 
 def table(config: type[Any], prefix: str = "") -> tuple[Option, ...]:
-    """The rows of a configuration dataclass, its nested dataclasses included, in order of declaration."""
+    """Returns the options of a configuration dataclass and its nested dataclasses, in declaration order."""
     rows: list[Option] = []
     hints = get_type_hints(config)
     for item in fields(config):
@@ -129,7 +127,7 @@ def table(config: type[Any], prefix: str = "") -> tuple[Option, ...]:
 
 
 def build(config: type[Any], values: Mapping[str, Any], prefix: str = "") -> Any:
-    """A configuration from dotted names and checked values; what is missing takes its default."""
+    """Builds a configuration from validated values by dotted name. Missing options take their defaults."""
     hints = get_type_hints(config)
     given: dict[str, Any] = {}
     for item in fields(config):
@@ -142,20 +140,20 @@ def build(config: type[Any], values: Mapping[str, Any], prefix: str = "") -> Any
 
 
 def env_name(name: str) -> str:
-    """The variable of a dotted name."""
+    """Returns the environment variable for a dotted name."""
     return ENV_PREFIX + name.replace(".", "__").upper()
 
 
 def nearest(name: str, known: Iterable[str]) -> str:
-    """The known name that looks most like this one."""
+    """Returns the known name that is most similar to this one."""
     return max(known, key=lambda candidate: SequenceMatcher(None, name.lower(), candidate.lower()).ratio())
 
 
 def from_env(rows: Iterable[Option], env: Mapping[str, str]) -> dict[str, Any]:
-    """Checked values from the ``DHP_SIDECAR_*`` variables; an empty variable counts as unset.
+    """Returns validated values from the ``DHP_SIDECAR_*`` variables; an empty variable counts as unset.
 
     Raises:
-        ConfigError: a variable of ours that is no option, or a value that does not fit.
+        ConfigError: a ``DHP_SIDECAR_*`` variable is unknown or has an invalid value.
     """
     known = _known(rows, env_name)
     values: dict[str, Any] = {}
@@ -172,10 +170,10 @@ def from_env(rows: Iterable[Option], env: Mapping[str, str]) -> dict[str, Any]:
 
 
 def from_file(rows: Iterable[Option], content: Mapping[str, Any], where: str) -> dict[str, Any]:
-    """Checked values from a parsed TOML file.
+    """Returns validated values from a parsed TOML file.
 
     Raises:
-        ConfigError: a key that is no option, or a value that does not fit.
+        ConfigError: a key is unknown or has an invalid value.
     """
     known = _known((row for row in rows if row.in_file), str)
     values: dict[str, Any] = {}
@@ -188,21 +186,21 @@ def from_file(rows: Iterable[Option], content: Mapping[str, Any], where: str) ->
 
 
 def from_flags(rows: Iterable[Option], flags: Mapping[str, str]) -> dict[str, Any]:
-    """Checked values from dotted names and the text given on the command line."""
+    """Returns validated values from the command line's text, by dotted name."""
     by_name = {row.name: row for row in rows}
     return {name: parse(by_name[name], text, by_name[name].flag) for name, text in flags.items()}
 
 
 def parse(row: Option, value: object, source: str) -> Any:
-    """The checked value of one option.
+    """Parses and validates the value of one option.
 
     Args:
         row: the option.
-        value: text, or what TOML made of it.
-        source: where it came from, for the message.
+        value: text, or a parsed TOML value.
+        source: the flag, variable or key, for the error message.
 
     Raises:
-        ConfigError: it does not fit; the message says what was expected.
+        ConfigError: the value is invalid; the message says what was expected.
     """
     try:
         return _parse(row, value)
@@ -261,9 +259,9 @@ def _number(row: Option, value: object) -> int | float:
         if size is None or size[2].upper() not in _SIZES:
             raise ValueError
         value = int(size[1]) * _SIZES[size[2].upper()]
-    # By way of text: TOML's true is not 1, and 8470.5 is no port.
+    # Convert through text, so that TOML's true is not accepted as 1, nor 8470.5 as a port.
     number = int(str(value)) if row.type is int else float(str(value))
-    # Written so that NaN does not pass; a port may be 0.
+    # The negated comparison also rejects NaN. A port may be 0.
     if not row.at_least <= number < float("inf") or (row.shape == "port" and number > 65535):
         raise ValueError
     return number
@@ -274,12 +272,12 @@ def _url(value: str) -> str:
     wrong = parts.username or parts.password or parts.query or parts.fragment or " " in value
     if parts.scheme not in ("http", "https") or not parts.hostname or wrong:
         raise ValueError
-    _ = parts.port  # raises ValueError where it is no number
+    _ = parts.port  # raises ValueError if the port is invalid
     return value.rstrip("/")
 
 
 def _url_with_query(value: str, *, endpoint: bool) -> str:
-    """A URL that may have a query. An endpoint may be a path alone, and keeps its trailing slash."""
+    """Validates a URL that may have a query. An endpoint may be a bare path, and keeps its trailing slash."""
     address, mark, query = value.partition("?")
     if "#" in query or " " in query:
         raise ValueError

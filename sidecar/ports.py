@@ -1,7 +1,6 @@
-"""The small protocols that ``main`` wires together.
+"""The protocols through which the runtime calls agents, voters, the clock and metrics.
 
-The runtime calls agents, voters and metrics only through these, so each can be replaced by a fake in a test and by
-another deployment later (a peer sidecar is a Voter just as the SQL store is). Nothing here does anything.
+``main`` wires in the implementations, and tests substitute fakes.
 """
 
 from __future__ import annotations
@@ -27,25 +26,26 @@ from sidecar.responses import BUSY, AgentResponse
 
 
 class Voter(Protocol):
-    """Anything that keeps journals and answers only after its disk write.
+    """A journal store that responds only after its write is on disk.
 
-    Calls are queued in the order in which they are made and one writer commits them: a claim and an append issued
-    back to back share one commit; awaiting is only for the answer.
+    Calls are queued in order and committed by one writer. A claim and an append issued back to back share one
+    commit; awaiting a call only waits for its result.
     """
 
     async def claim(self, claim: Claim, known: Sequence[Entry] = ()) -> Granted | Refused:
-        """Ask for a handoff.
+        """Requests ownership of a handoff.
 
         Args:
-            claim: for which, under which fence.
-            known: its journal as far as the candidate has verified it: if that is granted, it is not read again.
+            claim: the handoff and the new fence.
+            known: the journal prefix that the candidate has verified. If the grant matches it, it is not read
+                again.
         """
         ...
 
     async def dispatch(self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()) -> Appended | Refused:
-        """Claim a journal that does not exist yet and write its first entries, in one transaction.
+        """Claims a new journal and writes its first entries, in one transaction.
 
-        Refused where a journal of that task exists, whoever owns it.
+        Refused if the task already has a journal, regardless of its owner.
         """
         ...
 
@@ -58,9 +58,9 @@ class Voter(Protocol):
         *,
         may_wait: bool = False,
     ) -> asyncio.Future[Appended | Refused]:
-        """``append`` for a caller that pipelines: queued before it returns.
+        """Like ``append``, but queues the write before returning, so that the caller can pipeline.
 
-        With ``may_wait`` nobody needs it at once: it may wait a moment to share a disk write with others.
+        With ``may_wait``, the write may be delayed briefly to share a commit with others.
         """
         ...
 
@@ -71,16 +71,16 @@ class Voter(Protocol):
         keys: Sequence[KeyRow] = (),
         inbox: Sequence[int] = (),
     ) -> Appended | Refused:
-        """Continue a journal.
+        """Appends entries to a journal.
 
         Args:
-            append: the entries and where they go.
-            view: the row for reads, if it changed.
+            append: the entries and their position.
+            view: the task's row for reads, if it changed.
             keys: message keys that these entries establish or answer (inserted or replaced).
-            inbox: ids of inbox rows that these entries take in: deleted in the same transaction.
+            inbox: ids of the inbox rows that these entries consume; deleted in the same transaction.
 
         Raises:
-            StoreError: nothing of it was written, or nobody knows; the same append may be offered again.
+            StoreError: nothing was written, or the outcome is unknown. The same append may be retried.
         """
         ...
 
@@ -88,64 +88,63 @@ class Voter(Protocol):
 
 
 class RemoteVoter(Protocol):
-    """One of several voters: this sidecar's own file, or a peer's.
+    """One of a cluster's voters: this sidecar's own file, or a peer's.
 
-    Requests reach it in the order in which they were made, and it takes them in that order: a proof of ownership
-    rests on a renewal that went before it. An answer leaves after its disk write. Where there is none (no
-    connection, no answer in time, a disk that cannot be written) they raise ``StoreError``: the outcome is
-    unknown, which is not a refusal.
+    Requests are delivered and processed in order, because a proof of ownership depends on the renewal sent before
+    it. A voter responds only after its write is on disk. Without a response (no connection, a timeout, a failed
+    disk), a call raises ``StoreError``. The outcome is then unknown, which is not a refusal.
 
     Attributes:
-        voter: id of the voter's file; a file with another id refuses what is meant for this one.
+        voter: id of the voter's file; a file with another id refuses requests meant for this one.
     """
 
     @property
     def voter(self) -> str: ...
 
     async def pre_vote(self, claim: Claim) -> Granted | Refused:
-        """What it would answer to this claim; changes nothing."""
+        """Returns the response that this claim would get, without changing anything."""
         ...
 
     async def claim(self, claim: Claim) -> Granted | Refused: ...
 
     async def read_prefix(self, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
-        """A chunk of its journal that ends in exactly this tip, committed or not; None where it has it no more."""
+        """Reads a chunk of the journal that ends in exactly this tip, committed or not; None if it is gone."""
         ...
 
     def append_soon(self, append: Append, riders: Riders) -> asyncio.Future[Appended | Refused]:
-        """Queued before it returns; what a failed future leaves unknown may be sent again."""
+        """Queues an append before returning. If the future fails, the append may be retried."""
         ...
 
     async def renew(self, renewal: Renewal, card: SessionCard) -> bool:
-        """A session lives; whether this voter stands by it."""
+        """Renews a session's lease and returns whether this voter accepts the renewal."""
         ...
 
     async def release(self, renewal: Renewal) -> None:
-        """A session let go of everything."""
+        """Ends a session, releasing all of its handoffs."""
         ...
 
 
 class Clock(Protocol):
-    """Time as the runtime needs it; a fake one in tests.
+    """The runtime's source of time; tests use a fake.
 
     Attributes:
-        boot: the host's boot id; readings of ``monotonic`` compare within one boot only.
+        boot: the host's boot id. Readings of ``monotonic`` are comparable only within one boot.
     """
 
     @property
     def boot(self) -> str: ...
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970 UTC. For people only: no rule reads it."""
+        """Returns Unix time in milliseconds, for timestamps and ages. Leases use ``monotonic`` instead."""
         ...
 
     def monotonic(self) -> float:
-        """Seconds that never jump and go on while the machine sleeps (CLOCK_BOOTTIME)."""
+        """Returns monotonic seconds that keep counting while the machine is suspended (CLOCK_BOOTTIME)."""
         ...
 
 
 class Probe(StrEnum):
-    """What an agent's answer, or the lack of one, shows. Only an answered request proves life."""
+    """The result of probing an agent. Only a response proves that it is alive."""
 
     ALIVE = "alive"
     REFUSED = "refused"
@@ -155,14 +154,14 @@ class Probe(StrEnum):
 class EndKind(StrEnum):
     """How a request to the agent ended."""
 
-    CLEAN = "clean"  # the stream ended as HTTP ends one
+    CLEAN = "clean"  # the HTTP response ended normally
     BROKEN = "broken"  # the connection broke in the middle
-    REFUSED = "refused"  # no connection: the agent saw nothing of the request
+    REFUSED = "refused"  # no connection: the agent did not receive the request
     HTTP_FAILURE = "http_failure"  # a status other than 200
     RPC_FAILURE = "rpc_failure"  # a JSON-RPC error object
     MALFORMED = "malformed"  # bytes that are not A2A
     TOO_LARGE = "too_large"  # one event above the limit
-    CLOSED = "closed"  # we closed it
+    CLOSED = "closed"  # the sidecar closed it
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,13 +170,13 @@ class RunEnd:
 
     Attributes:
         kind: see ``EndKind``.
-        detail: for people and logs.
-        status: the HTTP status where there was one.
+        detail: human-readable text for errors and logs.
+        status: the HTTP status, if there was one.
         error: the JSON-RPC error object of an ``RPC_FAILURE``.
-        challenge: which credentials are wanted (``WWW-Authenticate``), where the agent refuses its caller.
+        challenge: the ``WWW-Authenticate`` value, if the agent rejected the credentials.
         response: the HTTP failure as the client should see it.
         over_rest: ``error`` was read from the body of an HTTP+JSON failure.
-        empty: the agent accepted a streaming request, and its answer carried no event.
+        empty: the agent accepted a streaming request, and its response carried no event.
     """
 
     kind: EndKind
@@ -191,29 +190,29 @@ class RunEnd:
 
     @property
     def busy(self) -> bool:
-        """The agent asks for the same request again later; an error code in its body says nothing of the task."""
+        """Whether the agent asks for a retry later. An error code in the body then does not concern the task."""
         return self.status in BUSY
 
     @property
     def retry_after_s(self) -> float:
-        """How long the agent asks to be left alone; 0 if it does not say."""
+        """The delay that the agent's ``Retry-After`` asks for; 0 if there is none."""
         return 0.0 if self.response is None else self.response.retry_after_s
 
     @property
     def refuses_caller(self) -> bool:
-        """The credentials were not taken."""
+        """Whether the agent rejected the credentials."""
         return self.status in REFUSALS
 
 
 class AgentRun(Protocol):
-    """One request to the agent: a new run, a follow-up, or a subscription to a living run."""
+    """One request to the agent: a new run, a follow-up, or a subscription to a run in progress."""
 
     end: RunEnd | None
 
     def batches(self) -> AsyncIterator[list[Json]]:
-        """StreamResponse objects in order of arrival, batched as they arrived; afterwards ``end`` is set.
+        """Yields StreamResponse objects in order, batched as they arrived, and then sets ``end``.
 
-        Never raises for anything that the agent does.
+        Never raises because of the agent's behaviour.
         """
         ...
 
@@ -221,14 +220,14 @@ class AgentRun(Protocol):
 
 
 class AgentLink(Protocol):
-    """The agent beside this sidecar, seen as an ordinary A2A client sees it.
+    """An ordinary A2A client for the agent beside this sidecar.
 
     Attributes:
-        endpoint: its address, as journalled with a run: who has the same one can reach the same run.
+        endpoint: its address, as journalled with a run. Sidecars with the same endpoint can reach the same run.
         card: the last agent card that was read.
-        ready: the card could be read when last tried.
-        reason: why not, for people.
-        refused_at: when its address last refused a connection, in milliseconds since 1970 UTC; 0 if never.
+        ready: the last attempt to read the card succeeded.
+        reason: the human-readable reason if it is not ready.
+        refused_at: when its address last refused a connection, in Unix milliseconds; 0 if never.
         durable: the agent declares the durability extension.
     """
 
@@ -244,10 +243,10 @@ class AgentLink(Protocol):
     refused_at: int
 
     async def start(self, params: Json, headers: Mapping[str, str], unary: Json | None = None) -> AgentRun:
-        """Send a message. ``unary`` holds the parameters of the client's own call, if that was not a stream."""
+        """Sends a message. ``unary`` holds the parameters of the client's own call, if that was not a stream."""
         ...
 
-    # The tenant is the one that the run began in: to agents that have several, a task exists in its own alone.
+    # ``tenant`` is the tenant in which the run began: a multi-tenant agent finds a task only there.
 
     async def subscribe(
         self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
@@ -277,12 +276,12 @@ class AgentLink(Protocol):
     async def probe(self) -> Probe: ...
 
     def hung(self) -> None:
-        """Count the agent as lost, although it takes connections, until it answers again."""
+        """Treats the agent as lost until it responds again, even though it accepts connections."""
         ...
 
 
 class Observer(Protocol):
-    """Counts and times by name; ``ops`` turns them into metrics."""
+    """A sink for named counters and timings, which ``ops`` exports as metrics."""
 
     def count(self, name: str, value: int = 1, **labels: str) -> None: ...
 
@@ -290,7 +289,7 @@ class Observer(Protocol):
 
 
 class Gauge(NamedTuple):
-    """A number that is asked for at every scrape."""
+    """A metric whose value is read at every scrape."""
 
     name: str
     text: str

@@ -1,6 +1,6 @@
-"""What the runtime and whoever posts to a client's receivers hand to each other, and what a front may ask of both.
+"""Protocols and records for push notifications. A *receiver* is a client's webhook.
 
-Protocols and plain records, as in ``ports``: nothing here does anything.
+The runtime delivers events through ``Courier``, and the A2A bindings manage webhooks through ``Receivers``.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from sidecar.records import Caller, Json
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """One event on its way to a receiver.
+    """One event to deliver to a webhook.
 
     Attributes:
-        id: the same however often it is posted, and whoever posts it.
+        id: stays the same across retries and owners.
         event: StreamResponse as JSON text.
-        task: finds the Task as it stood after the event, as JSON text: a receiver of A2A 0.3 is told that instead.
+        task: loads the Task as of this event, as JSON text. An A2A 0.3 webhook gets it instead of the event.
     """
 
     id: str
@@ -29,11 +29,11 @@ class Notice:
 
 @dataclass(frozen=True, slots=True)
 class Posted:
-    """What became of a notice.
+    """The result of one delivery attempt.
 
     Attributes:
-        problem: why it was not taken, for people; "" where it was.
-        final: the receiver says that it will never take one again.
+        problem: the human-readable reason for a failure; "" on success.
+        final: the webhook responded that it is permanently gone.
     """
 
     problem: str = ""
@@ -41,59 +41,59 @@ class Posted:
 
 
 class Courier(Protocol):
-    """Keeps what clients say of their receivers secret, and posts to them."""
+    """Encrypts webhook configurations and delivers events to them."""
 
     async def examine(self, url: str) -> str:
-        """Why nothing may be posted there, for people; "" where it may."""
+        """Returns the reason why this URL is not allowed, or "" if it is."""
         ...
 
     def seal(self, config: Json) -> str:
-        """A receiver's configuration, encrypted: as it stands in a journal.
+        """Encrypts a webhook configuration for the journal.
 
         Raises:
-            ConfigError: there is no key, and none could be made.
+            ConfigError: there is no key, and none could be created.
         """
         ...
 
     def unseal(self, sealed: str) -> Json:
-        """The same, readable again.
+        """Decrypts a webhook configuration.
 
         Raises:
-            SecretUnreadable: it was encrypted with a key that is not here.
+            SecretUnreadable: it was encrypted with a key that this sidecar does not have.
         """
         ...
 
     async def post(self, sealed: str, notice: Notice) -> Posted:
-        """Post a notice once. Never raises for anything that a receiver does.
+        """Makes one delivery attempt. Never raises because of the webhook's behaviour.
 
         Raises:
-            StoreError: what the receiver is to be told cannot be read.
+            StoreError: the payload cannot be read from the store.
         """
         ...
 
 
 class Receivers(Protocol):
-    """What clients may do with the receivers of a task (§3.1.7 to §3.1.10).
+    """The client operations on a task's webhooks (§3.1.7 to §3.1.10).
 
-    Parameters are those of the operation, results their JSON objects. Refusals are ``A2AFault``. Headers are
-    those of the call, for an agent that has receivers from before the sidecar.
+    Parameters and results are the operation's JSON objects, and errors are ``A2AFault``. The request's headers are
+    used to call an agent that still has webhooks from before the sidecar was installed.
     """
 
     async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
-        """Post the task's events from now on, as this version of A2A has it; one of the same id is replaced.
+        """Registers a webhook for the task's future events, in the format of the given A2A version.
 
-        Answered like ``get``.
+        Replaces a webhook with the same id. Returns the same object as ``get``.
         """
         ...
 
     async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
-        """One of them, without its secrets."""
+        """Returns one webhook configuration, without its secrets."""
         ...
 
     async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
-        """Several of them, without their secrets."""
+        """Returns a page of webhook configurations, without their secrets."""
         ...
 
     async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
-        """Post nothing more to one of them; none of that id is as good."""
+        """Deletes a webhook. An unknown id is not an error."""
         ...

@@ -1,7 +1,4 @@
-"""What fronts, runtime and stores hand to each other about tasks: plain records.
-
-This file must not do anything. The failure it prevents: two layers that mean different things by one field.
-"""
+"""Plain records about tasks, shared by the A2A bindings, the runtime and the stores."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ Json = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who asks. Part of every key: another caller's task does not exist."""
+    """The identity of a client. It is part of every key, so another caller's task is reported as not found."""
 
     tenant: str = ""
     principal: str = "anonymous"
@@ -24,14 +21,14 @@ class Caller:
 
 @dataclass(frozen=True, slots=True)
 class KeyRow:
-    """Which dispatch a client's message led to.
+    """The idempotency record that maps a client's message to its dispatch.
 
     Attributes:
-        key_hash: of tenant, principal, task and messageId.
+        key_hash: hash of tenant, principal, task and messageId.
         generation: counts dispatches under one key, from 0.
-        task_id: the task it became (for follow-ups: the task it belongs to).
+        task_id: the task that the message created or, for a follow-up, belongs to.
         intent: handoff id, or the digest of a follow-up's content.
-        answered: its response was written out; a repeat is a new message.
+        answered: the response was sent, so a repeat counts as a new message.
     """
 
     key_hash: str
@@ -46,12 +43,12 @@ class TaskView:
     """The row that reads and lists use: a view of the journal, written in the same transaction.
 
     Attributes:
-        task_id, tenant, principal, context_id: whose and which.
+        task_id, tenant, principal, context_id: the task's ids and its caller.
         state: the handoff's state (``bridge.states.State``).
-        task_state: A2A's state of the task, "" before the first event.
-        status_at: the status timestamp in milliseconds since 1970 UTC; lists sort by it.
+        task_state: the A2A task state, "" before the first event.
+        status_at: the status timestamp in Unix milliseconds; lists sort by it.
         listed: false for replies and for dispatches that no client has seen.
-        finished: the final Task as JSON text, once terminal; None also where it is too large for a row.
+        finished: the final Task as JSON text, once terminal; also None if it is too large for a row.
     """
 
     task_id: str
@@ -67,13 +64,13 @@ class TaskView:
 
 @dataclass(frozen=True, slots=True)
 class Riders:
-    """What travels to a voter with an append and is no part of the journal.
+    """Data that is sent to a voter with an append but is not part of the journal.
 
     Attributes:
-        view: the row for reads. A voter shows it only once it knows ``view_seq`` to be committed.
-        view_seq: journal position that the view was made at.
-        keys: message keys that the entries establish or answer; a voter has them at once.
-        inbox: ids of inbox rows that the entries take in; of the sender's own file, another voter ignores them.
+        view: the row for reads. A voter serves it only once it knows that ``view_seq`` is committed.
+        view_seq: the journal position that the view reflects.
+        keys: message keys that the entries establish or answer; a voter stores them immediately.
+        inbox: ids of the rows in the sender's own inbox that the entries consume. Other voters ignore them.
     """
 
     view: TaskView | None = None
@@ -87,20 +84,20 @@ NO_RIDERS = Riders()
 
 @dataclass(frozen=True, slots=True)
 class SessionCard:
-    """What a sidecar says of itself with every renewal.
+    """The self-description that a sidecar sends with every lease renewal.
 
     Attributes:
-        name: the sidecar's, in every life.
-        session: boot nonce of this life.
-        incarnation: which life; grows with each.
-        group: agents that can continue each other's tasks.
+        name: the sidecar's name, which is stable across restarts.
+        session: the nonce of this process.
+        incarnation: increases with every restart.
+        group: the group of agents that can continue each other's tasks.
         role: voter, standby or gateway.
-        url: where A2A clients reach it.
-        peer_url: where other sidecars reach it.
-        ready: its agent can be used.
-        draining: it is leaving and takes no new work.
+        url: its address for A2A clients.
+        peer_url: its address for other sidecars.
+        ready: its agent is usable.
+        draining: it is shutting down and takes no new work.
         capacity: how many more handoffs it would take.
-        idle: it owns nothing: while it listens at a voter, it lives without renewing there.
+        idle: it owns nothing. While it listens to a voter, that voter counts it as alive without renewals.
     """
 
     name: str
@@ -117,14 +114,14 @@ class SessionCard:
 
 
 class Order(NamedTuple):
-    """An operator's word about the member list.
+    """An operator's order to change the member list.
 
     Attributes:
-        action: ``add``, ``remove``, ``force``, or ``plan`` to hear what the last would give up.
-        what: whom; with commas between them where several are meant.
-        cluster: that is meant.
-        list: version that the operator has seen.
-        by: who asks, for people.
+        action: ``add``, ``remove``, ``force``, or ``plan`` (a dry run of ``force``).
+        what: the members concerned, comma-separated.
+        cluster: the cluster that the order is for.
+        list: the version of the member list that the operator has seen.
+        by: the operator's name, for the record.
     """
 
     action: str
@@ -135,19 +132,19 @@ class Order(NamedTuple):
 
 
 class TaskOrder(NamedTuple):
-    """An operator's word about one task.
+    """An operator's order for one task.
 
     Attributes:
         action: ``resolve``, ``retry``, ``discard``, ``cancel``, ``fail``, ``release``, ``move`` or
             ``erase``.
-        task: its whole id.
-        by: who asks, for people.
-        why: what its client is told of a task that is failed.
-        to: name of the sidecar that is to have it.
+        task: the full task id.
+        by: the operator's name, for the record.
+        why: the reason that the client sees when the task is failed.
+        to: the name of the sidecar to move the task to.
         force: cancel without asking the agent first.
-        done: results of effects in question that have happened, by step.
-        not_done: steps of those that have not.
-        deadline: of what is sent again of a worker's handoff, "" for the old one's.
+        done: results of the unresolved effects that did happen, by step.
+        not_done: steps of the unresolved effects that did not happen.
+        deadline: the deadline for a retry of a worker's handoff; "" keeps the original one.
     """
 
     action: str
@@ -162,19 +159,19 @@ class TaskOrder(NamedTuple):
 
 
 UNKEPT = -1
-"""The position of what no journal has."""
+"""The position of an event that is not journalled."""
 
 
 class Frame(NamedTuple):
     """One event as clients see it.
 
     Attributes:
-        seq: journal position: the SSE id; ``UNKEPT`` where it is not journalled.
+        seq: the journal position, used as the SSE id; ``UNKEPT`` if the event is not journalled.
         event: StreamResponse as JSON text.
         ends: a stream closes after it (terminal, or input is required).
-        fence: number under which it was journalled, 0 where it is none.
-        headers: of the agent's response to the message that is followed. Such a frame has no event, and is a
-            batch of its own.
+        fence: the fence number under which it was journalled, or 0.
+        headers: the headers of the agent's response to the client's message. A frame with headers has no event,
+            and is a batch of its own.
     """
 
     seq: int
@@ -189,13 +186,13 @@ class SendCall:
     """A client's message.
 
     Attributes:
-        params: SendMessageRequest as it came (message, configuration, metadata).
-        caller: who sent it.
+        params: the SendMessageRequest as received (message, configuration, metadata).
+        caller: the sender.
         extensions: URIs that the client activated.
         headers: end-to-end headers that the agent should see.
-        size: bytes of the request that brought it.
-        protocol: version of A2A that the client speaks; the task keeps that of its first message.
-        receiver: who is to be told of the task's events, as a change of its outbox (``bridge.push``).
+        size: the size of the request in bytes.
+        protocol: the client's A2A version; the task keeps that of its first message.
+        receiver: the webhook to register, as a change of the task's outbox (``bridge.push``).
         unary: the client called SendMessage, not SendStreamingMessage.
     """
 
@@ -211,14 +208,15 @@ class SendCall:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """An accepted message: follow ``tail(task_id, after, since=since)`` for what it leads to.
+    """An accepted message. ``tail(task_id, after, since=since)`` yields its events.
 
     Attributes:
         task_id: the public task id.
         after: journal position before the first event that belongs to this message.
-        attached: a repeat of a message that is still unanswered.
-        message_id, key: to report with ``answered`` once the response was written out.
-        since: its id where nobody has journalled it yet: what follows ``after`` may belong to what came before it.
+        attached: the message is a repeat of one that is still unanswered.
+        message_id, key: passed to ``answered`` once the response has been sent.
+        since: the message id if the message is not journalled yet. Events after ``after`` may then still belong to
+            an earlier message.
     """
 
     task_id: str
@@ -231,11 +229,11 @@ class Sent:
 
 @dataclass(frozen=True, slots=True)
 class ListQuery:
-    """Filters of ListTasks, already checked.
+    """The validated filters of ListTasks.
 
     Attributes:
         page_size: 1 to 100.
-        page_after: cursor (status_at, task_id) of the last task of the page before, if any.
+        page_after: cursor (status_at, task_id) of the last task on the previous page, if any.
     """
 
     context_id: str | None = None

@@ -16,7 +16,7 @@ from hashlib import sha256
 from typing import Any
 
 QUERY = "dhp-query"
-"""The key under which a request's query travels among its headers, so that it is encrypted and kept with them."""
+"""The pseudo-header that carries a request's query, so that it is encrypted and stored with the headers."""
 
 BUSY = frozenset({429, 503})
 """Statuses with which an agent asks for the same request again later."""
@@ -31,12 +31,12 @@ HeaderPairs = tuple[tuple[str, str], ...]
 
 @dataclass(frozen=True, slots=True)
 class AgentResponse:
-    """What a client should see of an agent's HTTP response, besides the A2A result.
+    """The parts of an agent's HTTP response that a client should see, besides the A2A result.
 
     Attributes:
         status: the HTTP status.
         headers: end-to-end headers: names in lower case, values decoded as Latin-1.
-        body: of a failure that is not an A2A error; None where the client's binding writes the error itself.
+        body: the body of a failure that is not an A2A error; None if the client's binding writes the error itself.
         rest_only: the status is only how HTTP+JSON encodes the A2A error, so other bindings use their own.
     """
 
@@ -46,7 +46,7 @@ class AgentResponse:
     rest_only: bool = False
 
     def header(self, name: str) -> str:
-        """The values of a header, joined; "" if it is missing."""
+        """Returns the joined values of a header; "" if it is missing."""
         return ", ".join(value for key, value in self.headers if key == name)
 
     @property
@@ -57,19 +57,19 @@ class AgentResponse:
         return min(max(seconds or 0.0, 0.0), RETRY_AFTER_MAX_S)
 
     def without_body(self) -> AgentResponse:
-        """The same for a client that gets another body."""
+        """Returns a copy without the body and its content headers."""
         kept = tuple(pair for pair in self.headers if pair[0] not in ("content-type", "content-encoding"))
         return replace(self, headers=kept, body=None)
 
     def to_json(self) -> dict[str, Any]:
-        """The response as a JSON object."""
+        """Returns the response as a JSON object."""
         body = None if self.body is None else b64encode(self.body).decode()
         headers = [[*pair] for pair in self.headers]
         return {"status": self.status, "headers": headers, "body": body, "restOnly": self.rest_only}
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> AgentResponse:
-        """The inverse of ``to_json``; only the status is required."""
+        """Parses the output of ``to_json``; only the status is required."""
         body = None if value.get("body") is None else b64decode(value["body"])
         headers = tuple((name, text) for name, text in value.get("headers", ()))
         return cls(value["status"], headers, body, bool(value.get("restOnly")))
@@ -92,7 +92,7 @@ class CookieJar:
     own: dict[str, str] = field(default_factory=dict)
 
     def take(self, set_cookies: Iterable[str], request: Mapping[str, str]) -> None:
-        """Apply the ``Set-Cookie`` headers of the response to a request with these headers."""
+        """Applies the ``Set-Cookie`` headers of the response to a request with these headers."""
         for line in set_cookies:
             pair, *attributes = line.split(";")
             name, equals, value = (each.strip() for each in pair.partition("="))
@@ -115,7 +115,7 @@ class CookieJar:
         )
 
     def header(self, request: Mapping[str, str]) -> str:
-        """The ``Cookie`` header for a request: its own cookies, overridden by those in the jar."""
+        """Returns the ``Cookie`` header for a request: its own cookies, overridden by those in the jar."""
         return "; ".join(f"{name}={value}" for name, value in (_cookies(request) | self.cookies).items())
 
 
@@ -144,11 +144,11 @@ class TaskHeaders(dict[str, str]):
 
     @classmethod
     def of(cls, headers: Mapping[str, str] | None) -> TaskHeaders:
-        """The same object if it is one already, else these headers with an empty jar."""
+        """Returns the argument if it is a ``TaskHeaders`` already, else wraps it with an empty jar."""
         return headers if isinstance(headers, cls) else cls(headers or {})
 
     def received(self, response: AgentResponse, *, to_message: bool) -> None:
-        """Take note of the response to a request with these headers."""
+        """Stores a response's cookies and notifies the listener."""
         if cookies := [value for name, value in response.headers if name == "set-cookie"]:
             self._jar.take(cookies, self._request)
             self["cookie"] = self._jar.header(self._request)

@@ -1,7 +1,4 @@
-"""The sections of the table of options: those that belong to one part of the sidecar.
-
-Data, read by ``config`` like the options that stand alone there. This file must not check or read anything.
-"""
+"""The sections of the option table, one for each component. ``config`` loads and validates them."""
 
 from __future__ import annotations
 
@@ -15,13 +12,13 @@ MIB = 1 << 20
 PEERS_TAKE_BYTES = 64 * MIB
 """The largest request that sidecars with peers may be configured to accept."""
 
-# A table reads best as one.
+# The formatter is off to keep the table compact.
 # fmt: off
 
 
 @dataclass(frozen=True, slots=True)
 class AgentOptions:
-    """The agent beside this sidecar."""
+    """Options for calling the agent."""
 
     url: str = option(
         "", "address of the agent beside this sidecar, or the full URL of its card, query included",
@@ -82,7 +79,7 @@ class AgentOptions:
 
 @dataclass(frozen=True, slots=True)
 class StoreOptions:
-    """Where the journals are."""
+    """Options for the journal store."""
 
     url: str = option(
         "", "where the journals are", flag="--store", alias="store", shape="store",
@@ -96,7 +93,7 @@ class StoreOptions:
 
 @dataclass(frozen=True, slots=True)
 class LogOptions:
-    """What the process says about itself."""
+    """Options for logging."""
 
     format: Literal["auto", "json", "text"] = option(
         "auto", "auto is text on a terminal, JSON elsewhere", flag="--log-format"
@@ -111,7 +108,7 @@ class LogOptions:
 
 @dataclass(frozen=True, slots=True)
 class LeaseOptions:
-    """How long a silent sidecar counts as alive."""
+    """Options for session leases, which determine when a silent sidecar counts as dead."""
 
     ttl_ms: int = option(
         3000, "life of a session lease, renewed every ttl / 4; a hung owner is replaced after ttl + margin",
@@ -126,7 +123,7 @@ class LeaseOptions:
 
 @dataclass(frozen=True, slots=True)
 class TakeoverOptions:
-    """Who continues an orphan, and when."""
+    """Options for taking over orphaned tasks."""
 
     attempts_max: int = option(
         5, "lost runs of one task, over all owners, before it becomes a dead letter; a run that is moved, "
@@ -144,7 +141,7 @@ class TakeoverOptions:
 
 @dataclass(frozen=True, slots=True)
 class FrontOptions:
-    """What clients see."""
+    """Options for the client-facing A2A server."""
 
     keep_alive_s: float = option(
         2, "silence on a stream before a comment is sent; stock clients give up after 5 s", unit="s",
@@ -170,7 +167,7 @@ class FrontOptions:
 
 @dataclass(frozen=True, slots=True)
 class PushOptions:
-    """Telling clients of a task's events at addresses that they name."""
+    """Options for push notifications (webhooks)."""
 
     allow: str = option(
         "", "host names, addresses and networks (10.1.0.0/16) that notifications may be posted to besides the "
@@ -196,7 +193,7 @@ class PushOptions:
 
 @dataclass(frozen=True, slots=True)
 class JournalOptions:
-    """What is kept, and for how long it counts."""
+    """Options for the journal's size limits, retention and deduplication."""
 
     idempotency_window_s: float = option(
         600, "how long a repeated messageId is the same message for clients with the durability extension",

@@ -1,7 +1,4 @@
-"""What a front may ask of the runtime: the same for every binding of A2A, and for a fake in a test.
-
-A protocol, as in ``ports``: nothing here does anything.
-"""
+"""The ``Tasks`` protocol, through which every A2A binding calls the runtime."""
 
 from __future__ import annotations
 
@@ -14,80 +11,80 @@ from sidecar.records import Caller, Frame, Json, ListPage, ListQuery, SendCall, 
 
 
 class Tasks(Protocol):
-    """What a front may ask of the runtime. Transport neutral; refusals are ``RpcError``."""
+    """The runtime's task operations, independent of transport. Refusals are raised as ``RpcError``."""
 
     @property
     def receivers(self) -> Receivers:
-        """Who is told of tasks by push."""
+        """The webhook operations."""
         ...
 
     @property
     def stale(self) -> bool:
-        """Whether what is read now may be behind: for a lease nobody has confirmed that nothing was missed."""
+        """Whether reads may be out of date, because this sidecar's session has lapsed."""
         ...
 
     async def send(self, call: SendCall) -> Sent:
-        """Journal a message and see that it runs. Returns before the agent has answered."""
+        """Journals a message and schedules its run. Returns before the agent has responded."""
         ...
 
     def tail(
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
     ) -> AsyncIterator[list[Frame]]:
-        """Committed events after a position, in batches, for as long as the caller iterates.
+        """Yields the committed events after a position, in batches.
 
-        A question (input-required) ends it unless ``past_questions``: what a message leads to ends there, a
-        subscription goes on to the terminal. With ``since``, the id of a later message, only what follows where
-        that stands: it may still wait for the owner to take it in.
+        The iterator ends after a terminal frame, or after a question (input-required) unless ``past_questions`` is
+        set. A send ends at a question, and a subscription continues to the end. ``since`` is the id of a follow-up
+        message that may still be in the owner's inbox: only the events after that message are yielded.
 
-        The iterator ends after the frame that ends the stream. Raises RpcError where the handoff ended with an
-        error instead of a task.
+        Raises:
+            RpcError: the handoff ended with an error instead of a task.
         """
         ...
 
     async def answered(self, sent: Sent) -> None:
-        """The response to this message was written out (not waited for)."""
+        """Records that the response to this message was sent. The client does not wait for this write."""
         ...
 
     async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
-        """The Task as JSON text."""
+        """Returns the Task as JSON text."""
         ...
 
     async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:
-        """(seq, Task as JSON text) to subscribe from: one read; ``tail(task_id, seq)`` continues it without gap.
+        """Returns (seq, Task as JSON text) from one read; ``tail(task_id, seq)`` continues it without a gap.
 
-        Refused where the task is terminal: there is nothing to follow.
+        Refused if the task is terminal, because there is nothing to subscribe to.
         """
         ...
 
     async def holder(self, task_id: str) -> Holder:
-        """Who has a task that the caller may see, and in which attempt."""
+        """Returns a task's owner and attempt number. The caller must have checked access to the task."""
         ...
 
     async def list(self, query: ListQuery, caller: Caller) -> ListPage:
-        """A page of the caller's tasks, the newest status first."""
+        """Returns a page of the caller's tasks, newest status first."""
         ...
 
     async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:
-        """End a task, whoever owns it; the Task as JSON text.
+        """Cancels a task on whichever sidecar owns it, and returns the Task as JSON text.
 
-        Its agent may decide by the headers of the request.
+        The request's headers are forwarded, because the agent may use them to authorise the cancel.
         """
         ...
 
     @property
     def unjournalled(self) -> bool:
-        """Whether requests may go past the journal now; ``passes`` says which."""
+        """Whether requests may currently bypass the journal; ``passes`` decides for each request."""
         ...
 
     async def passes(self, task_id: str | None) -> bool:
-        """Whether a request about this task, or for a new one (None), goes to the agent as it came."""
+        """Whether a request for this task, or for a new one (None), bypasses the journal."""
         ...
 
     @property
     def past(self) -> Tasks:
-        """The same for what passes the journal: the agent itself answers, under its own ids."""
+        """The operations for requests that bypass the journal: the agent responds directly, with its own ids."""
         ...
 
     async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
-        """Take in a task that no journal knows, if the agent has it; whether it is worth asking for it again."""
+        """Imports a task that only the agent knows into the journal; returns whether to retry the request."""
         ...

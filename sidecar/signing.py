@@ -1,11 +1,11 @@
-"""Signing agent cards with a key of the operator's: a JWS over the canonical card (§8.4, RFC 7515, RFC 8785).
+"""Signing of agent cards with the operator's key: a JWS over the canonical card (§8.4, RFC 7515, RFC 8785).
 
-A client checks the card as its SDK reads it: what that does not know is not covered, and defaults are left out. So
-the SDK reads the card here, too: that of 1.0, and where the card speaks to clients of 0.3, as theirs does; either
-finds a signature that fits. They are the same each time and at every sidecar with this key, so the card's ETag is.
-The SDKs leave out all that is empty, §8.4.1 does not: where that makes a difference, its form is signed as well.
+A client verifies the card as its SDK parses it, without unknown members and defaults. The card is therefore parsed
+with the SDK here too, and gets one signature for each distinct form: that of the 1.0 SDK, that of the 0.3 SDK if
+the card serves 0.3 clients, and that of §8.4.1, which keeps the empty required members that the SDKs drop.
+Signatures are deterministic, so the card's ETag is the same at every sidecar that has the key.
 
-Nothing of the SDK is imported where there is no key. The key is in no message.
+The SDK is imported only if a key is configured. The key never appears in a message.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ _MAKE_ONE = "make one with: openssl genpkey -algorithm EC -pkeyopt ec_paramgen_c
 
 
 def signatures_of(options: FrontOptions) -> Signatures:
-    """What the configuration says of a card's signatures.
+    """Returns the configured treatment of card signatures.
 
     Raises:
-        ConfigError: the key cannot be used, is missing, or is given and not wanted.
+        ConfigError: the key is unusable or missing, or it conflicts with ``front.card_signatures``.
     """
     wanted, file = options.card_signatures, options.card_key_file
     if file and wanted not in ("auto", "resign"):
@@ -55,8 +55,8 @@ class CardSigner:
     """Signs cards.
 
     Args:
-        file: a private key in PEM form: EC on P-256 (ES256), RSA (RS256) or Ed25519 (EdDSA). Its name without the
-            ending is the key's id, by which clients know which public key to take.
+        file: a private key in PEM form: EC on P-256 (ES256), RSA (RS256) or Ed25519 (EdDSA). The file name without
+            its extension is the key id, by which clients select the public key.
 
     Raises:
         ConfigError: the file cannot be read, or holds no such key.
@@ -66,15 +66,15 @@ class CardSigner:
         algorithm, self._sign = _signing(_read(file), file)
         header = {"alg": algorithm, "kid": file.stem, "typ": "JOSE"}
         self._protected = _base64(canonical(header))
-        _payload_of({}), _payload_of_old({})  # what they import takes a while: now, and not before a client
+        _payload_of({}), _payload_of_old({})  # trigger the slow imports now, not during a client's request
 
     def __call__(self, card: Json) -> list[Json]:
-        """Signatures for a card, as members of its ``signatures``."""
+        """Returns the entries for a card's ``signatures``."""
         contents = []
         for payload in (_payload_of, *([_payload_of_old] if card.get("url") else []), _payload_as_specified):
             try:
                 contents.append(_base64(payload(card)))
-            except ValueError as fault:  # protobuf's and pydantic's are such errors
+            except ValueError as fault:  # includes protobuf's and pydantic's errors
                 log.warning("the agent's card cannot be signed, for its clients could not read it: %s", fault)
         made = (self._sign(f"{self._protected}.{each}".encode()) for each in dict.fromkeys(contents))
         return [{"protected": self._protected, "signature": _base64(each)} for each in made]
@@ -96,7 +96,7 @@ def _read(file: Path) -> PrivateKeyTypes:
 
 
 def _signing(key: PrivateKeyTypes, file: Path) -> tuple[str, Callable[[bytes], bytes]]:
-    """The name of the algorithm that goes with a key, and what signs by it."""
+    """Returns the JWS algorithm name for a key, and its signing function."""
     from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa  # noqa: PLC0415
     from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature  # noqa: PLC0415
     from cryptography.hazmat.primitives.hashes import SHA256  # noqa: PLC0415
@@ -130,7 +130,7 @@ def _payload_as_specified(card: Json) -> bytes:
 
 
 def _keep_required(read: Any, sent: Any, kind: Any) -> None:
-    """Put back the members that protobuf has left out for being empty, where a2a.proto requires them."""
+    """Restores the empty members that protobuf omitted, if a2a.proto marks them as required."""
     from google.api.field_behavior_pb2 import REQUIRED, field_behavior  # noqa: PLC0415
 
     if kind is None or kind.file.package == "google.protobuf" or type(read) is not type(sent):
@@ -169,12 +169,12 @@ def _payload_of_old(card: Json) -> bytes:
     read = AgentCard.model_validate(card).model_dump(
         mode="json", exclude={"signatures"}, exclude_defaults=True, exclude_none=True, by_alias=True
     )
-    # Not RFC 8785 beyond ASCII, but what the SDK before 1.0 checks.
+    # Differs from RFC 8785 for non-ASCII text, but matches what SDKs before 1.0 verify.
     return json.dumps(_full(read), separators=(",", ":"), sort_keys=True).encode()
 
 
 def _full(value: Any) -> Any:
-    """A JSON value without empty texts, lists and objects at any depth; None where nothing is left."""
+    """Returns a JSON value without empty strings, lists and objects at any depth; None if nothing is left."""
     if isinstance(value, dict):
         return {name: kept for name, each in value.items() if (kept := _full(each)) is not None} or None
     if isinstance(value, list):

@@ -1,4 +1,4 @@
-"""How large a single answer or streamed event of an agent may be, and what queues and timeouts allow for it.
+"""Size limits for an agent's responses and streamed events, and the queue and timeout allowances for them.
 
 A whole Task holds the task's output and repeats the client's messages, so its bound follows from the limits on
 those two. Every other event is also bounded by ``agent.event_bytes_max``.
@@ -26,7 +26,7 @@ _TASK: Final = re.compile(rb'"(?:task|history|artifacts)"\s*:\s*[\[{]|"kind"\s*:
 
 
 def answer_bytes_max(task_bytes_max: int, request_bytes_max: int) -> int:
-    """Return the bound of a whole Task. The request counts twice because JSON may encode it at greater length."""
+    """Returns the limit for a whole Task. The request counts twice, because JSON encoding may lengthen it."""
     return min(task_bytes_max + 2 * request_bytes_max, ANSWER_BYTES_CEILING)
 
 
@@ -59,7 +59,7 @@ class SizeLimits:
         return f"an answer above {self.task} bytes ({origin})"
 
     def excess(self, size: int, pieces: Iterable[bytes | bytearray]) -> str:
-        """Describe the bound that a frame has passed; "" if it has passed none.
+        """Describes the limit that a frame exceeds; returns "" if it exceeds none.
 
         Args:
             size: bytes of the frame so far; it need not be complete.

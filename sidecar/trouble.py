@@ -1,22 +1,21 @@
-"""Something that stays wrong for a while, as the log is told of it: once, at a change, now and then, and the end.
+"""Rate limiting for log lines about a persistent problem.
 
-This file must not know what is wrong, nor read a clock. The failures it prevents: a log that repeats one sentence
-every second until nobody reads it, and one that says that something broke and never that it is mended.
+A problem is logged when it starts, when it changes, periodically while it lasts, and when it ends.
 """
 
 from __future__ import annotations
 
 AGAIN_S = 60.0
 CHANGES_S = 5.0
-"""Between two lines at least, however often what is wrong changes."""
+"""The shortest interval between two lines, however often the problem changes."""
 
 
 class Trouble:
-    """One thing that can be wrong. Times are seconds of any one clock.
+    """Decides when to log one recurring problem. The caller passes times in seconds, from any single clock.
 
     Args:
-        after_s: what is over sooner is not told at all.
-        again_s: what goes on unchanged is told again after so long.
+        after_s: a problem that ends sooner than this is not logged.
+        again_s: the interval at which an unchanged problem is logged again.
     """
 
     def __init__(self, after_s: float = 0.0, again_s: float = AGAIN_S) -> None:
@@ -26,10 +25,10 @@ class Trouble:
         self._told = ""
 
     def wrong(self, what: str, now: float) -> float | None:
-        """It is wrong, in this way.
+        """Records that the problem is present, with this description.
 
         Returns:
-            For how long already, if a line is due; None if it is not.
+            Its duration so far if a log line is due, else None.
         """
         if self._since is None:
             self._since = now
@@ -43,10 +42,10 @@ class Trouble:
         return now - self._since
 
     def over(self, now: float) -> float | None:
-        """It is not wrong.
+        """Records that the problem is absent.
 
         Returns:
-            For how long it was, if somebody was told and is to hear that it is over; else None.
+            Its duration if it was logged, so that the caller logs the recovery; else None.
         """
         since, told = self._since, self._told_at is not None
         self._since = self._told_at = None

@@ -1,6 +1,6 @@
-"""Replaces an agent's own address with the sidecar's, in cards and in headers.
+"""Replacement of the agent's address with the sidecar's, in cards and in headers.
 
-A client that follows the agent's address goes past the journal, or reaches nothing at all. The address can stand
+A client that follows the agent's address bypasses the journal, or reaches nothing at all. The address can appear
 in any member of a card, in the cards of other agents on the same server, and in a redirect.
 """
 
@@ -21,7 +21,7 @@ _LOOPBACK_HOST = re.compile(f"({'|'.join(map(re.escape, _LOOPBACK))})(:[0-9]{{1,
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _DEPTH_MAX = 64
 _CARD_DEPTH_MAX = 3
-"""Cards are looked for in results and listings, but not as deep as the parts of a message."""
+"""Deep enough to find cards in results and listings, too shallow to reach the parts of a message."""
 _CARD_MEMBERS = ("capabilities", "skills", "supportedInterfaces", "defaultInputModes", "preferredTransport")
 _CARD_PATH = re.compile(r"(?i)(([/_-]|agent|extended)card(\.json)?|/agent\.json)/?\Z")
 
@@ -39,7 +39,7 @@ class Readdresser:
         public = urlsplit(public_url)
         self._public = f"{public.scheme}://{public.netloc}".lower()
         origins = {each for url in own for each in _spellings(url)}
-        if public.path:  # other paths of that origin belong to whatever stands in front
+        if public.path:  # other paths of that origin belong to the reverse proxy
             origins -= {*_spellings(public_url)}
         named = "|".join(map(re.escape, sorted(origins - {self._public}))) or "(?!)"
         # A path that has the public prefix already does not get it twice.
@@ -51,11 +51,11 @@ class Readdresser:
         return "://" not in url or f"{self.text(url)}/".lower().startswith(f"{self._public}/")
 
     def text(self, text: str) -> str:
-        """Text with every URL of the agent replaced."""
+        """Returns the text with every URL of the agent replaced."""
         return self._pattern.sub(lambda _: self._public_url, text) if "://" in text else text
 
     def value(self, value: Any, depth: int = 0) -> Any:
-        """A JSON value with every URL of the agent replaced, except the ``uri`` that names an extension."""
+        """Returns a JSON value with every URL of the agent replaced, except an extension's ``uri``."""
         if isinstance(value, str):
             return self.text(value)
         if isinstance(value, list) and depth < _DEPTH_MAX:
@@ -65,7 +65,7 @@ class Readdresser:
         return value
 
     def neighbour(self, card: Json) -> Json:
-        """The card of another agent on the same server: it leads to the sidecar, which promises nothing for it."""
+        """Points the card of another agent on the same server at the sidecar, without declaring durability."""
         served: Json = self.value(card)
         if served == card:
             return card
@@ -80,14 +80,14 @@ class Readdresser:
 
 
 def http_urls(card: Json) -> list[str]:
-    """The URLs of a card's interfaces other than gRPC."""
+    """Returns the URLs of a card's interfaces other than gRPC."""
     return [each.url for each in interfaces(card) if each.binding != "GRPC"]
 
 
 def as_called(public_url: str, host: str) -> str:
-    """The public URL under the loopback name in a request's ``Host``; unchanged unless both are loopback names.
+    """Returns the public URL with the request's ``Host`` if both are loopback names, else unchanged.
 
-    No other name is taken from a request, which could otherwise choose what a shared cache tells other clients.
+    No other host name is taken from a request, because a caller could use it to poison a shared cache.
     """
     public = urlsplit(public_url)
     if _LOOPBACK_HOST.fullmatch(host.lower()) and _LOOPBACK_HOST.fullmatch(public.netloc):
@@ -106,7 +106,7 @@ def may_hold_card(text: bytes) -> bool:
 
 
 def with_cards(value: Any, convert: Callable[[Json], Json], depth: int = 0) -> Any:
-    """A JSON value with each card in it converted: the value itself, a JSON-RPC result, or those of a listing."""
+    """Converts each card in a JSON value: the value itself, a JSON-RPC result, or the cards of a listing."""
     if isinstance(value, dict) and any(name in value for name in _CARD_MEMBERS):
         return convert(value)
     if isinstance(value, list) and depth < _CARD_DEPTH_MAX:
@@ -121,7 +121,7 @@ def _is_grpc(interface: Any, binding: str) -> bool:
 
 
 def _spellings(url: str) -> list[str]:
-    """The ways to write a URL's origin: with and without a default port, and under every name of this host."""
+    """Returns the spellings of a URL's origin: with and without a default port, under every local host name."""
     try:
         parts = urlsplit(url)
         port = parts.port or _DEFAULT_PORTS.get(parts.scheme)

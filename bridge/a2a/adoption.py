@@ -1,10 +1,7 @@
-"""A task that its agent had before there was a sidecar, told as the journal that it would have had.
+"""Conversion of a task that began before the sidecar was installed into journal entries.
 
-The agent's Task object is all there is. Its history is a conversation: what the client said first, what the agent
-answered, what it was told then. Told entry by entry it gives the same Task as the agent's own, and a run that has
-to begin again finds the answers that were given before and asks nobody twice. This file must not know who asked
-for the task or who will own it. The failure it prevents: a task that is lost with its agent because its client
-began it an hour too early.
+The only source is the agent's Task object. Its history is converted message by message, so the entries fold to the
+same Task as the agent's. A re-run then finds the client's earlier answers and does not ask for them again.
 """
 
 from __future__ import annotations
@@ -32,12 +29,12 @@ USER, AGENT = "ROLE_USER", "ROLE_AGENT"
 
 
 class Adopted(NamedTuple):
-    """What an agent's Task says of its past.
+    """The journal content derived from an agent's Task.
 
     Attributes:
-        message: the client's message that began it, None where the history does not go back that far.
-        context: its context id.
-        entries: what follows the claim: the run that is there, and what it has led to.
+        message: the client's first message; None if the history is incomplete.
+        context: the task's context id.
+        entries: the entries that follow the claim: the binding to the existing run, and its output so far.
     """
 
     message: Json | None
@@ -46,16 +43,16 @@ class Adopted(NamedTuple):
 
 
 def adopted(task_id: str, task: Json, endpoint: str) -> Adopted:
-    """Tell a Task object of an agent as a journal.
+    """Converts an agent's Task object into journal entries.
 
     Args:
-        task_id: that the agent was asked for.
-        task: its answer; changed in place.
+        task_id: the id that was requested from the agent.
+        task: the agent's response; changed in place.
         endpoint: the agent's address, for the ``bound`` entries.
 
     Raises:
-        A2AFault: it is no Task.
-        IdConflict: it is another one.
+        A2AFault: the response is not a valid Task.
+        IdConflict: the Task has a different id.
     """
     settle_task(task)
     if task.get("id") != task_id:
@@ -85,13 +82,13 @@ def adopted(task_id: str, task: Json, endpoint: str) -> Adopted:
 
 
 def adopted_from(handoff: Handoff) -> str:
-    """The endpoint of the agent whose run from before the sidecar a task still is; "" for every other task."""
+    """Returns the agent's endpoint if the task was adopted and is still on its original run, else ""."""
     bound, kind = handoff.bound or {}, handoff.dispatched.get("intent", {}).get("kind")
     return bound.get("endpoint", "") if kind == ADOPTED_KIND and bound.get("task") == handoff.task_id else ""
 
 
 def _is_whole(history: Sequence[Json]) -> bool:
-    """Whether a history goes back to the client's first message, and can be told message by message."""
+    """Whether a history starts with a client message, and every message has a known role and a unique id."""
     ids = {each.get("messageId") for each in history}
     told = all(each.get("role") in (USER, AGENT) for each in history)
     return (
@@ -100,7 +97,7 @@ def _is_whole(history: Sequence[Json]) -> bool:
 
 
 def _turns(messages: Sequence[Json]) -> list[tuple[Json, str]]:
-    """Messages and the state in which each was said: what a client answered was a question."""
+    """Pairs each message with a task state. A message that precedes a client message counts as a question."""
     answered = {at - 1 for at, each in enumerate(messages) if each["role"] == USER}
     return [(each, INPUT_REQUIRED if at in answered else WORKING) for at, each in enumerate(messages)]
 

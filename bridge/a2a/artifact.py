@@ -1,9 +1,8 @@
-"""One artifact as a fold of its chunks: what clients hold of it, or what a run has made of it so far.
+"""One artifact, folded from its chunks. Used both for the clients' copy and for a run's own copy.
 
-The same rules as the Task fold's (``append`` adds parts and merges metadata, anything else replaces the whole),
-plus what a Task does not say but reconciliation needs: how often it was replaced and whether its last chunk came.
-This file must not know which of the two it folds for. The failure it prevents: two folds of one artifact that
-drift apart because each had its own idea of a chunk.
+The rules are those of the Task fold: ``append`` adds parts and merges metadata, and any other chunk replaces the
+artifact. Reconciliation also needs two facts that a Task lacks: the replace count, and whether the last chunk
+came.
 """
 
 from __future__ import annotations
@@ -23,10 +22,10 @@ class Artifact:
     """An artifact that grows by chunks.
 
     Attributes:
-        content: its parts. A replacement is a new object, so whoever holds the old one keeps the old content.
-        head: everything of it but id and parts. Never changed in place.
-        count: how often it has been replaced.
-        closed: its last chunk has come.
+        content: its parts. A replacement creates a new object, so existing references keep the old content.
+        head: all members except id and parts. Never changed in place.
+        count: the number of times it has been replaced.
+        closed: whether its last chunk has arrived.
     """
 
     __slots__ = ("closed", "content", "count", "head")
@@ -36,24 +35,24 @@ class Artifact:
         self.replace(chunk, last=last)
 
     def replace(self, chunk: Json, *, last: bool) -> None:
-        """Become this chunk. The count is the caller's matter."""
+        """Replaces the artifact with this chunk. The caller updates ``count``."""
         self.content = Content(chunk.get("parts") or ())
         self.retitle(chunk, last=last)
 
     def append(self, chunk: Json, *, last: bool) -> None:
-        """Take one more chunk."""
+        """Appends a chunk."""
         parts = chunk.get("parts")
         if parts:
             self.content.extend(parts)
         self.annotate(chunk, last=last)
 
     def retitle(self, chunk: Json, *, last: bool) -> None:
-        """Take what a replacing chunk says besides its parts."""
+        """Applies a replacing chunk's members other than its parts."""
         self.head = head_of(chunk)
         self.closed = last
 
     def annotate(self, chunk: Json, *, last: bool) -> None:
-        """Take what an appended chunk says besides its parts."""
+        """Applies an appended chunk's members other than its parts."""
         if last:
             self.closed = True
         for name in chunk:
@@ -63,12 +62,12 @@ class Artifact:
 
 
 def head_of(artifact: Json) -> Json:
-    """Everything of an artifact but its id and parts."""
+    """Returns an artifact's head: all members except id and parts."""
     return {name: value for name, value in artifact.items() if name not in ("artifactId", "parts")}
 
 
 def extended_head(head: Json, chunk: Json) -> Json:
-    """A head after an appended chunk: metadata merged, name and description as they were."""
+    """Returns the head after an appended chunk: metadata is merged, name and description are kept."""
     extended = {**head, **{name: value for name, value in chunk.items() if name not in _CHUNK_MEMBERS}}
     metadata = chunk.get("metadata")
     if metadata:
@@ -77,16 +76,15 @@ def extended_head(head: Json, chunk: Json) -> Json:
 
 
 def same_head(one: Json, other: Json) -> bool:
-    """Whether two heads say the same.
+    """Whether two heads are equivalent.
 
-    Null and empty members are the same as absent. Marks of the durability extension are about a run and do not
-    count.
+    Null and empty members count as absent. Metadata of the durability extension describes a run and is ignored.
     """
     return same_json(_said(one), _said(other))
 
 
 def changed_metadata(head: Json, known: Json) -> Json:
-    """The metadata of ``head`` that ``known`` does not have, or has with another value."""
+    """Returns the metadata of ``head`` that is missing from ``known`` or has a different value there."""
     mine, theirs = _unmarked(head), _unmarked(known)
     return {
         name: value for name, value in mine.items() if name not in theirs or not same_json(value, theirs[name])

@@ -1,10 +1,8 @@
-"""Answers that an agent gives beside the run of a task: to a message that came while it was at work.
+"""The agent's response to a client message that arrives while the task is still running.
 
-Most agents answer within the task that is followed already. Some begin another task for every message, others say
-one Message. For the client all of it belongs to the task that it wrote to, which goes on until the last of them
-has ended: an end or a question, while something else is still at work, is something said on the way. This file
-must not know who reads the answers. The failure it prevents: a client whose message is answered under an id that
-it has never heard of, or whose task ends with the first of two that are at work for it.
+Most agents respond within the running task. Some start a new task for every message, and others return a single
+Message. The client sees all of this output under the public task id. The public task continues until the last of
+the agent's tasks has ended, so an earlier terminal status or question is shown as a working status.
 """
 
 from __future__ import annotations
@@ -18,10 +16,10 @@ Json = dict[str, Any]
 
 
 class Aside:
-    """One such answer.
+    """One response that runs alongside the task's main run.
 
     Args:
-        run: ids of the run that is followed.
+        run: the ids of the main run.
     """
 
     __slots__ = ("_apart", "_ids", "_over", "_run")
@@ -35,20 +33,20 @@ class Aside:
 
     @property
     def at_work(self) -> str:
-        """The agent's id of the other task that has not ended yet, "" where there is none."""
+        """The agent's id of the separate task that is still running for this response, or ""."""
         return self._ids.agent_task if self._apart and not self._over else ""
 
     def take(self, event: Json) -> Json | None:
-        """An event of the answer as clients see it.
+        """Converts an event of the response into the event that clients see.
 
         Args:
-            event: StreamResponse of the agent; may be changed in place.
+            event: a StreamResponse from the agent; may be changed in place.
 
         Returns:
-            The event with public ids; None where it belongs to the run that is followed, and is seen there.
+            The event with public ids; None if it belongs to the main run, whose own stream delivers it.
 
         Raises:
-            IdConflict: the answer names a third task.
+            IdConflict: the response names a third task.
         """
         if self._apart is None:
             known = ("", self._run.agent_task, self._run.public_task)
@@ -63,7 +61,7 @@ class Aside:
         return on_the_way(event)
 
     def follow(self) -> None:
-        """The run has ended before this answer: from here on its task is the one that is followed."""
+        """Makes this response's task the main run. Called when the main run ends first."""
         self._run.agent_task, self._run.agent_context = self._ids.bound()
         self._apart = False
 
@@ -72,7 +70,7 @@ class Aside:
 
 
 def on_the_way(event: Json) -> Json:
-    """The same event where the task goes on: its end or its question becomes something that is said at work."""
+    """Changes a terminal or input-required status to working, in place, and returns the event."""
     status = status_of(event)
     if status is not None and status.get("state") in ENDS_STREAM:
         status["state"] = WORKING

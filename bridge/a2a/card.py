@@ -1,12 +1,11 @@
-"""The agent card as clients of the sidecar see it (§8).
+"""Rewriting of the agent card for the sidecar's clients (§8).
 
-Every URL in a card that is passed on unchanged is a way round the sidecar: a client that follows it gets an
-ordinary, mortal task. So the card is rewritten as data, before anybody serves it: interfaces that the sidecar
-speaks point at its public URL, the others are left out, and what is declared is what the sidecar does. This file
-must not know where a card comes from, who asks, or a Host header: the public URL is a parameter.
+A client that follows one of the agent's own URLs bypasses the sidecar, and its task is not durable. The rewritten
+card therefore points the supported interfaces at the public URL, omits the others, and declares the sidecar's
+capabilities.
 
-Rewriting breaks a signature (a JWS over the whole card). A signed card whose URLs already match is therefore left
-alone; otherwise the signatures go, and the caller says so in its log.
+Rewriting invalidates a signature (a JWS over the whole card). A signed card whose URLs already match is left
+unchanged. Otherwise the signatures are removed, and the caller logs that.
 """
 
 from __future__ import annotations
@@ -27,31 +26,30 @@ Json = dict[str, Any]
 
 WELL_KNOWN = "/.well-known/agent-card.json"
 
-#: What this release's front speaks: (binding, major.minor).
+#: The interfaces that the sidecar serves over HTTP, as (binding, major.minor).
 SPOKEN: frozenset[tuple[str, str]] = frozenset(
     {("JSONRPC", V10), ("HTTP+JSON", V10), ("JSONRPC", V03), ("HTTP+JSON", V03)}
 )
-#: Spoken as well where it has an address, which is its own: a port without paths.
+#: Also served if the sidecar has a gRPC address: a separate port, without paths.
 GRPC: frozenset[tuple[str, str]] = frozenset({("GRPC", V10), ("GRPC", V03)})
 
-#: Members of a 0.3 card that say where the agent is; the same facts as ``supportedInterfaces`` of 1.0.
+#: The address members of a 0.3 card; the equivalent of ``supportedInterfaces`` in 1.0.
 _LEGACY = ("url", "preferredTransport", "additionalInterfaces", "protocolVersion")
 ADDRESS_MEMBERS = (*_LEGACY, "supportedInterfaces")
 
 
 @dataclass(frozen=True, slots=True)
 class Rewritten:
-    """A card for clients, and what became of the agent's.
+    """The rewritten card, and the routing facts derived from the agent's card.
 
     Attributes:
-        card: to be served.
-        rpc_paths: where the JSON-RPC interfaces stand below the public URL, without trailing slash ("": root).
+        card: the card to serve.
+        rpc_paths: paths of the JSON-RPC interfaces below the public URL, without trailing slash ("": root).
         rest_paths: the same for HTTP+JSON.
-        legacy: bindings by which the agent offers 0.3 too, or alone.
-        tenants: of requests that name none: that of the interface at which they come in, by binding and by path
-            below the public URL (as ``rpc_paths``).
-        dropped: interfaces that are not served through the sidecar.
-        signature_stripped: the agent's card was signed and this one is not.
+        legacy: the bindings on which the agent offers 0.3.
+        tenants: the default tenant of each interface, by binding and path (as in ``rpc_paths``).
+        dropped: interfaces that the sidecar does not serve.
+        signature_stripped: whether the agent's signatures were removed.
     """
 
     card: Json
@@ -64,13 +62,13 @@ class Rewritten:
 
 
 def rewrite(card: Json, public_url: str, grpc: str = "", agent_url: str = "") -> Rewritten:
-    """What clients are told about an agent.
+    """Rewrites an agent's card for the sidecar's clients.
 
     Args:
-        card: the agent's own; not changed.
-        public_url: the sidecar's, with or without a path prefix or a trailing slash.
-        grpc: ``host:port`` of its gRPC side, "" where it has none.
-        agent_url: where the sidecar reaches the agent, which the card's other members may name.
+        card: the agent's card; not changed.
+        public_url: the sidecar's URL; may have a path prefix or a trailing slash.
+        grpc: ``host:port`` of the sidecar's gRPC listener, or "".
+        agent_url: the URL at which the sidecar calls the agent. It is replaced in the card's other members too.
     """
     base = public_url.rstrip("/")
     every = interfaces(card)
@@ -95,10 +93,10 @@ def rewrite(card: Json, public_url: str, grpc: str = "", agent_url: str = "") ->
 
 
 def public_url_of(base: str, url: str) -> str:
-    """The sidecar's URL for one of the agent's: the same path below the public URL.
+    """Maps one of the agent's URLs to the same path below the public URL.
 
-    A URL that stands below the public URL already (an agent that was told its public address) stays as it is:
-    otherwise prefixes would double.
+    A URL that is already below the public URL is unchanged, so the prefix is not doubled for an agent that is
+    configured with its public address.
     """
     parts = urlsplit(url)
     query = f"?{parts.query}" if parts.query else ""
@@ -106,7 +104,7 @@ def public_url_of(base: str, url: str) -> str:
 
 
 def card_paths(paths: tuple[str, ...]) -> frozenset[str]:
-    """Where the card is served, by both names: at the root and below every prefix of an interface's path."""
+    """Returns the paths that serve the card: both well-known names, below every prefix of an interface's path."""
     prefixes = {""}
     for path in paths:
         parts = path.split("/")
@@ -115,21 +113,21 @@ def card_paths(paths: tuple[str, ...]) -> frozenset[str]:
 
 
 def bypass(dropped: tuple[Interface, ...]) -> re.Pattern[str]:
-    """Paths at which the agent would answer A2A that this sidecar does not serve.
+    """Builds a pattern for the agent's A2A paths that the sidecar does not serve.
 
-    Calls there pass through and are marked, because their tasks die with the agent.
+    Calls to these paths are passed through and marked, because their tasks do not survive the agent.
 
     Args:
         dropped: see ``Rewritten``.
 
     Returns:
-        A pattern for whole paths; it matches nothing where nothing was dropped.
+        A pattern for whole paths; it matches nothing if no interface was dropped.
     """
     places = [r"(?!)"]
     for each in dropped:
         path = re.escape(urlsplit(each.url).path.rstrip("/"))
         if each.binding == "HTTP+JSON":
-            # Before 1.0 there were the same paths below /v1, and the card; since then there are tenants.
+            # Before 1.0, the operations and the card were below /v1. In 1.0, a tenant may precede the path.
             first = "(?:/v1)?" if each.version.startswith("0.") else "(?:/[^/]+)?"
             places += [f"{path}{first}(?:{ANY_PATH})/?", path + "/v1/card"]
         elif each.binding == "JSONRPC":
@@ -142,12 +140,12 @@ def _paths(base: str, kept: list[Interface], binding: str) -> tuple[str, ...]:
 
 
 def _place(base: str, interface: Interface) -> str:
-    """Where an interface stands below the public URL, without trailing slash; one of gRPC has no path."""
+    """Returns an interface's path below the public URL, without trailing slash; "" for gRPC."""
     return "" if interface.binding == "GRPC" else _below(base, interface.url).rstrip("/")
 
 
 def _readdressed(card: Json, base: str, grpc: str, kept: list[Interface]) -> Json:
-    """The card with only interfaces that lead through the sidecar, in the words of 1.0 and of 0.3."""
+    """Returns the card with only the interfaces that the sidecar serves, in the 1.0 and 0.3 layouts."""
 
     def led(url: str, binding: Any) -> str:
         return _at(grpc, url, base) if binding == "GRPC" else public_url_of(base, url)
@@ -165,14 +163,14 @@ def _readdressed(card: Json, base: str, grpc: str, kept: list[Interface]) -> Jso
         for each in addresses(card.get("supportedInterfaces"), "protocolBinding")
         if (each.get("protocolBinding") or "JSONRPC", minor(each.get("protocolVersion"), V10)) in spoken
     ] or [interface(each, each.version) for each in kept]
-    # An agent that has only 0.3 can be asked in 1.0 all the same: the sidecar answers, in both.
+    # The sidecar translates, so it offers 1.0 even if the agent supports only 0.3.
     newer = {each.binding for each in kept if each.version == V10}
     served["supportedInterfaces"][:0] = [interface(each, V10) for each in kept if each.binding not in newer]
     return served
 
 
 def _declaring(capabilities: Any) -> Json:
-    """Capabilities with the durability extension among them, and streams: agents without any are polled."""
+    """Adds the durability extension and streaming to the capabilities. Agents that cannot stream are polled."""
     declared = dict(capabilities) if isinstance(capabilities, dict) else {}
     declared["streaming"] = True
     present = declared.get("extensions")
@@ -189,14 +187,14 @@ def _declaring(capabilities: Any) -> Json:
 
 
 def _at(address: str, url: str, base: str) -> str:
-    """The sidecar's gRPC address as the agent's is written: some clients need a scheme, others refuse one."""
+    """Formats the sidecar's gRPC address like the agent's: some clients need a scheme, others reject one."""
     scheme, found, _ = url.partition("://")
     secure = "s" if base.startswith("https:") else ""
     return f"{scheme.removesuffix('s')}{secure}://{address}" if found else address
 
 
 def _below(base: str, url: str) -> str:
-    """The path of an interface below the public URL."""
+    """Returns the path of an interface below the public URL."""
     return urlsplit(url[len(base) :] if _is_below(base, url) else url).path or "/"
 
 

@@ -1,9 +1,8 @@
-"""What an artifact or a message says, whatever its chunks: the comparison that reconciliation rests on.
+"""Comparison of artifact and message content, independent of how it is split into chunks.
 
-A re-run cuts its text at other places, so parts cannot be compared one by one. Content is a sequence of *runs*:
-neighbouring text parts that agree in everything but their text are one run and their text is one string; any other
-part is a run of its own and is compared whole. This file knows parts and nothing else. The failure it prevents: a
-repeat taken for news because its chunks differ, or news taken for a repeat because it begins alike.
+A re-run splits its text at different places, so parts cannot be compared one by one. Content is treated as a
+sequence of *runs* (unrelated to an agent's run). Adjacent text parts that differ only in their text form one run,
+with the texts concatenated. Any other part is a run of its own and is compared whole.
 """
 
 from __future__ import annotations
@@ -17,12 +16,12 @@ _PLAIN: Json = {}
 
 
 class Run(NamedTuple):
-    """One run of content.
+    """A sequence of merged text parts, or a single non-text part.
 
     Attributes:
-        rest: what the text parts of the run have beside their text; None for a part that is not text.
-        text: the text of the run, "" for a part that is not text.
-        part: the part itself where it is not text.
+        rest: the members that the text parts share besides their text; None for a non-text part.
+        text: the concatenated text; "" for a non-text part.
+        part: the non-text part itself.
     """
 
     rest: Json | None
@@ -31,7 +30,7 @@ class Run(NamedTuple):
 
 
 class Place(NamedTuple):
-    """A place in content: how many runs are begun, and how much text of the last of them is passed."""
+    """A position in content: the number of runs begun, and the character offset in the last of them."""
 
     runs: int
     chars: int
@@ -41,7 +40,7 @@ START = Place(0, 0)
 
 
 def same_json(one: Any, other: Any) -> bool:
-    """Whether two JSON values are equal: true and 1 are not, though Python says so; 1 and 1.0 are."""
+    """Whether two JSON values are equal. Unlike in Python, true differs from 1; 1 still equals 1.0."""
     if isinstance(one, bool) or isinstance(other, bool):
         return one is other
     if isinstance(one, dict) and isinstance(other, dict):
@@ -52,28 +51,28 @@ def same_json(one: Any, other: Any) -> bool:
 
 
 def text_of(part: Json) -> str | None:
-    """The text of a text part, None for any other part."""
+    """Returns the text of a text part, or None for any other part."""
     text = part.get("text")
     return text if isinstance(text, str) else None
 
 
 def rest_of(part: Json) -> Json:
-    """What a text part has beside its text; null and empty members are the same as absent (ProtoJSON)."""
+    """Returns a text part's members other than its text. Null and empty members count as absent (ProtoJSON)."""
     if len(part) == 1:
         return _PLAIN
     return {name: value for name, value in part.items() if name != "text" and value not in (None, "", {}, [])}
 
 
 def weight(parts: Iterable[Json]) -> int:
-    """How long content is: its characters of text, and one for each other part."""
+    """Returns the length of content: its characters of text, plus one for each non-text part."""
     return sum(1 if (text := text_of(part)) is None else len(text) for part in parts)
 
 
 class Content:
-    """Parts that only ever grow, with their runs made when they are first asked for.
+    """An append-only list of parts, whose runs are computed lazily.
 
-    Appending costs nothing but the append, because the first run of a task, the hot path, never compares. Since
-    content only grows (a replacement is a new object), whoever noted a length can still read what stood there.
+    Appending does no extra work, because the hot path (a task's first attempt) never compares. A replacement
+    creates a new object, so a recorded length always identifies the same prefix.
     """
 
     __slots__ = ("_runs", "_taken", "parts")
@@ -88,7 +87,7 @@ class Content:
         self.parts.extend(parts)
 
     def runs(self) -> Sequence[Run]:
-        """The content as runs; empty plain text leaves no trace."""
+        """Returns the content as runs. Empty text parts without other members are skipped."""
         if self._taken == len(self.parts):
             return self._runs
         rest: Json | None = None
@@ -117,7 +116,7 @@ class Content:
             self._runs.append(Run(rest, "".join(pieces), None))
 
     def before(self, place: Place) -> list[Json]:
-        """Parts that say what stands before a place, one part a run."""
+        """Returns the content before a position, as one part per run."""
         runs = self.runs()[: place.runs]
         parts = [_as_part(run) for run in runs]
         if runs and runs[-1].rest is not None:
@@ -125,7 +124,7 @@ class Content:
         return parts
 
     def same(self, other: Content) -> bool:
-        """Whether two contents say the same."""
+        """Whether two contents are equal, ignoring chunk boundaries."""
         mine, theirs = self.runs(), other.runs()
         return len(mine) == len(theirs) and all(map(_same_run, mine, theirs))
 
@@ -141,14 +140,14 @@ def _same_run(one: Run, other: Run) -> bool:
 
 
 class Match:
-    """How far new content repeats known content, part by part as it comes.
+    """Incremental comparison of new content with known content.
 
-    Costs what the new part costs, not what was said before. The known content must not grow meanwhile.
+    Each step costs time proportional to the new part only. The known content must not grow during the comparison.
 
     Attributes:
-        place: how far the known content has been repeated.
-        diverged: the new content says something else; nothing that follows can mend it.
-        longer_by: weight of the new content beyond the known content's; negative while it is shorter.
+        place: the position up to which the known content has been repeated.
+        diverged: whether the new content differs from the known content. Never reset.
+        longer_by: the new content's ``weight`` minus the known content's; negative while it is shorter.
     """
 
     __slots__ = ("_known", "diverged", "longer_by", "place")
@@ -161,14 +160,14 @@ class Match:
 
     @property
     def complete(self) -> bool:
-        """All known content has been repeated: it is a prefix of the new content, or equal to it."""
+        """Whether the known content is a prefix of the new content, or equal to it."""
         return not self.diverged and self.place.runs == len(self._known) and self._run_ended()
 
     def feed(self, parts: Sequence[Json]) -> list[Json]:
-        """Go on with more of the new content.
+        """Compares the next parts of the new content.
 
         Returns:
-            The part of it that goes beyond the known content, empty as long as it repeats or once it diverged.
+            The parts beyond the end of the known content; empty while they repeat it, and after divergence.
         """
         self.longer_by += weight(parts)
         for index, part in enumerate(parts):

@@ -1,21 +1,20 @@
-"""The cut: where a run stood when its last checkpoint committed, as another run will start from it.
+"""The cut: a run's output position at its last committed checkpoint, from which the next run starts.
 
-A run's own position is not what clients have been shown: a re-run that checkpoints while it still repeats, or
-while it holds back a difference, stands somewhere else. The position is written into the step entry by the run and
-read back here, at the entry's place in the journal, where "as shown" still means what the run meant by it. This
-file must not know how a run reconciles. The failure it prevents: a third run that starts from the second run's
-state but from the first run's output.
+A run's position can differ from the output that clients have seen: a re-run may checkpoint while it is still
+repeating, or while it holds back a difference. The run therefore writes its position into the step entry. The
+position refers to the shown output at that point in the journal, and must be resolved there. Otherwise a third run
+would start from the second run's state but from the first run's output.
 
 The position, as JSON::
 
-    {"same": true, "pending"?: question}             a first run: it stands where its clients stand
+    {"same": true, "pending"?: question}             a first run: its output equals the shown output
     {"status": n, "used": [question…], "pending"?: question, "artifacts": [item…]}
     item = {"public", "count", "agent"?, "head"?, "closed"?} with at most one of
-           {"place": [runs, chars]}    content is a prefix of what is shown
-           {"parts": [part…]}          content is something else, held back
-    absent: content, head and closed as shown, the agent's id is the public one
+           {"place": [runs, chars]}    the content is a prefix of the shown content
+           {"parts": [part…]}          the content differs and is held back
+    defaults: content, head and closed as shown; the agent's id equals the public id
 
-Question numbers count the questions in the order in which they were asked.
+Questions are numbered in the order in which they were asked.
 """
 
 from __future__ import annotations
@@ -34,16 +33,16 @@ Json = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class CutArtifact:
-    """An artifact of the run at the cut.
+    """One of the run's artifacts at the cut.
 
     Attributes:
-        public: public id.
+        public: the public id.
         agent: the agent's id.
-        count: how often the run had replaced it.
-        head: everything of it but id and parts.
-        closed: its last chunk had come.
-        source: content that holds the run's as a prefix, for ever: contents only grow.
-        take: how many parts of it, or up to which place.
+        count: the number of times the run had replaced it.
+        head: all members except id and parts.
+        closed: whether its last chunk had arrived.
+        source: content of which the run's content is a prefix. It stays one, because content is append-only.
+        take: the length of that prefix, as a number of parts or as a position.
     """
 
     public: str
@@ -55,7 +54,7 @@ class CutArtifact:
     take: int | Place
 
     def parts(self) -> list[Json]:
-        """The run's content."""
+        """Returns the run's content at the cut."""
         if isinstance(self.take, Place):
             return self.source.before(self.take)
         return self.source.parts[: self.take]
@@ -63,15 +62,15 @@ class CutArtifact:
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """The last step.
+    """The last committed checkpoint, with the run's position at that time.
 
     Attributes:
-        state: the agent's own.
-        receipts: of the effects since the step before.
-        status: how many of the uncut shown statuses the run had made.
-        used: numbers of the questions that the run had asked or had had answered by replay.
-        pending: number of the question that the run was waiting at.
-        artifacts: what the run had made.
+        state: the agent's checkpoint state.
+        receipts: receipts of the effects since the previous step.
+        status: how many of the shown statuses (excluding rewound ones) the run had emitted.
+        used: numbers of the questions that the run had asked, or whose answers had been replayed to it.
+        pending: number of the question at which the run was waiting.
+        artifacts: the artifacts that the run had produced.
     """
 
     state: Any
@@ -83,7 +82,7 @@ class Cut:
 
 
 def read_cut(shown: Shown, state: Any, receipts: Sequence[Any], position: Json) -> Cut:
-    """Read a step's position against what has been shown when it commits."""
+    """Resolves a step's position against the output shown at the time of its commit."""
     if position.get("same"):
         artifacts = tuple(
             CutArtifact(

@@ -1,13 +1,10 @@
-"""The vocabulary of A2A 1.0: operations, states, versions, and where things stand in its JSON.
+"""Constants and accessors for A2A 1.0: operations, task states, versions and the members of events.
 
-Everything that another file would otherwise spell out as a string literal is here once, as tables (errors in
-``faults``, passed on here). The SDK keeps the same tables, but its server modules cost 60 MB and the data plane
-must not import them; a test keeps these equal to the SDK's. This file knows nothing of journals (apart from which
-terminal kind a state becomes), of HTTP or of a particular task. The failure it prevents: two parts of the sidecar
-disagreeing on when a task is over.
+The error table is re-exported from ``faults``. The SDK has the same tables, but its server modules cost 60 MB, so
+the data plane does not import them. A test checks that these tables equal the SDK's.
 
-JSON is ProtoJSON as on the wire: camelCase members, enum names, ``null`` is the same as absent. Section numbers
-are those of the A2A specification 1.0.
+JSON is ProtoJSON as on the wire: camelCase members, enum names, and ``null`` is the same as absent. Section
+numbers refer to the A2A specification 1.0.
 """
 
 from __future__ import annotations
@@ -77,11 +74,11 @@ class Operation(NamedTuple):
 
     Attributes:
         name: the JSON-RPC method, which is also the gRPC method.
-        streaming: it answers with a stream of StreamResponse objects.
+        streaming: whether the response is a stream of StreamResponse objects.
         kind: ``send`` reaches the agent through the journal; ``read`` is answered from the journal alone;
-            ``cancel`` is journalled, then passed down; ``push`` belongs to the outbox; ``card`` to the agent.
+            ``cancel`` is journalled, then forwarded; ``push`` is handled by the outbox; ``card`` by the agent.
         verbs: HTTP methods of the HTTP+JSON binding (§11.3).
-        path: its path there, below the interface's URL; ``{name}`` stands for that member of the request.
+        path: the HTTP+JSON path below the interface's URL; ``{name}`` is that member of the request.
     """
 
     name: str
@@ -134,7 +131,7 @@ TASK_STATES: tuple[str, ...] = (
 )
 ROLES: tuple[str, ...] = ("ROLE_UNSPECIFIED", "ROLE_USER", "ROLE_AGENT")
 
-#: Which terminal journal entry a terminal task state becomes.
+#: The journal entry kind for each terminal task state.
 TERMINAL_KIND: dict[str, Kind] = {
     COMPLETED: Kind.COMPLETED,
     FAILED: Kind.FAILED,
@@ -155,7 +152,7 @@ _VERSION = re.compile(r"(\d{1,4})\.(\d{1,4})(?:\.\d+)?\Z", re.ASCII)
 
 
 def effective_version(header: str | None, query: str | None, supported: Collection[str] = (V10, V03)) -> str:
-    """The protocol version of a request (§3.6): header, else query parameter, else 0.3.
+    """Returns a request's protocol version (§3.6): the header, else the query parameter, else 0.3.
 
     Args:
         header: value of ``A2A-Version``, if it was sent.
@@ -163,7 +160,7 @@ def effective_version(header: str | None, query: str | None, supported: Collecti
         supported: versions as ``major.minor``.
 
     Returns:
-        The member of ``supported`` that is meant; a patch number is ignored.
+        The matching member of ``supported``; a patch number is ignored.
 
     Raises:
         A2AFault: VersionNotSupported.
@@ -181,7 +178,7 @@ def effective_version(header: str | None, query: str | None, supported: Collecti
 
 
 def kind_of(event: Json) -> str | None:
-    """Which member of StreamResponse the object has: one of ``STREAM_KINDS``, None where it has none."""
+    """Returns the member of ``STREAM_KINDS`` that a StreamResponse has, or None."""
     for kind in STREAM_KINDS:
         if event.get(kind) is not None:
             return kind
@@ -189,24 +186,24 @@ def kind_of(event: Json) -> str | None:
 
 
 def body_of(event: Json) -> Json:
-    """What the one member of a StreamResponse holds; empty where it has none."""
+    """Returns the value of a StreamResponse's single member; empty if it has none."""
     kind = kind_of(event)
     return event[kind] if kind else {}
 
 
 def task_id_of(event: Json) -> str:
-    """The task that an event names, "" where it names none."""
+    """Returns an event's task id, or ""."""
     kind = kind_of(event)
     return event[kind].get("id" if kind == "task" else "taskId") or "" if kind else ""
 
 
 def context_id_of(event: Json) -> str:
-    """The context that an event names, "" where it names none."""
+    """Returns an event's context id, or ""."""
     return body_of(event).get("contextId") or ""
 
 
 def status_of(event: Json) -> Json | None:
-    """The TaskStatus that an event carries; None for artifacts and messages."""
+    """Returns an event's TaskStatus; None for artifacts and messages."""
     body = event.get("statusUpdate")
     if body is None:
         body = event.get("task")
@@ -214,7 +211,7 @@ def status_of(event: Json) -> Json | None:
 
 
 def state_of(event: Json) -> str | None:
-    """The task state that an event carries; None for artifacts and messages, UNSPECIFIED where it is left out."""
+    """Returns an event's task state; None for artifacts and messages, UNSPECIFIED if the status has none."""
     status = status_of(event)
     return None if status is None else status.get("state") or UNSPECIFIED
 
@@ -225,7 +222,7 @@ def ends_stream(event: Json) -> bool:
 
 
 def message_of(params: Json) -> Json:
-    """The Message of SendMessage parameters, empty where there is none."""
+    """Returns the Message of SendMessage parameters; empty if there is none."""
     return params.get("message") or {}
 
 
@@ -236,10 +233,10 @@ _UNIX = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def parse_timestamp(text: str) -> int:
-    """Milliseconds since 1970 UTC of an RFC 3339 timestamp (§5.6.1). Finer digits are cut off.
+    """Converts an RFC 3339 timestamp (§5.6.1) to Unix milliseconds, truncating finer digits.
 
     Raises:
-        ValueError: it is not one.
+        ValueError: the text is not a valid timestamp.
     """
     match = _TIMESTAMP.match(text)
     if match is None:

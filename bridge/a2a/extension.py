@@ -1,20 +1,18 @@
-"""The durability extension: what an agent that knows it may tell the sidecar, and what it is told.
+"""The durability extension: the metadata that a participating agent and the sidecar exchange.
 
-Everything travels in ``metadata`` under keys that begin with the extension's URI, so peers that know nothing of it
-relay it unread. This file takes such keys off what goes to clients, checks their shape, and writes the ones that
-go to agents. It must not know what a checkpoint means for a journal. The failures it prevents: bookkeeping shown
-to clients that did not ask, a client that forges a resume, and a stream that breaks because an agent wrote a bad
-mark (bad marks are left out and noted).
+All values (*marks*) travel in ``metadata`` under keys that begin with the extension's URI, so other peers relay
+them unread. This module removes an agent's marks before clients see the event, validates them, and builds the
+marks for agents. It also removes marks from client requests, so a client cannot forge a resume. An invalid mark is
+dropped and reported; it does not break the stream.
 
 Agent to sidecar, on a status or artifact event, in the metadata of the event, of its artifact or of its message:
 
-- ``/checkpoint``: any JSON state but null; covers everything up to and with its event.
+- ``/checkpoint``: any JSON state but null; covers all output up to and including its event.
 - ``/effect``: ``{step, phase, key?, result?}`` or a list of them; phase is ``intended``, ``done`` or ``unknown``.
 - ``/spend``: ``{usd?, tokens?, steps?}``.
-- ``/continues``: true says that this artifact event goes on with an artifact that the task already has, although
-  the agent's own SDK, which never saw that artifact, only let it say ``append=false``.
-- ``/carrier``: true says that this event only carries marks: a status said once more because there is nothing new
-  to say. Clients never see it.
+- ``/continues``: true means that this event appends to an existing artifact. The agent's SDK never saw that
+  artifact, so it allows only ``append=false``.
+- ``/carrier``: true means that this event is a repeated status sent only to carry marks. Clients never see it.
 
 Sidecar to agent, on the message that starts, continues or resumes a run: ``/run`` (see ``run_metadata``). Sidecar
 to clients that activated the extension: ``/status`` (see ``holder``). Sidecar to all clients: ``/withdrawn``
@@ -49,14 +47,14 @@ SPENT = ("usd", "tokens", "steps")
 
 @dataclass(frozen=True, slots=True)
 class Marks:
-    """What one event of an agent says to the sidecar.
+    """The marks on one event from an agent.
 
     Attributes:
-        checkpoint: the run's state, None where the event carries none.
+        checkpoint: the run's state; None if the event carries none.
         effects: ``{step, phase, key?, result?}`` in order.
-        spend: what was used since the last such mark: ``usd``, ``tokens``, ``steps``, those that were given.
-        bare: the event itself adds nothing to the task (``/carrier``, or an empty append): it only carries marks.
-        problems: marks that were left out, for the log.
+        spend: usage since the previous spend mark: any of ``usd``, ``tokens`` and ``steps``.
+        bare: the event only carries marks and adds nothing to the task (``/carrier``, or an empty append).
+        problems: descriptions of invalid marks that were dropped, for the log.
     """
 
     checkpoint: Any = None
@@ -70,13 +68,13 @@ NO_MARKS = Marks()
 
 
 def take(event: Json) -> tuple[Marks, Json]:
-    """Take the extension's marks off an agent's event: they are between the agent and the sidecar.
+    """Removes the extension's marks from an agent's event and parses them.
 
     Args:
-        event: a StreamResponse, changed in place where it carries any key of the extension.
+        event: a StreamResponse; changed in place if it has any key of the extension.
 
     Returns:
-        The marks (``NO_MARKS`` itself where there are none) and ``event``.
+        The marks (the ``NO_MARKS`` object if there are none) and ``event``.
     """
     update = event.get("artifactUpdate")
     if update is not None:
@@ -86,7 +84,7 @@ def take(event: Json) -> tuple[Marks, Json]:
         if update is None:
             for holder in _holders(event):
                 _strip(holder)
-            # ``/continues`` of a Task's artifact tells a snapshot that only the rest of it is there.
+            # Keep ``/continues``: it tells ``snapshot`` that the artifact lacks its beginning.
             for artifact in (event.get("task") or {}).get("artifacts") or ():
                 _strip(artifact, kept=CONTINUES)
             return NO_MARKS, event
@@ -104,13 +102,13 @@ def take(event: Json) -> tuple[Marks, Json]:
 
 
 def clean(params: Json) -> Json:
-    """Client parameters without any key of the extension: a client must not be able to forge a resume.
+    """Returns client parameters without the extension's keys, so that a client cannot forge a resume.
 
     Args:
-        params: of a send. Not changed.
+        params: the parameters of a send. Not changed.
 
     Returns:
-        ``params`` itself where there is nothing to take off.
+        ``params`` itself if there is nothing to remove.
     """
     for name in ("message", "metadata"):
         part = params.get(name) or {}
@@ -122,14 +120,14 @@ def clean(params: Json) -> Json:
 
 
 def run_metadata(attempt: int, fence: int, task: str, resume: Json | None = None) -> Json:
-    """What ``/run`` holds.
+    """Builds the value of the ``/run`` mark.
 
     Args:
         attempt: 1 for the first run of the task, 2 after the first takeover.
-        fence: number under which this run's output counts.
+        fence: the fence number under which this run's output is journalled.
         task: the public task id, the same in every attempt.
-        resume: ``{checkpoint?, receipts, delivered}``; None where nothing went before. Its presence tells an agent
-            that the client's message is not a new one.
+        resume: ``{checkpoint?, receipts, delivered}``; None if there is no earlier progress. Its presence tells
+            the agent that the client's message is not new.
     """
     run: Json = {"attempt": attempt, "fence": fence, "task": task}
     if resume is not None:
@@ -138,8 +136,8 @@ def run_metadata(attempt: int, fence: int, task: str, resume: Json | None = None
 
 
 def _holders(event: Json) -> Iterable[Json]:
-    # A Task object repeats what its agent stored: marks merged into its metadata long ago, and the messages that
-    # the agent was sent, ``/run`` included. None of it says anything new.
+    # A Task repeats the agent's stored data: old marks merged into its metadata, and received messages with their
+    # ``/run``. None of these marks is new.
     message = event.get("message")
     if message is not None:
         yield message

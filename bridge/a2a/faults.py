@@ -1,8 +1,7 @@
-"""A2A's errors: one table of codes, one shape, one exception.
+"""A2A errors: the table of codes, their form on each transport, and the ``A2AFault`` exception.
 
-The failure it prevents: the same fault reading differently depending on which part of the sidecar, or which
-transport, reports it. The table equals the SDK's (a test compares); the shape is what the SDK's server emits. This
-file must not know when an error is due: rules raise ``A2AFault``, fronts write ``error_object``.
+Rules raise ``A2AFault``, and the client-facing bindings serialise it with the functions here. A test checks that
+the table equals the SDK's. The JSON has the shape that the SDK's server emits.
 """
 
 from __future__ import annotations
@@ -17,12 +16,11 @@ ERROR_DOMAIN = "a2a-protocol.org"
 
 
 REFUSALS: dict[int, str] = {401: "UNAUTHENTICATED", 403: "PERMISSION_DENIED"}
-"""HTTP status to gRPC status of a server that does not take its caller's credentials: A2A leaves those to HTTP and
-gRPC (§7.4), and has no error of its own for them."""
+"""The gRPC status for each HTTP status that rejects credentials. A2A has no errors of its own for these (§7.4)."""
 
 
 class A2AErrorRow(NamedTuple):
-    """How one error reads on each transport (§5.4).
+    """The codes of one error on each transport (§5.4).
 
     Attributes:
         jsonrpc: JSON-RPC error code.
@@ -80,16 +78,16 @@ ERRORS: dict[str, A2AErrorRow] = {
     "JsonParse": A2AErrorRow(-32700, 400, "INVALID_ARGUMENT", "INVALID_REQUEST", "Invalid JSON payload"),
 }
 
-#: Faults of the envelope rather than of A2A: the SDK's server answers them without ErrorInfo.
+#: JSON-RPC envelope errors, which the SDK's server sends without ErrorInfo.
 _BARE: frozenset[str] = frozenset({"MethodNotFound", "JsonParse"})
 
 
 class A2AFault(BridgeError):
-    """A request that A2A's own rules refuse, in A2A's own words.
+    """An error defined by A2A.
 
     Attributes:
         name: key into ``ERRORS``.
-        message: what the client is told.
+        message: the text sent to the client.
         metadata: becomes ``ErrorInfo.metadata``; clients see it.
     """
 
@@ -107,12 +105,12 @@ class A2AFault(BridgeError):
         return ERRORS[self.name]
 
     def error_object(self) -> dict[str, Any]:
-        """The JSON-RPC ``error`` member."""
+        """Returns the JSON-RPC ``error`` member."""
         return error_object(self.name, self.message, self.metadata)
 
 
 def error_details(name: str, metadata: dict[str, Any] | None = None) -> list[dict[str, Any]]:
-    """The typed details that every transport carries: ErrorInfo, and BadRequest where fields are named.
+    """Builds the typed details that every transport carries: ErrorInfo, plus BadRequest if fields are named.
 
     Args:
         name: key into ``ERRORS``.
@@ -134,12 +132,12 @@ def error_details(name: str, metadata: dict[str, Any] | None = None) -> list[dic
 
 
 def error_object(name: str, message: str | None = None, metadata: dict[str, Any] | None = None) -> dict[str, Any]:
-    """A JSON-RPC ``error`` member in the shape that the SDK's server emits (§9.5).
+    """Builds a JSON-RPC ``error`` member in the shape that the SDK's server emits (§9.5).
 
     Args:
         name: key into ``ERRORS``.
-        message: text for people; the table's where None.
-        metadata: becomes ``ErrorInfo.metadata``; ``errors: [{field, message}]`` also a BadRequest.
+        message: human-readable text; defaults to the table's.
+        metadata: becomes ``ErrorInfo.metadata``; ``errors: [{field, message}]`` also becomes a BadRequest.
     """
     row = ERRORS[name]
     error: dict[str, Any] = {"code": row.jsonrpc, "message": message or row.message}
@@ -149,12 +147,12 @@ def error_object(name: str, message: str | None = None, metadata: dict[str, Any]
 
 
 def refusal_object(status: int, message: str, challenge: str = "") -> dict[str, Any]:
-    """A JSON-RPC ``error`` member for what is no error of A2A's: the credentials were not taken.
+    """Builds a JSON-RPC ``error`` member for rejected credentials, for which A2A defines no error.
 
     Args:
-        status: of HTTP, one of ``REFUSALS``.
-        message: for people.
-        challenge: which credentials are wanted, as ``WWW-Authenticate`` says it.
+        status: the HTTP status, a key of ``REFUSALS``.
+        message: human-readable text.
+        challenge: the value of ``WWW-Authenticate``.
     """
     metadata = {"challenge": challenge} if challenge else {}
     info = {"@type": URI_ERROR_INFO, "reason": REFUSALS[status], "domain": ERROR_DOMAIN, "metadata": metadata}
@@ -162,9 +160,9 @@ def refusal_object(status: int, message: str, challenge: str = "") -> dict[str, 
 
 
 def http_failure_object(status: int, detail: str, retry_after: str = "") -> dict[str, Any]:
-    """A JSON-RPC ``error`` member for an agent's HTTP failure that carries no A2A error.
+    """Builds a JSON-RPC ``error`` member for an agent's HTTP failure that carries no A2A error.
 
-    Clients see it where the failure cannot be passed on as it came: over gRPC, and after a response has begun.
+    Clients see it when the failure cannot be forwarded unchanged: over gRPC, and after a response has begun.
     """
     metadata = {"httpStatus": str(status), **({"retryAfter": retry_after} if retry_after else {})}
     text = f"The agent answered with HTTP status {status}"
@@ -172,12 +170,12 @@ def http_failure_object(status: int, detail: str, retry_after: str = "") -> dict
 
 
 def grpc_status_of(status: int) -> str:
-    """The name of the gRPC status that stands for an HTTP failure (``google.rpc.Code``)."""
+    """Returns the gRPC status name (``google.rpc.Code``) for an HTTP error status."""
     return _GRPC_STATUSES.get(status, "FAILED_PRECONDITION" if status < 500 else "INTERNAL")
 
 
 def refusal_of(error: dict[str, Any]) -> tuple[int, str]:
-    """HTTP status and challenge of such an error; (0, "") where it is another one."""
+    """Returns the HTTP status and challenge of a ``refusal_object``; (0, "") for any other error."""
     data = error.get("data")
     info = data[0] if isinstance(data, list) and data and isinstance(data[0], dict) else {}
     status = next((each for each, reason in REFUSALS.items() if info.get("reason") == reason), 0)
@@ -185,11 +183,11 @@ def refusal_of(error: dict[str, Any]) -> tuple[int, str]:
 
 
 def status_object(error: dict[str, Any]) -> dict[str, Any]:
-    """An error as HTTP+JSON has it (§11.6): a ``google.rpc.Status``, as the SDK's server writes it.
+    """Converts an error to its HTTP+JSON form (§11.6): a ``google.rpc.Status``, as the SDK's server writes it.
 
     Args:
-        error: a JSON-RPC ``error`` member, ours or an agent's. Its code decides; an ErrorInfo is added where it
-            has none, because clients of this binding tell errors apart by it.
+        error: a JSON-RPC ``error`` member from the sidecar or an agent. Its code selects the status. An ErrorInfo
+            is added if it has none, because HTTP+JSON clients use it to distinguish errors.
 
     Returns:
         ``{"error": {code, status, message, details}}``; ``code`` is the HTTP status.
@@ -206,20 +204,20 @@ def status_object(error: dict[str, Any]) -> dict[str, Any]:
 
 
 def name_of(code: int) -> str:
-    """Key into ``ERRORS`` for a JSON-RPC error code; what is none of A2A's is an internal error."""
+    """Returns the key into ``ERRORS`` for a JSON-RPC error code; "Internal" for an unknown code."""
     return _NAMES.get(code, "Internal")
 
 
 def error_of_status(status: str, message: str, details: list[dict[str, Any]]) -> dict[str, Any] | None:
-    """An error as another binding carried it, as the JSON-RPC ``error`` member that it stands for.
+    """Converts a gRPC or HTTP+JSON error to a JSON-RPC ``error`` member.
 
     Args:
         status: name of the gRPC status.
-        message: for people.
-        details: typed ones; an ErrorInfo decides, as one status stands for several errors.
+        message: human-readable text.
+        details: the typed details. An ErrorInfo takes precedence, because several errors share one status.
 
     Returns:
-        None where A2A has no such error: the failure is the server's or the network's.
+        None if no A2A error matches, which indicates a server or network failure.
     """
     reasons = [each.get("reason") for each in details if each.get("@type") == URI_ERROR_INFO]
     name = next((_REASONS[each] for each in reasons if each in _REASONS), _UNEXPLAINED.get(status))
@@ -229,7 +227,7 @@ def error_of_status(status: str, message: str, details: list[dict[str, Any]]) ->
 
 
 def error_of_body(value: Any) -> dict[str, Any] | None:
-    """The same for what HTTP+JSON carried: ``status_object``, undone; None also where that is no Status."""
+    """Inverts ``status_object``. Returns None if the body is not a Status or matches no A2A error."""
     told = value.get("error") if isinstance(value, dict) else None
     if not isinstance(told, dict):
         return None
@@ -256,7 +254,7 @@ _GRPC_STATUSES = {
 }
 _NAMES: dict[Any, str] = {row.jsonrpc: name for name, row in ERRORS.items()}
 _REASONS: dict[Any, str] = {row.reason: name for name, row in reversed(ERRORS.items())}
-#: What a status means whose server gives no reason.
+#: The error assumed for a gRPC status that comes without an ErrorInfo reason.
 _UNEXPLAINED = {
     "NOT_FOUND": "TaskNotFound",
     "INVALID_ARGUMENT": "InvalidParams",

@@ -1,16 +1,14 @@
-"""Events -> Task: what a client that reads GetTask sees is a fold of what a client that streams was sent.
+"""The fold from stream events to a Task, so that GetTask returns exactly what a streaming client has built.
 
-The same result as the SDK's task manager (a differential test holds them together), one event at a time and at a
-cost that does not grow with the task: an append extends the part list, it copies nothing. This file must not know
-journals, ids or re-runs. The failure it prevents: a late reader and a streaming client ending with different
-tasks.
+The result equals that of the SDK's task manager (a differential test checks this). The cost of an event does not
+grow with the task: an append extends the part list and copies nothing.
 
-Two deliberate differences from the SDK 1.3.0. An ``append`` to an artifact that was never created creates it (the
-SDK raises, and a whole run fails for one flag). Members that the SDK does not know survive: those of a status or
-an artifact with it, those of an appended chunk by overwriting.
+There are two deliberate differences from SDK 1.3.0. An ``append`` to an unknown artifact creates it, where the SDK
+raises and fails the run. Unknown members are preserved: they stay on their status or artifact, and those of an
+appended chunk overwrite the artifact's.
 
-A fold keeps references to what an event holds (parts, messages, statuses) but never changes it, and changes only
-containers of its own: an event may be journalled before or after it was applied, as long as nobody edits it.
+A fold keeps references into events (parts, messages, statuses) and mutates only its own containers. An event may
+therefore be journalled before or after it is applied, provided that the caller does not modify it.
 """
 
 from __future__ import annotations
@@ -28,14 +26,13 @@ _CHUNK_MEMBERS = frozenset({"artifactId", "parts", "metadata", "name", "descript
 
 
 class TaskFold:
-    """A Task that grows by events.
+    """A Task built incrementally from events.
 
     Args:
-        initial_message: the client's message that began the task. Becomes its history where the agent streams no
-            Task object of its own first.
+        initial_message: the client's first message. Becomes the history unless the agent streams its own Task.
 
     Attributes:
-        exists: an event has created the task.
+        exists: whether an event has created the task.
     """
 
     __slots__ = ("_artifacts", "_by_id", "_head", "_history", "_metadata", "_rest", "_status", "exists")
@@ -52,35 +49,35 @@ class TaskFold:
 
     @classmethod
     def from_task(cls, task: Json) -> TaskFold:
-        """A fold that stands where this Task object does; the object is not changed later."""
+        """Creates a fold from a Task object. The fold never modifies that object."""
         fold = cls()
         fold._replace_task(task)
         return fold
 
     @property
     def state(self) -> str:
-        """The task state, UNSPECIFIED where the status names none."""
+        """The task state; UNSPECIFIED if the status has none."""
         return self._status.get("state") or UNSPECIFIED
 
     @property
     def status(self) -> Json:
-        """The current TaskStatus. Not to be changed."""
+        """The current TaskStatus. Read-only."""
         return self._status
 
     @property
     def metadata(self) -> Json:
-        """The task's metadata. Not to be changed."""
+        """The task's metadata. Read-only."""
         return self._metadata or {}
 
     def artifact(self, artifact_id: str) -> Json | None:
-        """The artifact of that id as it stands. Not to be changed, and later appends show in it."""
+        """Returns a read-only, live view of the artifact with this id: later appends appear in it."""
         return self._by_id.get(artifact_id)
 
     def apply(self, event: Json) -> None:
-        """Advance by one StreamResponse object; a Message changes nothing.
+        """Applies one StreamResponse; a Message changes nothing.
 
         Args:
-            event: with public ids. Kept by reference in parts; must not be edited afterwards.
+            event: an event with public ids. The fold keeps references into it, so it must not be modified later.
         """
         update = event.get("artifactUpdate")
         if update is not None:
@@ -97,9 +94,9 @@ class TaskFold:
             self._replace_task(task)
 
     def add_message(self, message: Json) -> None:
-        """Take a later client message into the history, once, as the SDK does when a follow-up begins to run.
+        """Adds a client's follow-up message to the history once, as the SDK does when the follow-up starts.
 
-        The message of the current status, the question, moves to the history before it.
+        The current status's message (the question) moves to the history first.
         """
         message_id = message.get("messageId")
         if any(each.get("messageId") == message_id for each in self._history):
@@ -109,7 +106,7 @@ class TaskFold:
         self._history.append(message)
 
     def patch(self, patch: Json) -> None:
-        """Applies what only the agent's stored Task had at the end of a turn (see ``stored.patch_for``)."""
+        """Applies the additions from the agent's stored Task at the end of a turn (see ``stored.patch_for``)."""
         if "history" in patch:
             self._history = [self._history[each] if isinstance(each, int) else each for each in patch["history"]]
         if "message" in patch:
@@ -119,9 +116,9 @@ class TaskFold:
         self._rest = {**self._rest, **patch.get("members", {})}
 
     def task(self) -> Json:
-        """The Task object now: its containers are copies, later events do not show in it.
+        """Returns a copy of the current Task, which later events do not affect.
 
-        Costs a copy of every part list; ``task_json`` needs none.
+        This copies every part list; ``task_json`` does not.
         """
         task = self._view()
         if "artifacts" in task:
@@ -133,7 +130,7 @@ class TaskFold:
         return task
 
     def _view(self) -> Json:
-        # Shares the fold's containers: for reading at once.
+        # Shares the fold's containers, so it is valid only until the next event.
         task = {**self._head, "status": self._status}
         if artifacts := listed(self._artifacts, self._metadata):
             task["artifacts"] = artifacts
@@ -190,19 +187,19 @@ class TaskFold:
 
 
 def task_json(fold: TaskFold) -> bytes:
-    """The Task of a fold as JSON text, written without copying it first."""
+    """Serialises a fold's Task as JSON without copying it first."""
     return write(fold._view())  # noqa: SLF001  (the view must not leave this module)
 
 
 def with_history(task: Json, length: int | None) -> Json:
-    """Apply ``historyLength`` (§3.2.4): None leaves all, 0 leaves none, n leaves the latest n.
+    """Applies ``historyLength`` (§3.2.4): None keeps all messages, 0 keeps none, n keeps the latest n.
 
     Args:
         task: not changed.
         length: not negative.
 
     Returns:
-        ``task`` itself where nothing has to go, else a shallow copy with less history.
+        ``task`` itself if nothing is removed, else a shallow copy with a shorter history.
     """
     history = task.get("history")
     if length is None or not history or len(history) <= length:

@@ -1,8 +1,6 @@
-"""Who has a task, and in which attempt: what clients are told that activated the durability extension.
+"""A task's current owner and attempt number, as reported to clients that activated the durability extension.
 
-Read off the journal, by the owner and by whoever reads for others, so that all of them say the same. This file
-must not know who asks, nor how they are told. The failure it prevents: a client that has to guess from a pause
-whether its task has moved.
+The values are derived from the journal, so the owner and every other sidecar report the same ones.
 """
 
 from __future__ import annotations
@@ -16,12 +14,12 @@ from bridge.jsontext import parse_stored
 
 
 class Holder(NamedTuple):
-    """Whoever claimed a task last.
+    """The latest claim on a task.
 
     Attributes:
-        attempt: how many runs its agents were asked to begin; 0 before the first.
-        fence: number of the claim, under which output counts.
-        host: name of the sidecar, "" before the first claim.
+        attempt: the number of runs that agents were asked to start; 0 before the first.
+        fence: the claim's fence number.
+        host: the name of the owning sidecar; "" before the first claim.
     """
 
     attempt: int = 0
@@ -29,7 +27,7 @@ class Holder(NamedTuple):
     host: str = ""
 
     def status(self) -> dict[str, Any]:
-        """What ``/status`` holds."""
+        """Returns the value of the ``/status`` metadata key."""
         return self._asdict()
 
 
@@ -37,12 +35,12 @@ NOBODY = Holder()
 
 
 def holder_of(handoff: Handoff) -> Holder:
-    """The holder of a handoff that is at hand."""
+    """Returns the holder of a handoff that is already loaded."""
     return Holder(handoff.attempts, handoff.fence.n, handoff.owner)
 
 
 def advance(holder: Holder, entries: Iterable[Entry]) -> Holder:
-    """The holder after some more entries of the journal."""
+    """Returns the holder after applying further journal entries."""
     for entry in entries:
         if entry.kind is Kind.CLAIMED and entry.body is not None:
             holder = holder._replace(fence=entry.fence.n, host=parse_stored(entry.body)["owner"])

@@ -1,12 +1,10 @@
-"""Public ids and agent ids: rewriting both ways, in every field where A2A 1.0 puts one.
+"""Translation between public ids and the agent's ids, in every field where A2A 1.0 has one.
 
-A task keeps one public id for its whole life. Agents mint their own, another one for every run, and some change
-them between turns; so each run of a task has an ``IdMap``. The failure it prevents: a client, or another agent,
-seeing an id that dies with a run. This file must not know why a run began or what an event means.
+A task keeps one public id for its whole life. Agents generate a new id for every run, and some change it between
+turns, so each run has an ``IdMap``. Clients and other agents must never see an id that is valid for one run only.
 
-Objects are rewritten in place: they were parsed for us and nobody else holds them. Only strings are replaced, so
-an event costs a handful of dictionary look-ups whatever its size. What stands inside message text, data parts or
-metadata is the agent's business and is never touched.
+Objects are rewritten in place, so the caller must be their only user. The cost per event is a few dictionary
+look-ups, whatever its size. Ids inside message text, data parts or metadata are never touched.
 """
 
 from __future__ import annotations
@@ -21,17 +19,17 @@ Json = dict[str, Any]
 
 
 class IdMap:
-    """Which ids the client sees and which ones the current run of the agent uses.
+    """The mapping between a task's public ids and the ids of the agent's current run.
 
-    The agent's ids may be unknown when a run begins ("" then): the first event that names one binds it. A
-    follow-up may be answered under another task id than before: ``rebind`` first, or construct with ``follow``.
+    The agent's ids may be unknown ("") when a run begins; the first event that has them binds them. An agent may
+    answer a follow-up under a new task id. To allow that, call ``rebind`` first or construct with ``follow``.
 
     Attributes:
         public_task: the task id that clients know.
         public_context: the context id that clients know.
         agent_task: the agent's id for the running attempt, "" while unknown.
         agent_context: the agent's context id, "" while unknown.
-        others: of other tasks that messages may refer to, the public id and the agent's.
+        others: public id to agent id, for other tasks that messages may refer to.
     """
 
     __slots__ = ("_open", "agent_context", "agent_task", "others", "public_context", "public_task")
@@ -53,26 +51,25 @@ class IdMap:
         self._open = follow or not agent_task
 
     def rebind(self) -> None:
-        """A new request goes to the agent: its answer may begin under another task id, once."""
+        """Allows the agent's task id to change once. Called when a new request is sent to the agent."""
         self._open = True
 
     def bound(self) -> tuple[str, str]:
-        """The agent's task and context ids as known now: what a ``bound`` entry records."""
+        """Returns the agent's current task and context ids, as recorded in a ``bound`` entry."""
         return self.agent_task, self.agent_context
 
     def may_name(self, task: Json) -> bool:
-        """Whether a Task that the agent has under this run's id can be this run.
+        """Whether a Task that the agent returns for this run's id can belong to this run.
 
-        Agents that count their tasks begin again after a restart: by then the id may be another one's. Its context
-        tells, where it has any.
+        Agents that number their tasks reuse ids after a restart. The context id, if present, reveals such a reuse.
         """
         known = (self.agent_context, self.public_context)
         return not self.agent_context or (task.get("contextId") or self.agent_context) in known
 
     def to_public(self, event: Json) -> Json:
-        """Rewrite a StreamResponse of the agent to what clients see.
+        """Rewrites an agent's StreamResponse to use the public ids.
 
-        Empty ids are filled. The public ids are accepted too: agents that take the client's ids keep them.
+        Empty ids are filled in. The public ids are accepted too, because some agents adopt the client's ids.
 
         Args:
             event: changed in place.
@@ -105,7 +102,7 @@ class IdMap:
         return event
 
     def task_to_public(self, task: Json) -> Json:
-        """Rewrite a Task object of the agent (a GetTask or CancelTask result, a stream's first frame).
+        """Rewrites an agent's Task (a GetTask or CancelTask result, a stream's first frame) to the public ids.
 
         Args:
             task: changed in place.
@@ -125,10 +122,10 @@ class IdMap:
         return task
 
     def to_agent(self, params: Json) -> Json:
-        """Rewrite a client's parameters to what the agent knows, for any operation that names a task.
+        """Rewrites a client's parameters to use the agent's ids, for any operation that names a task.
 
-        A task id that the agent cannot know (none is bound yet) is removed: the agent mints its own. In
-        ``referenceTaskIds`` stay the ids of tasks of which nothing is known.
+        If no agent task is bound yet, the task id is removed and the agent generates its own. Unknown ids in
+        ``referenceTaskIds`` are left unchanged.
 
         Args:
             params: changed in place.
@@ -149,7 +146,7 @@ class IdMap:
         return params
 
     def message_to_agent(self, message: Json) -> Json:
-        """Rewrite one client Message to the agent's ids, in place; returns it."""
+        """Rewrites a client Message to the agent's ids, in place, and returns it."""
         if message.get("taskId"):
             _replace(message, "taskId", self.agent_task)
         if message.get("contextId") and self.agent_context:
@@ -158,13 +155,13 @@ class IdMap:
         return message
 
     def references_to_agent(self, message: Json) -> None:
-        """Rewrite only the other tasks that a client Message refers to; the list itself is replaced."""
+        """Rewrites only a client Message's ``referenceTaskIds``, replacing the list with a new one."""
         references = message.get("referenceTaskIds")
         if references:
             message["referenceTaskIds"] = [self._reference_to_agent(each) for each in references]
 
     def unmap(self, agent_task: str) -> str:
-        """The public id of a task that the agent names; unchanged where nothing is known of it."""
+        """Returns the public id for an agent's task id; an unknown id is returned unchanged."""
         if agent_task and agent_task == self.agent_task:
             return self.public_task
         return next((public for public, agent in self.others.items() if agent == agent_task), agent_task)
@@ -182,7 +179,7 @@ class IdMap:
                 f"the agent's event names task {agent_task!r}; the run is bound to {self.agent_task!r}"
             )
         new_context = bool(agent_context) and agent_context not in (self.agent_context, self.public_context)
-        # A run that begins under a new task id may also begin in a new context; never the context alone.
+        # The context may change only together with the task id.
         if new_context and self.agent_context and not new_task:
             raise IdConflict(
                 f"the agent's event names context {agent_context!r}; the run is bound to {self.agent_context!r}"
@@ -208,7 +205,7 @@ class IdMap:
             message["referenceTaskIds"] = [self.unmap(each) for each in references]
 
     def _reply_to_public(self, message: Json) -> None:
-        # A Message instead of a task belongs to a context; only a reply that names a task is about one.
+        # A Message reply always has a context id, but has a task id only if the agent gave it one.
         self._settle(message.get("taskId"), message.get("contextId"))
         message["contextId"] = self.public_context
         self._message_to_public(message)

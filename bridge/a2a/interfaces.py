@@ -1,7 +1,6 @@
-"""Where an agent can be reached, as its card says it (§8.3), in 1.0's words and in 0.3's.
+"""The interfaces that an agent card declares (§8.3), in the 1.0 and 0.3 layouts.
 
-This file must not know who serves what. The failure it prevents: two readers of one card that find different
-addresses in it, so that one of them leads past the sidecar.
+All code reads a card's addresses through this module, so that no address is overlooked and bypasses the sidecar.
 """
 
 from __future__ import annotations
@@ -20,10 +19,10 @@ class Interface(NamedTuple):
     """One address of an agent.
 
     Attributes:
-        url: absolute.
+        url: an absolute URL.
         binding: JSONRPC, HTTP+JSON or GRPC.
         version: protocol version, ``major.minor``.
-        tenant: what its clients say in their requests, "" for nothing.
+        tenant: the tenant that clients put in their requests, or "".
     """
 
     url: str
@@ -33,10 +32,10 @@ class Interface(NamedTuple):
 
 
 def interfaces(card: Json) -> list[Interface]:
-    """Every address in a card, those of a 1.0 card first; the same one is listed once.
+    """Returns a card's interfaces without duplicates, those of the 1.0 layout first.
 
-    A 0.3 card has ``url`` with ``preferredTransport``, and ``additionalInterfaces`` beside it. What is no
-    address (a URL that cannot be read, a binding that is no text) is left out: cards come from outside.
+    A 0.3 card has ``url`` with ``preferredTransport``, plus ``additionalInterfaces``. Cards are untrusted input,
+    so entries with an unparsable URL or a non-string binding are skipped.
     """
     found = [
         Interface(
@@ -58,14 +57,14 @@ def interfaces(card: Json) -> list[Interface]:
 
 
 def addresses(value: Any, binding: str) -> list[Json]:
-    """The members of a list that are addresses, whose binding stands under this name."""
+    """Returns the valid addresses in a list. ``binding`` is the name of the member that holds the binding."""
     if not isinstance(value, list):
         return []
     return [each for each in value if isinstance(each, dict) and _is_address(each, binding)]
 
 
 def _is_address(value: Json, binding: str) -> bool:
-    """Whether an object has a URL that can be read, and a binding that is text or left open."""
+    """Whether an object has a parsable URL, and a binding that is a string or absent."""
     url = value.get("url")
     if not isinstance(url, str) or len(url) > URL_LENGTH_MAX or not isinstance(value.get(binding) or "", str):
         return False
@@ -81,9 +80,9 @@ def _text(value: Any) -> str:
 
 
 def minor(version: Any, default: str) -> str:
-    """The ``major.minor`` that a version label means, or that of the default if it names none.
+    """Returns the ``major.minor`` of a version label, or the default if the label has no number.
 
-    "1", "v1", 1 and "1.0.0-rc1" mean 1.0. Versions before 0.3 count as 0.3, the nearest that is spoken.
+    "1", "v1", 1 and "1.0.0-rc1" mean 1.0. Versions before 0.3 count as 0.3, the nearest supported version.
     """
     found = _VERSION.search(str(version)) if isinstance(version, str | int | float) else None
     if found is None:

@@ -1,4 +1,4 @@
-"""Rewrites the labels of an agent card in their standard spelling.
+"""Normalisation of an agent card's labels (bindings, versions and URLs) to their standard spelling.
 
 Cards in use write ``REST`` for ``HTTP+JSON``, give relative URLs or none, and mix the layouts of 0.3 and 1.0. The
 sidecar normalises a card once, when it reads it, so that all other code sees standard labels. Members that are
@@ -38,7 +38,7 @@ _HOST_FIRST = re.compile(r"(localhost|[\w-]+(\.[\w-]+)+|[\w-]+(?=:\d)|\[[\da-fA-
 
 
 def normalise(card: Json, base: str) -> Json:
-    """The card with standard labels and absolute URLs; the same object if it has them already.
+    """Returns the card with standard labels and absolute URLs; the same object if it has them already.
 
     If that leaves no interface of a known binding and version, HTTP addresses are labelled JSON-RPC, and a card
     without any address gets ``base``. Only the endpoint's answers can confirm such a guess.
@@ -66,12 +66,12 @@ def is_doubtful(card: Json, normalised: Json) -> bool:
 
 
 def offering(card: Json, working: Interface, *, preferred: bool) -> Json:
-    """A normalised card that also lists an interface which the agent has and does not declare.
+    """Adds to a normalised card an interface that the agent supports but does not declare.
 
     Args:
         card: not changed.
         working: the interface.
-        preferred: it replaces the binding of the card's ``url``, which 0.3 clients use without looking further.
+        preferred: also make it the binding of the card's ``url``, which 0.3 clients use without looking further.
     """
     declared = interfaces(card)
     if working in declared:
@@ -108,7 +108,7 @@ def _relabelled(card: Json, base: str, *, guess: bool) -> Json:
 
 
 def _listed(entry: Json, key: str, card: Json, base: str, *, guess: bool) -> Json:
-    """One entry of a list of interfaces. What it leaves out is taken from the card's top level."""
+    """Normalises one entry of an interface list. Missing members are taken from the card's top level."""
     found = _camel_case(entry)
     urls = (found.get("url"), _endpoint_hint(entry), card.get("url"))
     found["url"] = next((each for each in urls if each and isinstance(each, str)), "")
@@ -123,7 +123,7 @@ def _listed(entry: Json, key: str, card: Json, base: str, *, guess: bool) -> Jso
 
 
 def _interface(holder: Json, key: str, base: str, *, guess: bool) -> Json:
-    """An object with a URL, whose binding belongs under ``key``."""
+    """Normalises an object's URL and binding, and stores the binding under ``key``."""
     keys = (key,) if key == "preferredTransport" else (key, "protocolBinding", "transport", "type")
     labels = [holder[each] for each in keys if holder.get(each)]
     url = _absolute(holder["url"], base)
@@ -135,7 +135,7 @@ def _interface(holder: Json, key: str, base: str, *, guess: bool) -> Json:
 
 
 def _binding(labels: list[Any], url: str, *, guess: bool) -> Any:
-    """The standard name of the first label that has one; else the first label, or JSON-RPC as a guess."""
+    """Returns the standard name of the first known label; else the first label, or JSON-RPC as a guess."""
     for label in labels:
         letters = re.sub(r"[^a-z0-9]", "", str(label).lower())
         for binding, spellings in _BINDINGS.items():
@@ -157,7 +157,7 @@ def _absolute(url: str, base: str) -> str:
 
 
 def _endpoint_hint(holder: Json) -> str:
-    """The address in one of the non-standard members that cards without ``url`` use, or ""."""
+    """Returns the address from one of the non-standard members that cards without ``url`` use, or ""."""
     endpoints = holder.get("endpoints")
     named = [endpoints.get(name) for name in ("a2a", "jsonrpc", "rpc")] if isinstance(endpoints, dict) else []
     hints = (*named, holder.get("endpoint"), holder.get("serviceEndpoint"))
@@ -182,7 +182,7 @@ def _is_known(interface: Interface) -> bool:
 
 
 def _known(version: Any, default: str) -> Any:
-    """The version as written if the sidecar speaks it, else the nearest one that it does."""
+    """Returns the version as written if the sidecar supports it, else the nearest supported one."""
     meant = minor(version, "")
     if meant in (V10, V03):
         return version
@@ -199,5 +199,5 @@ def _objects(value: Any) -> list[Json]:
 
 
 def _unsigned(card: Json) -> Json:
-    """A changed card no longer matches its signatures."""
+    """Removes the signatures, which no longer match a changed card."""
     return {name: value for name, value in card.items() if name != "signatures"}

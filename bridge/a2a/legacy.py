@@ -1,8 +1,7 @@
-"""A2A 0.3 as far as 1.0 has other names for the same things: methods, paths, errors, members of a card.
+"""The A2A 0.3 names of methods, paths, errors and card members, mapped to those of 1.0.
 
-What objects look like in 0.3 is not here: the SDK has functions for that, which are used where 0.3 comes in or
-goes out (``sidecar.legacy``). The journal and every rule know 1.0 only. The failure this file prevents: a request
-of 0.3 that passes through to the agent because nobody recognised it, and leads past the journal.
+The journal and all rules use 1.0 only; ``sidecar.legacy`` converts the objects at the boundary. These tables must
+be complete, because an unrecognised 0.3 request is passed through to the agent and bypasses the journal.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ Json = dict[str, Any]
 
 EXTENSIONS_HEADER = "X-A2A-Extensions"
 
-#: JSON-RPC methods, and the operation of 1.0 that each one is.
+#: The 1.0 operation for each 0.3 JSON-RPC method.
 METHODS: dict[str, str] = {
     "message/send": "SendMessage",
     "message/stream": "SendStreamingMessage",
@@ -32,7 +31,7 @@ METHODS: dict[str, str] = {
     "agent/getAuthenticatedExtendedCard": "GetExtendedAgentCard",
 }
 
-#: Methods of the gRPC service, likewise.
+#: The 1.0 operation for each 0.3 gRPC method.
 CALLS: dict[str, str] = {
     "SendMessage": "SendMessage",
     "SendStreamingMessage": "SendStreamingMessage",
@@ -46,7 +45,7 @@ CALLS: dict[str, str] = {
     "GetAgentCard": "GetExtendedAgentCard",
 }
 
-#: HTTP+JSON: the paths of 1.0 below this one, save for these.
+#: HTTP+JSON in 0.3 has the 1.0 paths below this prefix, with the exceptions that follow.
 PREFIX = "/v1"
 _ELSEWHERE = {"GetExtendedAgentCard": "/card"}
 _ABSENT = ("ListTasks",)
@@ -57,7 +56,7 @@ PATHS: tuple[Operation, ...] = tuple(
     if each.name not in _ABSENT
 )
 
-#: HTTP statuses by which servers of that time tell errors apart over HTTP+JSON, beside a text for people.
+#: Over HTTP+JSON, 0.3 servers identify an error only by its HTTP status and a human-readable text.
 _FAULTS: dict[int, str] = {
     400: "InvalidRequest",
     404: "TaskNotFound",
@@ -68,16 +67,16 @@ _FAULTS: dict[int, str] = {
     502: "InvalidAgentResponse",
 }
 
-#: What a client of 0.3 knows; all else is an internal error to it.
+#: The error codes that a 0.3 client knows. Any other code is sent as an internal error.
 _NUMBERS = frozenset({-32700, -32600, -32601, -32602, -32603, *range(-32007, -32000)})
 _INTERNAL = -32603
 
 
 def error_of(error: Mapping[str, Any]) -> Json:
-    """A JSON-RPC error of 1.0 as 0.3 has it: a number that it knows, and data without type or reason.
+    """Converts a 1.0 JSON-RPC error to 0.3: a code that 0.3 defines, and data without type or reason.
 
     Args:
-        error: with ``code`` and ``message``. Of ErrorInfo only the metadata stays, as the SDK's server has it.
+        error: has ``code`` and ``message``. Only the metadata of an ErrorInfo is kept, as in the SDK's server.
     """
     code, data = error["code"], error.get("data")
     if isinstance(data, list):
@@ -87,22 +86,22 @@ def error_of(error: Mapping[str, Any]) -> Json:
 
 
 def error_of_answer(status: int, value: Any) -> Json | None:
-    """The JSON-RPC error that an answer of 0.3 over HTTP+JSON means; None where it is none of A2A's."""
+    """Converts a 0.3 HTTP+JSON error response to a JSON-RPC error; None if it is not an A2A error."""
     if not isinstance(value, dict) or not isinstance(value.get("message"), str):
         return error_of_body(value)
     return {"code": ERRORS[_FAULTS.get(status, "Internal")].jsonrpc, "message": value["message"]}
 
 
 def members_of(card: Json, url_of: Callable[[str, Any], str], spoken: Collection[tuple[str, str]]) -> Json:
-    """Where an agent is in the words of 0.3, for clients that read no others.
+    """Builds the address members of a 0.3 card, for clients that read only that layout.
 
     Args:
-        card: the agent's own.
-        url_of: the address that clients get for one of the agent's, by its binding.
-        spoken: (binding, version) pairs that may be named.
+        card: the agent's card.
+        url_of: maps one of the agent's URLs and its binding to the URL for clients.
+        spoken: the (binding, version) pairs that may be listed.
 
     Returns:
-        The members of a 0.3 card that say so; none where nothing of it may be named.
+        The members; empty if none of the card's 0.3 interfaces may be listed.
     """
     version = minor(card.get("protocolVersion"), V03)
     more = [

@@ -1,4 +1,4 @@
-"""Reads an agent's events and results leniently and returns well-formed A2A 1.0 JSON.
+"""Lenient parsing of an agent's events and results into well-formed A2A 1.0 JSON.
 
 Agents in the field mix the layouts of A2A 0.2, 0.3 and 1.0, leave out required members and send the wrong types.
 Their own clients cope, so the sidecar must too: it has no way to ask for the work again. Every function here
@@ -147,7 +147,7 @@ def _typed(value: Json, types: dict[str, type]) -> bool:
 
 
 def _bare_kind(value: Json) -> str | None:
-    """Returns the kind of an object that stands without the 1.0 wrapper, by its tag or else by its members."""
+    """Returns the kind of an object that lacks the 1.0 wrapper, by its tag or else by its members."""
     tagged = _KINDS.get(_word(value.get("kind") or value.get("type")))
     if tagged is not None:
         return None if type(value.get(tagged)) is dict and "status" not in value else tagged
@@ -408,7 +408,7 @@ def _nothing(*_: Any) -> None:
     pass
 
 
-#: For each shape: what to do before its members are given their types, and what to do afterwards.
+#: For each shape: the hooks that run before and after its members are coerced to their types.
 _RULES: tuple[tuple[shapes.Shape, Callable[[Json, Layout], None], Callable[[Json], None]], ...] = (
     (shapes.MESSAGE, _prepare_message, _finish_message),
     (shapes.STATUS, _prepare_status, _nothing),

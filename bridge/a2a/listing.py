@@ -1,4 +1,4 @@
-"""Which artifacts a Task lists after a re-run, and in which order.
+"""The selection and order of the artifacts that a Task lists after a re-run.
 
 A2A has no event that deletes or moves an artifact. A stream can only empty one, so the sidecar marks the emptied
 artifact as withdrawn, and names the final order on the terminal status. The Tasks that it serves follow both.
@@ -19,7 +19,7 @@ def is_withdrawn(artifact: Json) -> bool:
 
 
 def listed(artifacts: list[Json], metadata: Json | None) -> list[Json]:
-    """The artifacts that a Task with this metadata lists."""
+    """Returns the artifacts that are not withdrawn, in the order given by the Task's metadata."""
     kept = [each for each in artifacts if not is_withdrawn(each)]
     if metadata and ORDER in metadata:
         places = {public: place for place, public in enumerate(metadata[ORDER])}

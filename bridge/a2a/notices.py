@@ -1,7 +1,7 @@
-"""Notices in a task's metadata about what an agent has lost: earlier turns, or its client's answers.
+"""Notices in a task's metadata that the agent has lost earlier turns or the client's answers.
 
-Every client gets them, so they ride on events that clients merge into the task's metadata anyway: a Task, a
-status update or a reply. The sidecar adds no event and no text to the agent's answer.
+Every client must get them, so they are attached to events that clients merge into the task's metadata anyway: a
+Task, a status update or a reply. The sidecar adds no event and no text to the agent's answer.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ class Notices:
         self._unsent = True
 
     def note_question(self, outcomes: list[Outcome], run: Run, attempt: int) -> bool:
-        """Notes a question among the outcomes that replaces one which was answered; returns whether there is one.
+        """Records a notice if the outcomes repeat an answered question in other words; returns whether they do.
 
-        A re-run gets the old answer only to an identical question. Each answer that it has not used explains one
-        question in other words; further questions are new ones.
+        An old answer is replayed only for an identical question. Each answer that the re-run has not used accounts
+        for one reworded question; further questions count as new.
         """
         if run.fresh or not any(isinstance(each, Show) and _asks(each.event) for each in outcomes):
             return False

@@ -1,10 +1,9 @@
-"""What reconciliation decides about an agent's event, and the journal entries that record it.
+"""The outcomes of reconciling an agent's event, and the journal entries that record them.
 
-The owner loop journals the drafts of one list of outcomes in one append, so that a record of a rewind and the
-replacement that follows it can never be torn apart. This file only names decisions and writes bodies; it must not
-decide anything. The failure it prevents: an outcome that is acted upon but not journalled, or the reverse.
+The owner journals all drafts of one list of outcomes in a single append, so a rewind record and the replacement
+that follows it are committed together.
 
-In an ``event`` body the event is the last member: a front splices its bytes into a frame without parsing them.
+In an ``event`` body the event is the last member, so that its bytes can be copied into a frame without parsing.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ Json = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Show:
-    """Clients see an event.
+    """An event to show to clients.
 
     Attributes:
         event: StreamResponse with public ids.
-        agent: the agent's own id of the artifact where it is not the public one.
-        replaces: how often the artifact has been replaced after this event, where that changes.
-        stored: what the agent's stored Task adds after this event (``stored.patch_for``).
+        agent: the agent's id of the artifact, if it differs from the public id.
+        replaces: the artifact's replace count after this event, if it changes.
+        stored: the patch from the agent's stored Task to apply after this event (``stored.patch_for``).
     """
 
     event: Json
@@ -38,7 +37,7 @@ class Show:
 
 @dataclass(frozen=True, slots=True)
 class Rewind:
-    """A record that what follows is superseded: the shown artifact, or the shown statuses from an index on."""
+    """A record that shown output is superseded: one artifact, or the statuses from an index on."""
 
     artifact: str | None = None
     status: int | None = None
@@ -46,12 +45,12 @@ class Rewind:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A checkpoint commits: from here a later run may start.
+    """A checkpoint from which a later run may start.
 
     Attributes:
         state: the agent's state, any JSON value.
         receipts: effects reported with it.
-        position: where the run stands; read back by ``Shown`` only.
+        position: the run's output position (see ``cut``); read only by ``Shown``.
     """
 
     state: Any
@@ -61,7 +60,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Receipts:
-    """Effects that the agent reports without a checkpoint: they must outlive the run, but move no cut.
+    """Effects that the agent reports without a checkpoint. They are journalled but do not move the cut.
 
     Attributes:
         receipts: as reported, oldest first.
@@ -72,7 +71,7 @@ class Receipts:
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """The agent asks what has been answered before: send it the recorded ``input`` body again."""
+    """An instruction to resend a recorded ``input`` body, because the agent repeated an answered question."""
 
     message: Json
 
@@ -83,7 +82,7 @@ class Suspend:
 
     Attributes:
         state: the task state in which it waits.
-        repeated: artifacts that a re-run has made without showing anything, as public id to the agent's id.
+        repeated: public id to agent id, for artifacts that a re-run reproduced without showing anything.
     """
 
     state: str
@@ -95,9 +94,9 @@ class Finish:
     """The task ends.
 
     Attributes:
-        kind: the terminal entry.
+        kind: the kind of the terminal entry.
         event: StreamResponse with the terminal status.
-        reason: why, where the sidecar ended it.
+        reason: the reason, if the sidecar ended the task.
         stored: see ``Show``.
     """
 
@@ -122,7 +121,7 @@ Outcome = Show | Rewind | Step | Receipts | Replay | Suspend | Finish | Reply
 
 
 def drafts(outcomes: Iterable[Outcome]) -> list[Draft]:
-    """Journal bodies of outcomes, in order. A replay has none: its input stands in the journal already."""
+    """Returns the journal drafts for outcomes, in order. A replay has none: its input is already journalled."""
     written: list[Draft] = []
     for outcome in outcomes:
         if isinstance(outcome, Show):

@@ -1,12 +1,9 @@
-"""Where a subscription begins: which of its first events its first Task may have told already.
+"""Detection of events at the start of a subscription that its first Task may already contain.
 
-Servers tap a run's events first and look up its Task afterwards (the Python SDK does), so an event that falls in
-between comes twice: inside the Task, and again as an event. Nothing on the wire tells which: a chunk has no
-id. So whatever *may* be a repetition is not taken; who follows the run subscribes again, and the next Task shows
-the truth. A wrong suspicion costs one more subscription, never a gap.
-
-This file must not know what clients were shown. The failure it prevents: a chunk of text that clients read twice
-after their sidecar was restarted.
+Servers (including the Python SDK) subscribe to a run's events first and read its Task afterwards. An event in
+between arrives twice: inside the Task, and again as an event. Chunks have no ids, so duplicates cannot be
+identified with certainty. The caller therefore discards any *possible* duplicate and subscribes again, and the
+next Task supplies the content. A false positive costs one more subscription and never loses output.
 """
 
 from __future__ import annotations
@@ -20,14 +17,14 @@ Json = dict[str, Any]
 
 
 class Overlap:
-    """The beginning of one subscription.
+    """The duplicate check for one subscription.
 
     Args:
-        before: the Task that the agent showed just before the subscription was asked for: what it held then was
-            made too early to be repeated, but for the one event that may have been on its way.
+        before: the agent's Task just before the subscription was requested. Its content is too old to be repeated,
+            except for one event that may have been in flight.
 
     Attributes:
-        over: an event came that the first Task cannot hold, so nothing that follows it is a repetition.
+        over: an event arrived that the first Task cannot contain, so no later event is a duplicate.
     """
 
     __slots__ = ("_artifacts", "_before", "_said", "_status", "over")
@@ -40,7 +37,7 @@ class Overlap:
         self.over = False
 
     def safe(self, batch: Sequence[Json]) -> int:
-        """How many of these events, from the first, are no repetition. Ask before they are changed."""
+        """Returns how many leading events are certainly not duplicates. Call it before rewriting the events."""
         for number, event in enumerate(batch):
             if self.over:
                 break
@@ -56,7 +53,7 @@ class Overlap:
         if update is not None:
             chunk = _content(update.get("artifact") or {})
             if not chunk:
-                return False  # it says nothing about where the subscription began
+                return False  # an empty chunk proves nothing about the overlap
             found = self._holds(update, chunk)
         else:
             found = self._told((event.get("statusUpdate") or {}).get("status") or {})
@@ -85,7 +82,7 @@ def _artifacts(task: Json) -> dict[str, str]:
 
 
 def _content(artifact: Json) -> str:
-    """All parts as one text; what is not text stands in it as JSON."""
+    """Concatenates all parts into one string; non-text parts are serialised as JSON."""
     parts = artifact.get("parts") or ()
     return "".join(part["text"] if "text" in part else write(part).decode() for part in parts)
 

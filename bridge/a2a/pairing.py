@@ -1,4 +1,4 @@
-"""Guesses which shown artifact a re-run is making again when the agent gives it a new id.
+"""Heuristics that pair a re-run's artifact with a shown artifact when the agent gives it a new id.
 
 A2A has no identity for an artifact beyond its id, and most agents generate ids, so the guess rests on the form of
 the ids, on names and on content. A wrong guess never changes a task's final content: a wrongly paired artifact
@@ -32,7 +32,7 @@ _UNPRONOUNCEABLE = re.compile(r"[^aeiouy]{5}|q[^u]|[jv][^aeiouy]", re.IGNORECASE
 
 
 class Label(NamedTuple):
-    """An artifact's id or name, split into what a programmer wrote and what a program generated.
+    """An artifact's id or name, split into its fixed words and its generated part.
 
     Attributes:
         text: the id or name.

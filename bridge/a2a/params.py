@@ -1,9 +1,8 @@
-"""Whether the parameters of an operation are what A2A says they are, in words that help whoever wrote them.
+"""Validation of an operation's parameters, with errors that name the offending field.
 
-The sidecar answers without asking the agent, so it must refuse what the agent would refuse. Checked is what the
-rules read and what §5.7 requires; everything else, unknown members included, goes to the agent as it came.
-Missing fields are reported all at once, with their places, as the SDK's server does. This file must not know who
-asks.
+The sidecar responds without asking the agent, so it must reject requests that the agent would reject. It checks
+the fields that its rules read and those that §5.7 requires. All other fields, including unknown ones, reach the
+agent unchanged. Missing fields are reported together, with their paths, as in the SDK's server.
 """
 
 from __future__ import annotations
@@ -24,18 +23,18 @@ _PART_KINDS = ("text", "raw", "url", "data")
 
 
 def invalid(field: str, message: str) -> A2AFault:
-    """InvalidParams about one field."""
+    """Returns an InvalidParams error for one field."""
     return A2AFault("InvalidParams", f"{field}: {message}", {"errors": [{"field": field, "message": message}]})
 
 
 def with_path(params: Json, variables: Mapping[str, str]) -> Json:
-    """Parameters with those that stand in the URL's path.
+    """Merges the variables from the URL's path into the parameters. The path takes precedence.
 
-    What an operation is about is what its path says. The tenant may stand in both places, as stock clients write
-    it; where they differ nobody can know which of the two was meant, and one would see the other's tasks.
+    Stock clients send the tenant in both places. Different tenants are rejected, because choosing either one could
+    expose another tenant's tasks.
 
     Raises:
-        A2AFault: InvalidParams, where path and parameters name different tenants.
+        A2AFault: InvalidParams, if path and parameters name different tenants.
     """
     named, tenant = variables.get("tenant"), params.get("tenant")
     if named and tenant and named != tenant:
@@ -44,7 +43,7 @@ def with_path(params: Json, variables: Mapping[str, str]) -> Json:
 
 
 def required(params: Json, field: str) -> str:
-    """A string that must be there and not be empty.
+    """Returns a required, non-empty string field.
 
     Raises:
         A2AFault: InvalidParams.
@@ -56,7 +55,7 @@ def required(params: Json, field: str) -> str:
 
 
 def optional(params: Json, field: str) -> str | None:
-    """A string; None where it is absent or empty, which is the same in A2A.
+    """Returns a string field; None if it is absent or empty, which A2A treats alike.
 
     Raises:
         A2AFault: InvalidParams.
@@ -68,7 +67,7 @@ def optional(params: Json, field: str) -> str | None:
 
 
 def whole(params: Json, field: str, low: int = 0, high: int = _INT32_MAX) -> int | None:
-    """A whole number; None where it is absent. ProtoJSON also allows ``5.0`` and ``"5"``.
+    """Returns an integer field; None if it is absent. ProtoJSON also allows ``5.0`` and ``"5"``.
 
     Raises:
         A2AFault: InvalidParams.
@@ -87,7 +86,7 @@ def whole(params: Json, field: str, low: int = 0, high: int = _INT32_MAX) -> int
 
 
 def flag(params: Json, field: str) -> bool:
-    """A boolean; False where it is absent.
+    """Returns a boolean field; False if it is absent.
 
     Raises:
         A2AFault: InvalidParams.
@@ -99,7 +98,7 @@ def flag(params: Json, field: str) -> bool:
 
 
 def section(params: Json, field: str) -> Json:
-    """An object; empty where it is absent.
+    """Returns an object field; empty if it is absent.
 
     Raises:
         A2AFault: InvalidParams.
@@ -113,10 +112,10 @@ def section(params: Json, field: str) -> Json:
 
 
 def history_length(params: Json) -> int | None:
-    """``historyLength`` (§3.2.4).
+    """Returns ``historyLength`` (§3.2.4); None if it is absent.
 
     Raises:
-        A2AFault: InvalidParams, in the SDK's words where it is negative.
+        A2AFault: InvalidParams, with the SDK's message if it is negative.
     """
     length = whole(params, "historyLength", low=-_INT32_MAX - 1)
     if length is not None and length < 0:
@@ -125,7 +124,7 @@ def history_length(params: Json) -> int | None:
 
 
 def task_state(params: Json, field: str = "status") -> str | None:
-    """A task state by its name or number; None where it is absent or unspecified.
+    """Returns a task state given by name or number; None if it is absent or unspecified.
 
     Raises:
         A2AFault: InvalidParams.
@@ -141,13 +140,13 @@ def task_state(params: Json, field: str = "status") -> str | None:
 
 
 def timestamp_ms(params: Json, field: str) -> int | None:
-    """Milliseconds since 1970 UTC; None where it is absent.
+    """Returns a timestamp field as Unix milliseconds; None if it is absent.
 
     Raises:
         A2AFault: InvalidParams.
     """
     text = optional(params, field)
-    if params.get(field) is None:  # a time has no empty value, as a text has
+    if params.get(field) is None:  # an empty timestamp is invalid, not absent
         return None
     try:
         return parse_timestamp(text or "")
@@ -156,7 +155,7 @@ def timestamp_ms(params: Json, field: str) -> int | None:
 
 
 def check_send(params: Json) -> None:
-    """SendMessage and SendStreamingMessage (§3.1.1, §4.1.4).
+    """Validates the parameters of SendMessage and SendStreamingMessage (§3.1.1, §4.1.4).
 
     Raises:
         A2AFault: InvalidParams, naming every field that is missing.
@@ -176,7 +175,7 @@ def check_send(params: Json) -> None:
 
 
 def _missing_in_message(message: Json) -> list[tuple[str, str]]:
-    """What §5.7 requires of a message and is not there, with its place."""
+    """Returns (path, error text) for each field that §5.7 requires and the message lacks."""
     missing = []
     if not isinstance(message.get("messageId"), str) or not message["messageId"]:
         missing.append(("message.messageId", _REQUIRED))
@@ -196,7 +195,7 @@ def _missing_in_message(message: Json) -> list[tuple[str, str]]:
 
 
 def _name(value: Any) -> str:
-    """What a JSON value is called; null is as good as absent and never asked for."""
+    """Returns the name of a JSON value's type for error messages. Never called with null."""
     match value:
         case bool():
             return "a boolean"

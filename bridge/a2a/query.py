@@ -1,7 +1,6 @@
-"""Parameters of an operation that stand in a URL's query (§11.5).
+"""Parsing of an operation's parameters from a URL query (§11.5).
 
-A query knows only text; the shapes of the requests say what it means. This file must not know what is required.
-The failure it prevents: ``includeArtifacts=false`` taken for true.
+Query values are strings. The request shapes give their types, so that ``includeArtifacts=false`` becomes False.
 """
 
 from __future__ import annotations
@@ -17,14 +16,14 @@ _FLAGS = {"true": True, "false": False}
 
 
 def params_of_query(operation: str, pairs: Iterable[tuple[str, str]]) -> Json:
-    """Parameters as they would stand in a body, for ``settle_request``.
+    """Converts query pairs to parameters in the form of a request body, for ``settle_request``.
 
     Args:
         operation: key into ``dialect.OPERATIONS``.
-        pairs: names and values, decoded. Only names in camelCase mean something; of repeated ones the last does.
+        pairs: decoded names and values. Only camelCase names are recognised; the last of repeated names wins.
 
     Raises:
-        A2AFault: InvalidParams, where a boolean is neither ``true`` nor ``false``.
+        A2AFault: InvalidParams, if a boolean is neither ``true`` nor ``false``.
     """
     shape = REQUESTS[operation]
     params: Json = {}

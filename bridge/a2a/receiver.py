@@ -1,8 +1,7 @@
-"""A push notification configuration (§4.3.1) as clients write it: what is refused, kept, and shown again.
+"""Push notification configurations (§4.3.1): validation, stored form and response form. A *receiver* is a webhook.
 
-Its token and credentials become headers of requests that the sidecar sends, so nothing may stand in them that
-would end a header. No answer has them: who may read a task need not know how its other clients authenticate, and
-who said them knows them. This file must not know who delivers, or where the configuration is kept.
+The token and credentials become headers of the sidecar's requests, so they must be printable ASCII. They are never
+returned in a response, because one client of a task must not learn another client's secrets.
 """
 
 from __future__ import annotations
@@ -29,42 +28,42 @@ _OLDER = ("pushNotificationConfig", "push_notification_config", "pushNotificatio
 
 
 def offered(card: Json | None) -> bool:
-    """Whether an agent's card says that there are push notifications."""
+    """Whether an agent's card declares push notifications."""
     capabilities = (card or {}).get("capabilities")
     return isinstance(capabilities, dict) and capabilities.get("pushNotifications") is True
 
 
 def not_offered() -> A2AFault:
-    """What a client is told where the card offers none, in the SDK's words."""
+    """Returns the SDK's error for an agent whose card does not declare push notifications."""
     return A2AFault("PushNotificationNotSupported", "Push notifications are not supported by the agent")
 
 
 def not_allowed() -> A2AFault:
-    """What a client is told of an address that nothing is posted to; not why: that is a map of this network."""
+    """Returns the error for a rejected webhook URL. It omits the reason, which would expose the network."""
     return A2AFault("InvalidParams", "Invalid push notification URL")
 
 
 def taken_off(configuration: Json) -> tuple[Json | None, Json]:
-    """The receiver in a message's settled configuration, if there is one, and the rest.
+    """Splits a message's normalised configuration into the webhook (or None) and the rest.
 
-    One under a name of 0.3 is in neither. It means nothing in 1.0, but as an unknown member it would be journalled
-    with its secrets.
+    A webhook under a 0.3 name is dropped. It has no meaning in 1.0, but as an unknown member it would be
+    journalled with its secrets.
     """
     rest = {name: value for name, value in configuration.items() if name != _INLINE and name not in _OLDER}
     return configuration.get(_INLINE), rest
 
 
 def kept(config: Json, task: str, protocol: str = V10) -> tuple[str, Json]:
-    """A client's configuration as it is kept: a copy, with what is known of it and nothing else.
+    """Validates a client's configuration and returns the copy to store, which has only the known members.
 
     Args:
-        config: the client's, settled (``shapes``).
-        task: public task id. Where the client names no id it is this, as at the SDK's server: a configuration that
-            is sent again does not become a second one.
-        protocol: version of A2A that the client speaks: its receiver understands no other.
+        config: the client's configuration, normalised by ``shapes``.
+        task: the public task id. It is the default configuration id, as in the SDK's server, so resending a
+            configuration does not create a second one.
+        protocol: the client's A2A version, which is also the version that its webhook expects.
 
     Returns:
-        Its id, and the rest.
+        The configuration's id, and its other members.
 
     Raises:
         A2AFault: InvalidParams.
@@ -94,11 +93,11 @@ def kept(config: Json, task: str, protocol: str = V10) -> tuple[str, Json]:
 
 
 def of_agent(listed: Json, task: str) -> dict[str, Json]:
-    """The configurations in an agent's own list, of either version, by id and without their secrets.
+    """Returns the configurations in an agent's own list (0.3 or 1.0), by id and without their secrets.
 
     Args:
-        listed: one page, with ``configs``. What is no configuration in it is left out.
-        task: the id of those that have none.
+        listed: one page, with ``configs``. Invalid entries are skipped.
+        task: the default id for a configuration that has none.
     """
     found, configs = {}, listed.get("configs")
     for each in configs if isinstance(configs, list) else ():
@@ -114,12 +113,12 @@ def of_agent(listed: Json, task: str) -> dict[str, Json]:
 
 
 def wants_tasks(config: Json) -> bool:
-    """Whether a receiver is told the whole Task after each event, as A2A 0.3 has it, and not the event."""
+    """Whether the webhook expects the whole Task after each event (A2A 0.3) instead of the event."""
     return config.get("protocol") == V03
 
 
 def headers(config: Json) -> dict[str, str]:
-    """How a receiver knows that a post comes from whom it asked (§4.3.3): by both, where both were given."""
+    """Returns the headers that authenticate a webhook request (§4.3.3): the token, the credentials, or both."""
     said = {}
     if config.get("token"):
         said["X-A2A-Notification-Token"] = config["token"]
@@ -129,12 +128,12 @@ def headers(config: Json) -> dict[str, str]:
 
 
 def answer(config: Json, id_: str, task: str) -> Json:
-    """A configuration as it is answered: without its secrets.
+    """Returns a configuration for a response, without its secrets.
 
     Args:
-        config: as it is kept.
+        config: the stored configuration.
         id_: its id.
-        task: public task id.
+        task: the public task id.
     """
     shown = {name: value for name, value in config.items() if name not in _OURS} | {"id": id_, "taskId": task}
     if "authentication" in shown:
@@ -143,17 +142,17 @@ def answer(config: Json, id_: str, task: str) -> Json:
 
 
 def page(ids: Sequence[str], size: int | None, after: str | None) -> tuple[Sequence[str], str]:
-    """Which configurations are on a page of a list.
+    """Selects one page of configuration ids.
 
     Args:
-        ids: of all, in order.
-        size: how many at most; all where None.
-        after: the last one of the page before, None on the first.
+        ids: all ids, in order.
+        size: the page size; None for no limit.
+        after: the last id of the previous page; None for the first page.
 
     Returns:
-        Their ids, and the id after which the next page begins ("" on the last).
+        The page's ids, and the id after which the next page begins ("" on the last page).
     """
-    # One that is not there any more was deleted, and perhaps all before it, page by page.
+    # If ``after`` was deleted, start from the beginning: the client may be deleting page by page.
     begin = ids.index(after) + 1 if after in ids else 0
     found = ids[begin:] if size is None else ids[begin : begin + size]
     return found, found[-1] if begin + len(found) < len(ids) and found else ""

@@ -1,14 +1,12 @@
-"""Reconciling a run's output with what clients were shown before it (5-reconcile.md).
+"""Reconciliation of a run's output with the output that clients have already been shown.
 
-After a takeover the agent runs again from the cut. What it repeats is swallowed, whatever its chunks and ids;
-where it says something else, the difference is recorded and replaced once. ``Run`` takes an agent's events one
-after the other and returns what to journal and show; by then ``Shown`` has advanced. This file says in which
-order the rules act and holds those for beginnings, steps and endings; artifacts are ``remaking``'s, statuses
-``retelling``'s, snapshots ``snapshot``'s. It must not know who runs the agent or why it runs again. The failures
-it prevents: a client that sees the same twice, a gap, or a task that ends with something other than what its last
-run said.
+After a takeover the agent runs again from the cut (see ``cut``). Repeated output is suppressed, even if its chunks
+and ids differ. Different output is recorded as a rewind and replaces the shown output once. Clients therefore see
+no duplicate and no gap, and the task ends with the output of its last run.
 
-The first run of a task takes none of these turns: what it makes is what is shown, and its events pass untouched.
+``Run`` takes an agent's events in order, advances ``Shown``, and returns the outcomes to journal and show. It
+handles the start of a task, checkpoints and endings. It delegates artifacts to ``remaking``, statuses to
+``retelling`` and Task snapshots to ``snapshot``. A task's first run needs no comparison: its events pass through.
 """
 
 from __future__ import annotations
@@ -36,13 +34,13 @@ Json = dict[str, Any]
 class Run:
     """One run of the agent, from the cut (or from the start) to its end.
 
-    All that must survive is in the journal: a sidecar that restarts makes ``Run(Shown.fold(entries), …)`` again.
+    All durable state is in the journal: a restarted sidecar rebuilds this with ``Run(Shown.fold(entries), …)``.
 
     Args:
-        shown: what clients were shown; advanced with every call, before its outcomes are journalled.
-        fresh: the first run of the task, also when a restarted sidecar goes on reading it.
-        reattached: the run is one that a sidecar has read before, and lives on. Absent: a run that begins.
-        seed: the Task to show before an agent's first event where that is no Task itself. Absent: a bare one.
+        shown: the output shown to clients. Every call advances it before the outcomes are journalled.
+        fresh: this is the task's first run, even if a restarted sidecar is continuing to read it.
+        reattached: the run is already in progress and a sidecar has read it before. False for a new run.
+        seed: the Task to show first if the agent's first event is not a Task. Defaults to a minimal Task.
 
     Attributes:
         shown: as given.
@@ -52,7 +50,7 @@ class Run:
 
     def __init__(self, shown: Shown, *, fresh: bool, reattached: bool = False, seed: Json | None = None) -> None:
         self.shown = shown
-        # Where nothing was shown there is nothing to repeat.
+        # If nothing was shown, there is nothing to repeat.
         self.fresh = fresh or not shown.begun
         self._seed = seed
         self._replied = 0
@@ -63,12 +61,12 @@ class Run:
 
     @property
     def owed(self) -> Json | None:
-        """The ``input`` body that answers the question at which the cut was made: the run resumes with it."""
+        """The ``input`` body that answers the question pending at the cut. The run resumes with it."""
         return self._told.owed
 
     @property
     def recalls(self) -> bool:
-        """The run has still to ask what was answered before: what its client says now has to wait for that."""
+        """Whether recorded answers remain to be replayed. New client messages must wait until they have been."""
         return self._told.recalls
 
     @property
@@ -77,40 +75,40 @@ class Run:
         return self._told.unused_answers
 
     def owes(self, task: Json) -> Json | None:
-        """The recorded answer that the running agent was not given, as its Task shows: it asks on.
+        """Returns the recorded answer that the agent never received, judging by the question in its Task.
 
-        It is the answer to the last question, or one that was to be replayed when the owner before fell, or when
-        the request with it was lost.
+        This is the answer to the last question, or a replay that was lost with its request or with the previous
+        owner.
 
         Args:
             task: a Task object of the agent.
 
         Returns:
-            Body of the ``input`` entry; None where it waits for nothing that anybody has answered.
+            The body of the ``input`` entry; None if the agent is not waiting at an answered question.
         """
         number, status = self._told.stands_at, task.get("status") or {}
         if number is not None and same_status(self.shown.questions[number].status, status):
-            # The last question may be the same once more, and its answer another one.
+            # The last question may have the same text but a different answer.
             answer = self.shown.questions[number].answer
             return None if answer is None or tells_of(task, answer) else answer
         return self.shown.owed(task)
 
     def answer_sent(self) -> None:
-        """The run has been sent the message that it may have waited for: a step from here on waits for nothing.
+        """Records that the run was sent its answer, so that later checkpoints have no pending question.
 
         An agent that checkpoints before it says anything more shows no sign of that itself.
         """
         self._told.pending = None
 
     def receive(self, event: Json, marks: Marks = NO_MARKS) -> list[Outcome]:
-        """An event of the running agent.
+        """Reconciles one event from the running agent.
 
         Args:
             event: StreamResponse with public task and context ids; artifact ids are the agent's. Never changed.
-            marks: what the durability extension said with it.
+            marks: the durability extension's marks on the event.
 
         Returns:
-            What to journal in one append, and to show, in order.
+            The outcomes to journal in one append and to show, in order.
         """
         update = event.get("artifactUpdate")
         if self.fresh and update is not None and update.get("append") and marks is NO_MARKS:
@@ -121,16 +119,16 @@ class Run:
                 known.append(chunk, last=bool(update.get("lastChunk")))
                 return [Show(event)]
         if marks.bare and self._told.pending is None:
-            self._told.went_on()  # it says nothing, but it has its answer: what carries marks is news
+            self._told.went_on()  # a carrier event proves that the run has received its answer
         outcomes = [] if marks.bare else self._dispatch(event)
         if marks.checkpoint is not None:
             return self._with_step(outcomes, marks)
         return self._behind(outcomes, Receipts(marks.effects)) if marks.effects else outcomes
 
     def snapshot(self, task: Json) -> list[Outcome]:
-        """A Task object of the running agent (after reattaching, from a poll): its differences become events.
+        """Reconciles a Task from the running agent (after a reattach or a poll) by turning changes into events.
 
-        A snapshot may be older than the stream: where it has less than this run, it shows nothing.
+        A snapshot may be older than the stream, so content that it lacks is ignored.
         """
         if not self.shown.begun:
             return self._begin(task)
@@ -163,12 +161,12 @@ class Run:
     def said_by_sidecar(
         self, state: str, message: Json | None = None, *, reason: str | None = None
     ) -> list[Outcome]:
-        """The sidecar ends the task (a cancel, an exhausted budget) or has it wait: what is shown stays as it is.
+        """Ends or suspends the task on the sidecar's decision (a cancel, an exhausted budget); output is kept.
 
         Args:
-            state: a terminal task state, or one in which it waits for its client.
-            message: of the status, for people.
-            reason: journalled beside the event.
+            state: a terminal task state, or one in which the task waits for its client.
+            message: the human-readable status message.
+            reason: journalled with the terminal event.
         """
         status: Json = {"state": state} if message is None else {"state": state, "message": message}
         outcomes = self._seeded()
@@ -190,12 +188,12 @@ class Run:
             return []
         if not self.shown.begun:
             return self._reply(event)
-        # Clients follow a task by now: for them a Message is a status, and the last one is how the task ends.
+        # Clients already have a Task, so a Message becomes a status, and the last Message completes the task.
         state = WORKING if event.get(INTERIM) else COMPLETED
         return self._status(self._status_event({"state": state, "message": message}))
 
     def _reply(self, event: Json) -> list[Outcome]:
-        """A Message before any Task. A re-run's Messages are skipped for as long as they repeat the shown ones."""
+        """Handles a Message before any Task. A re-run's Messages are skipped while they repeat the shown ones."""
         replies = self.shown.replies
         repeated = self._replied < len(replies) and same_message(replies[self._replied], event["message"])
         self._replied = self._replied + 1 if repeated else len(replies) + 1
@@ -204,8 +202,8 @@ class Run:
         return [] if repeated else self._emit(Show({"message": event["message"]}))
 
     def _begin(self, task: Json) -> list[Outcome]:
-        # A Task that is over, or waits, at once: shown as begun, and then what became of it, because the terminal
-        # entry of a task holds a status.
+        # A first Task that is already terminal or waiting is shown as submitted, followed by its status, because
+        # a terminal entry holds a status update.
         status = task.get("status") or {}
         if status.get("state") not in ENDS_STREAM:
             return self._emit(Show({"task": task}))
@@ -219,7 +217,7 @@ class Run:
         context = update.get("contextId") or ""
         seed = self._seed or {"id": update.get("taskId") or "", "status": {"state": SUBMITTED}}
         if not seed.get("contextId"):
-            # Its client named none: it is in the one that its agent has opened.
+            # The client gave no context id, so use the one that the agent created.
             said = [{**each, "contextId": context} for each in seed.get("history") or ()]
             seed = {**seed, "contextId": context, "history": said}
         return self._emit(Show({"task": seed}))
@@ -259,7 +257,7 @@ class Run:
         still_open = self._told.still_open(status)
         if still_open is False:
             return []
-        # Whoever answers may take long: what the run has made so far is what they should look at meanwhile.
+        # The answer may take long. Meanwhile the client should see exactly this run's output so far.
         outcomes = [] if self._made is None else self._made.settle()
         if still_open is None:
             outcomes += self._told.ask(event)
@@ -272,9 +270,9 @@ class Run:
         return self._behind(outcomes, Step(marks.checkpoint, marks.effects, position))
 
     def _behind(self, outcomes: list[Outcome], record: Step | Receipts) -> list[Outcome]:
-        # With or after its carrier, never before, and never after its end. Where the run waits, behind the record
-        # that it does: a journal may be adopted up to any entry, and a checkpoint of a run that waits must not be
-        # resumed for nothing.
+        # The record follows the event that carried it, and is dropped after the task's end. It also follows a
+        # Suspend: a new owner may adopt any prefix of the journal, and must not resume a waiting run's checkpoint
+        # without knowing that the run waits.
         at = len(outcomes)
         if outcomes and isinstance(outcomes[-1], Finish | Reply):
             return outcomes
@@ -283,8 +281,8 @@ class Run:
         return [*outcomes[:at], *self._emit(record), *outcomes[at:]]
 
     def _is_answered(self, task: Json) -> bool:
-        # An agent that has its answer may go on for long before it says so in a status: until then its question
-        # stands there, but the answer stands in the history after it.
+        # An agent may stay in input-required long after it received the answer. The answer is then the last
+        # message in its history.
         history = task.get("history")
         status = task.get("status") or {}
         if not history or status.get("state") != INPUT_REQUIRED or status.get("message"):

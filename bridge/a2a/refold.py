@@ -1,7 +1,7 @@
-"""The Task that a journal tells of: which entries change what clients read, and how.
+"""The fold from journal entries to the Task that clients read.
 
-Whoever reads late, whoever owned the task and whoever verifies it folds by this one rule. This file must not know
-how an event changes a Task (``fold`` does). The failure it prevents: the owner's Task and a late reader's differ.
+The owner, later readers and the verifier all use this fold, so they agree on the Task. ``fold`` applies the
+events.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored
 
 OF_CLIENTS = "a2a."
-"""How kinds of work begin that clients send to agents (``envelope``)."""
+"""The prefix of the intent kinds that A2A clients send to agents (see ``envelope``)."""
 
 FOLDED: frozenset[Kind] = frozenset(
     {
@@ -32,22 +32,22 @@ FOLDED: frozenset[Kind] = frozenset(
 
 
 def message_of(dispatched: dict[str, Any]) -> Any:
-    """The client's message that a task began with; None where that is not known, or where no client sent one."""
+    """Returns the client's first message; None if it is unknown or no A2A client sent the task."""
     intent = dispatched["intent"]
-    # Inputs of work that is no agent's are its own, whatever they are called.
+    # Work that is not A2A may have an unrelated input named "message".
     return intent["inputs"].get("message") if intent.get("kind", OF_CLIENTS).startswith(OF_CLIENTS) else None
 
 
 def advance(fold: TaskFold, kind: Kind, body: dict[str, Any]) -> TaskFold:
-    """Move a fold on by one journal entry.
+    """Applies one journal entry to a fold.
 
     Args:
-        fold: changed in place, except by ``dispatched``.
-        kind: of the entry; kinds outside ``FOLDED`` change nothing.
-        body: of the entry.
+        fold: changed in place, except that ``dispatched`` starts a new fold.
+        kind: the entry's kind; kinds outside ``FOLDED`` change nothing.
+        body: the entry's body.
 
     Returns:
-        The fold to go on with.
+        The fold to use for the next entry.
     """
     if kind is Kind.DISPATCHED:
         return TaskFold(message_of(body))
@@ -63,7 +63,7 @@ def advance(fold: TaskFold, kind: Kind, body: dict[str, Any]) -> TaskFold:
 
 
 def refold(entries: Iterable[Entry], fold: TaskFold | None = None) -> TaskFold:
-    """Fold a journal, or continue a fold of its beginning.
+    """Folds a journal, or continues an existing fold with further entries.
 
     Raises:
         MalformedJson: a body is not JSON.

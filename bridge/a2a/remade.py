@@ -1,9 +1,8 @@
-"""One artifact in a re-run: what the run has made of it so far, and how that relates to what clients hold.
+"""One artifact of a re-run, compared incrementally with the copy that clients hold.
 
-A re-run's artifact *repeats* what is shown until it has said all of it; then it is *live* and its chunks pass. One
-that says something else has *diverged* and is held back until it can replace what is shown in one piece. This file
-knows that relation for one artifact; which artifact it is and what gets shown is ``remaking``'s. The failure it
-prevents: comparing everything again for every chunk.
+The artifact *repeats* the shown content until it has reproduced all of it. It is then *live*, and its chunks pass
+through. An artifact with different content has *diverged* and is held back until it can replace the shown one in a
+single event. ``remaking`` pairs the artifacts and decides which events to show.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ Json = dict[str, Any]
 
 
 class Remade(Artifact):
-    """An artifact as this run has made it.
+    """An artifact as the current run has produced it.
 
     Attributes:
         public: its public id.
-        agent: the running agent's id of it.
-        live: it says what clients hold, and whatever comes next is news. Its content is the shown artifact's own.
-        match: how far it repeats what is shown; None while its count says that it is still on an older version.
+        agent: the running agent's id for it.
+        live: it has caught up with the shown artifact and shares its content object; further chunks are new.
+        match: the comparison with the shown content; None if it is live or has a lower replace count.
     """
 
     __slots__ = ("agent", "live", "match", "public")
@@ -39,7 +38,7 @@ class Remade(Artifact):
 
     @classmethod
     def at_cut(cls, cut: CutArtifact, known: ShownArtifact) -> Remade:
-        """The artifact as the run had it at the cut."""
+        """Restores the artifact as the run had it at the cut."""
         parts = cut.parts()
         made = cls(cut.public, cut.agent, {**cut.head, "parts": parts}, last=cut.closed, count=cut.count)
         made.catch_up(known, parts)
@@ -49,54 +48,54 @@ class Remade(Artifact):
 
     @classmethod
     def as_shown(cls, public: str, agent: str, known: ShownArtifact) -> Remade:
-        """The artifact as clients hold it, where that is what the run has made."""
+        """Creates a live artifact that equals the shown one."""
         made = cls(public, agent, known.head, last=known.closed, count=known.count)
         made.join(known)
         return made
 
     def catch_up(self, known: ShownArtifact, parts: list[Json], *, anew: bool = True) -> list[Json]:
-        """Go on comparing.
+        """Continues the comparison with the shown artifact.
 
         Args:
-            known: what clients hold.
-            parts: what has been added; all of the content where it begins anew.
-            anew: the content begins with these parts.
+            known: the shown artifact.
+            parts: the added parts, or the whole content if ``anew``.
+            anew: restart the comparison with these parts.
 
         Returns:
-            Parts that go beyond what is shown.
+            The parts beyond the shown content.
         """
         if anew:
             self.match = Match(known.content) if self.count >= known.count else None
         return [] if self.match is None else self.match.feed(parts)
 
     def join(self, known: ShownArtifact) -> None:
-        """Clients hold this content: from here on it is one and the same object."""
+        """Marks the artifact as live. From now on it shares the shown artifact's content object."""
         self.live = True
         self.content = known.content
         self.match = None
 
     @property
     def complete(self) -> bool:
-        """It has said all that is shown, or more."""
+        """Whether it has reproduced all of the shown content."""
         return self.match is not None and self.match.complete
 
     @property
     def presses(self) -> bool:
-        """It has diverged and has waited long enough: it is longer than what is shown, or it is finished."""
+        """Whether it must replace the shown artifact now: it has diverged, and is longer or finished."""
         if self.match is None or not self.match.diverged:
             return False
         return self.closed or self.match.longer_by > 0
 
     def says(self, known: ShownArtifact) -> bool:
-        """Whether clients hold exactly this: content, metadata, name."""
+        """Whether the shown artifact has the same content, metadata and name."""
         return same_head(self.head, known.head) and (self.live or self.content.same(known.content))
 
     def whole(self) -> Json:
-        """The artifact as one object with its public id."""
+        """Returns the artifact as one JSON object with its public id."""
         return {"artifactId": self.public, **self.head, "parts": [*self.content.parts]}
 
     def item(self, known: ShownArtifact) -> Json:
-        """Its part of a step's position (see ``cut``)."""
+        """Returns the artifact's item in a step's position (see ``cut``)."""
         item: Json = {"public": self.public, "count": self.count}
         if self.agent != self.public:
             item["agent"] = self.agent

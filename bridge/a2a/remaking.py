@@ -1,9 +1,8 @@
-"""All artifacts of a re-run: whose chunk it is, and what of it clients have not seen yet.
+"""Reconciliation of a re-run's artifacts with the shown artifacts.
 
-The artifact rules of 5-reconcile.md. A chunk finds its public artifact although the new agent may name it anew;
-what repeats is swallowed, what goes beyond is shown, what differs is held back and replaces once. This file must
-not know statuses, questions or why a run began. The failures it prevents: an artifact shown twice under two names,
-text shown twice, and text of two runs woven into one artifact.
+Each chunk is mapped to its public artifact, even if the new agent uses a different id. Repeated content is
+suppressed, additional content is shown, and different content is held back and replaces the artifact once. No
+artifact is shown under two ids, no text is shown twice, and differing text from two runs is never mixed.
 """
 
 from __future__ import annotations
@@ -23,13 +22,13 @@ Json = dict[str, Any]
 
 
 class Remaking:
-    """R, the artifacts of the running run, against V, those that are shown.
+    """The artifacts of the current run, compared with the shown artifacts.
 
     Args:
         shown: advanced by every outcome that is returned.
 
     Attributes:
-        made: R by public id, in the order in which this run made them.
+        made: this run's artifacts by public id, in the order in which it produced them.
     """
 
     __slots__ = ("_in_order", "_pairing", "_public", "_shown", "made")
@@ -57,11 +56,11 @@ class Remaking:
         self._public[made.agent] = made.public
 
     def made_as(self, agent: str) -> Remade | None:
-        """The artifact that this run has made under the agent's id ``agent``."""
+        """Returns this run's artifact with the given agent id, or None."""
         return self.made[self._public[agent]] if agent in self._public else None
 
     def update(self, event: Json) -> list[Outcome]:
-        """An artifact event of the agent.
+        """Reconciles an artifact event from the agent and returns its outcomes.
 
         Args:
             event: StreamResponse; the artifact's id is the agent's.
@@ -87,7 +86,7 @@ class Remaking:
         return public
 
     def _move_away(self, guessed: Remade) -> list[Outcome]:
-        """Undo a pairing: the agent uses the public id itself, so its ids are stable and each keeps its own."""
+        """Undoes a wrong pairing: the agent has used the public id itself, so its ids are stable across runs."""
         self._pairing.note_stable(guessed.public)
         paired = self._pairing.claim_by_id(guessed.agent)
         public = self._public[guessed.agent] = self._unused(guessed.agent) if paired is None else paired
@@ -122,11 +121,11 @@ class Remaking:
         return self.replace(made) if made.presses else []
 
     def differing(self) -> list[Remade]:
-        """Artifacts of this run that clients hold otherwise: content, metadata or name."""
+        """Returns this run's artifacts that differ from the shown ones in content, metadata or name."""
         return [made for made in self.made.values() if not made.says(self._shown.artifacts[made.public])]
 
     def replace(self, made: Remade) -> list[Outcome]:
-        """Record that the shown artifact is superseded and show this run's in its place."""
+        """Records that the shown artifact is superseded, and shows this run's artifact in its place."""
         update: Json = {**self._ids(), "artifact": made.whole()}
         if made.closed:
             update["lastChunk"] = True
@@ -136,7 +135,7 @@ class Remaking:
         return outcomes
 
     def settle(self) -> list[Outcome]:
-        """Make what is shown equal to what this run has made, however far it has come."""
+        """Makes the shown artifacts equal to this run's output so far."""
         outcomes: list[Outcome] = []
         # Withdrawals come first: some clients take the last artifact event for the answer.
         for public, known in self._shown.artifacts.items():
@@ -145,7 +144,7 @@ class Remaking:
         return [*outcomes, *(outcome for made in self.differing() for outcome in self.replace(made))]
 
     def finish(self) -> list[Outcome]:
-        """The run has ended: what is shown becomes what it made, last chunks included."""
+        """Makes the shown artifacts equal to the run's final output, including ``lastChunk`` flags."""
         outcomes = self.settle()
         for made in self.made.values():
             if made.closed and not self._shown.artifacts[made.public].closed:
@@ -156,7 +155,7 @@ class Remaking:
         return outcomes
 
     def own_repeats(self) -> dict[str, str]:
-        """After ``settle``: the artifacts that this run only repeated, as public id to the agent's id.
+        """Returns public id to agent id for the artifacts that this run only repeated. Call ``settle`` first.
 
         They are journalled with a question. A sidecar that restarts while the task waits sends the answer without
         reading the agent's Task, and would otherwise withdraw them.
@@ -167,7 +166,7 @@ class Remaking:
         return repeated
 
     def with_order(self, terminal: Json) -> Json:
-        """The terminal status event, naming this run's order of artifacts if clients saw another one."""
+        """Returns the terminal status event, with this run's artifact order added if clients saw another one."""
         order = [made.public for made in self._ordered()]
         if order == [public for public in self._shown.artifacts if public in self.made]:
             return terminal
@@ -178,7 +177,7 @@ class Remaking:
         }
 
     def items(self) -> list[Json]:
-        """The artifacts' part of a step's position."""
+        """Returns the artifact items of a step's position."""
         return [made.item(self._shown.artifacts[made.public]) for made in self._ordered()]
 
     def _ordered(self) -> list[Remade]:
@@ -186,7 +185,7 @@ class Remaking:
         return [self.made[public] for public in order if public in self.made]
 
     def _create(self, public: str, agent: str, update: Json) -> list[Outcome]:
-        # Shown as a creation whatever the agent called it: clients' SDKs refuse to append to an unknown artifact.
+        # Always shown without ``append``: clients' SDKs refuse to append to an unknown artifact.
         chunk = update.get("artifact") or {}
         made = self.made[public] = Remade(public, agent, chunk, last=bool(update.get("lastChunk")))
         creation = {name: value for name, value in update.items() if name != "append" or not value}

@@ -1,11 +1,10 @@
-"""The messages an agent gets: for a new task, for a later turn, and for a run that goes on elsewhere.
+"""The messages that the sidecar sends to an agent to start a task, continue it, or resume it after a takeover.
 
-An agent that knows nothing of durability gets what any A2A client would send: the client's own message, again
-after a loss, on a task of its own. An agent that knows the extension gets the same message with ``/run`` in its
-metadata, and there sees that it is a resume, from which state, and what clients already have: it must not take the
-message for a new one and add the user's turn a second time. This file must not know why a run is started.
+An agent without the durability extension gets the client's original message, as a new task for every run. An agent
+with the extension also gets ``/run`` in the metadata, with the checkpoint and the amount of output delivered. It
+must not treat a resume as a new message and add the user's turn twice.
 
-Nothing here changes its arguments: what it gets are bodies of journal entries.
+The arguments are bodies of journal entries and are never modified.
 """
 
 from __future__ import annotations
@@ -19,20 +18,20 @@ from bridge.a2a.ids import IdMap
 
 Json = dict[str, Any]
 
-#: The sidecar's own business: it keeps and delivers push, trims history and decides when a client gets its answer.
 _SECTIONS = frozenset({"configuration", "metadata"})  # empty and absent are the same
 _OF_THE_ENTRY = frozenset({"id", "digest", "headers"})
+#: Not forwarded: the sidecar itself delivers webhooks, trims history and decides when to respond.
 _OURS = frozenset({"taskPushNotificationConfig", "historyLength", "returnImmediately"})
 
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """One run of a task, as its agent is told.
+    """The facts about a run that are sent to its agent.
 
     Attributes:
         number: 1 for the first run.
-        fence: number under which its output counts.
-        aware: the agent declares the durability extension.
+        fence: the fence number under which the run's output is journalled.
+        aware: whether the agent declares the durability extension.
     """
 
     number: int
@@ -42,15 +41,15 @@ class Attempt:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """What went before, for an agent that can use it.
+    """A task's earlier progress, for an agent that supports the durability extension.
 
     Attributes:
         checkpoint: state of the last ``step``, None without one.
         receipts: effect marks so far, oldest first.
         delivered: see ``delivered``.
-        answer: body of the ``input`` entry that answers the question at which the last step was taken. The run
-            that goes on from that step has asked already, so this message is what it gets. None where the step was
-            taken elsewhere. A step at a question without an answer is not resumed: the task waits for its client.
+        answer: body of the ``input`` entry that answers the question pending at the last step, or None. The
+            resumed run has already asked, so it gets this message instead of the original. A step at an unanswered
+            question is not resumed: the task waits for its client.
     """
 
     checkpoint: Any = None
@@ -60,28 +59,27 @@ class Progress:
 
 
 def first_message(request: Json, ids: IdMap, attempt: Attempt) -> Json:
-    """SendMessage parameters that begin a task at an agent.
+    """Builds the SendMessage parameters that start a task at an agent.
 
     Args:
         request: the client's parameters as journalled: message, configuration?, metadata?.
-        ids: for the new run; its agent task is still unknown, so none is named.
-        attempt: which run it is.
+        ids: the new run's ids; the agent's task id is still unknown.
+        attempt: the run.
 
     Returns:
-        The message on no task, in the context as the agent calls it, without push and without forged extension
-        keys.
+        Parameters with the agent's context id, and without a task id, a webhook or client-supplied extension keys.
     """
     return _params(request, ids, attempt, None)
 
 
 def resume_message(request: Json, ids: IdMap, attempt: Attempt, progress: Progress) -> Json:
-    """SendMessage parameters that run a task again after its run was lost.
+    """Builds the SendMessage parameters that run a task again after its run was lost.
 
     Args:
         request: the client's first parameters as journalled.
-        ids: for the new run; its agent task is still unknown.
-        attempt: which run it is. An agent that is not aware gets the plain original message, whatever went before.
-        progress: what an aware agent goes on from.
+        ids: the new run's ids; the agent's task id is still unknown.
+        attempt: the run. An agent without the extension always gets the plain original message.
+        progress: the state from which an agent with the extension resumes.
     """
     if not attempt.aware:
         return _params(request, ids, attempt, None)
@@ -89,13 +87,13 @@ def resume_message(request: Json, ids: IdMap, attempt: Attempt, progress: Progre
 
 
 def followup_message(entry: Json, ids: IdMap, attempt: Attempt, progress: Progress | None = None) -> Json:
-    """SendMessage parameters of a later client message for the run that is there; also of one that is replayed.
+    """Builds the SendMessage parameters for a follow-up or a replayed answer to the existing run.
 
     Args:
         entry: body of the ``input`` entry: id, digest, headers?, message, configuration?, metadata?.
-        ids: of the run; its agent task is named.
-        attempt: which run it is.
-        progress: the state at the last step: an agent's executor begins anew with every turn.
+        ids: the run's ids; the message names the agent's task.
+        attempt: the run.
+        progress: the state at the last step, needed because an agent's executor restarts with every turn.
     """
     params = _params(entry, ids, attempt, progress)
     if ids.agent_task:
@@ -106,7 +104,7 @@ def followup_message(entry: Json, ids: IdMap, attempt: Attempt, progress: Progre
 
 
 def unary_message(params: Json, source: Json) -> Json:
-    """The same parameters for a SendMessage call, with the client's own choice of whether to wait.
+    """Adds the client's own ``returnImmediately`` to the parameters, for a non-streaming SendMessage call.
 
     Args:
         params: as the functions above return them.
@@ -119,11 +117,11 @@ def unary_message(params: Json, source: Json) -> Json:
 
 
 def delivered(task: Json, statuses: int) -> Json:
-    """How much of a task's output clients have: ``{artifacts: {id: {parts, chars}}, statuses}``.
+    """Summarises the output that clients have received: ``{artifacts: {id: {parts, chars}}, statuses}``.
 
     Args:
-        task: as clients see it.
-        statuses: how many status updates they were shown.
+        task: the Task as clients see it.
+        statuses: the number of status updates shown to them.
     """
     artifacts = {}
     for artifact in task.get("artifacts") or ():

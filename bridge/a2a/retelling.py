@@ -1,9 +1,7 @@
-"""The statuses of a run: which of them clients have been told before, and which questions have answers.
+"""Reconciliation of a run's statuses and questions with those already shown.
 
-The status and question rules of 5-reconcile.md. Clients have been told E, the statuses that no rewind has cut; the
-run's cursor says how many of them it has told again. An answer that was given once may be given again to exactly
-the same question, and once a run. This file must not know artifacts or endings. The failures it prevents: progress
-told twice, and a human asked twice, or worse, an old answer given to a new question.
+A cursor counts how many of the shown statuses (excluding rewound ones) the run has repeated, so that clients see
+no status twice. A recorded answer is replayed only for an identical question, and at most once per run.
 """
 
 from __future__ import annotations
@@ -20,17 +18,16 @@ Json = dict[str, Any]
 
 
 class Retelling:
-    """Where a run stands among the shown statuses.
+    """A run's position among the shown statuses.
 
     Args:
         shown: advanced by every outcome that is returned.
-        fresh: the first run of the task. It has told whatever has been told.
+        fresh: this is the task's first run, so all shown statuses are its own.
 
     Attributes:
-        cursor: how many of the shown statuses this run has told.
-        pending: number of the question that the run waits at, None once it has gone on or was sent the answer.
-        stands_at: number of the question at which the run was heard of last, None once it was heard of again. It
-            outlives the sending of the answer: who has sent that does not know that it came.
+        cursor: how many of the shown statuses this run has emitted.
+        pending: number of the question at which the run waits; None once it has continued or was sent the answer.
+        stands_at: like ``pending``, but cleared only by the run's next output, because a sent answer may be lost.
     """
 
     __slots__ = ("_cursor", "_fresh", "_heard", "_last", "_shown", "_used", "_walked", "pending", "stands_at")
@@ -49,22 +46,22 @@ class Retelling:
         self._used.update(dict.fromkeys(range(shown.asked, len(shown.questions))))
         self._heard: set[str] = set()
         self._last: Json | None = None
-        # How far a snapshot's history has been found among the shown statuses.
+        # Index in the shown statuses up to which the last snapshot's history was matched.
         self._walked = 0
 
     @property
     def cursor(self) -> int:
-        """How many of the shown statuses this run has told."""
+        """How many of the shown statuses this run has emitted."""
         return len(self._shown.statuses) if self._fresh else self._cursor
 
     @property
     def owed(self) -> Json | None:
-        """The ``input`` body that answers the question that the run waits at."""
+        """The ``input`` body that answers the run's pending question."""
         return None if self.pending is None else self._shown.questions[self.pending].answer
 
     @property
     def recalls(self) -> bool:
-        """The run has still to ask what was answered before: a new message would be taken for that answer."""
+        """Whether recorded answers remain to be replayed. The agent would mistake a new message for one."""
         return self.unused_answers > 0
 
     @property
@@ -74,11 +71,11 @@ class Retelling:
         return sum(number not in self._used and bool(question.answer) for number, question in asked)
 
     def went_on(self) -> None:
-        """The run has shown that it waits no more."""
+        """Records that the run is no longer waiting at a question."""
         self.pending = self.stands_at = None
 
     def hear(self, status: Json) -> None:
-        """Note a status of the running agent, so that a snapshot that repeats it is known to repeat."""
+        """Records a status from the running agent, so that it is recognised in a later snapshot."""
         if self._fresh:
             return
         self._last = status
@@ -87,15 +84,15 @@ class Retelling:
             self._heard.add(message.get("messageId") or "")
 
     def heard(self, message: Json | None) -> bool:
-        """Whether this run is known to have said this very message."""
+        """Whether this run is known to have sent a message with this id."""
         message_id = message and message.get("messageId")
         return bool(message_id) and (message_id in self._shown.message_ids or message_id in self._heard)
 
     def repeat(self, status: Json) -> bool:
-        """Whether the status is the one that was told at the cursor; if so the cursor has moved on.
+        """Returns whether to suppress a status, and advances the cursor if it repeats the shown status there.
 
-        One that leaves nothing behind is never the first sign of another story: an earlier run may have been read
-        from a Task, which does not show that it was told.
+        A working status without a message never counts as divergence. The earlier run may have emitted it too, but
+        have been read from a Task snapshot, which keeps no trace of such a status.
         """
         if self._repeats(status) and status.get("state") != AUTH_REQUIRED:
             self._cursor += 1
@@ -103,7 +100,7 @@ class Retelling:
         return _passes(status) and self.cursor < len(self._shown.statuses)
 
     def rewind(self) -> list[Outcome]:
-        """Record that what was told beyond the cursor is superseded."""
+        """Records that the shown statuses beyond the cursor are superseded."""
         cursor = self.cursor
         if cursor == len(self._shown.statuses):
             return []
@@ -111,14 +108,14 @@ class Retelling:
         return [Rewind(status=cursor)]
 
     def tell(self, event: Json) -> list[Outcome]:
-        """Show a status."""
+        """Shows a status, first rewinding any shown statuses beyond the cursor."""
         outcomes = [*self.rewind(), Show(event)]
         self._shown.show(event)
         self._cursor += 1
         return outcomes
 
     def answered(self, status: Json) -> Json | None:
-        """The answer to the oldest identical question whose answer this run has not had; it has it now."""
+        """Returns the unused answer to the oldest identical question, if any, and marks it as used."""
         if self._fresh:
             return None
         for number, question in enumerate(self._shown.questions):
@@ -130,18 +127,19 @@ class Retelling:
         return None
 
     def asks_again(self, status: Json) -> bool:
-        """Whether the run began at the question that clients look at, and asks it once more: it waits there."""
+        """Whether the run is repeating its pending question, which is also the one that clients currently see."""
         if self._fresh or self.pending is None or not self._shown.open:
             return False
         question = self._shown.questions[self.pending]
         return question is self._shown.questions[-1] and same_status(question.status, status)
 
     def still_open(self, status: Json) -> bool | None:
-        """Whether a question without an answer to replay has been asked already.
+        """Checks whether a question that has no answer to replay was already shown.
 
         Returns:
-            True: clients look at it now; the run waits at it. False: the earlier run went past it without an
-            answer, so it is a repeat like any status. None: it must be asked.
+            True if it is the open question that clients see; the run waits at it. False if the earlier run
+            continued
+            without an answer, so it is an ordinary repeat. None if it must be shown.
         """
         if not self._repeats(status):
             return None
@@ -154,19 +152,19 @@ class Retelling:
         return self._shown.open and told is self._shown.status
 
     def ask(self, event: Json) -> list[Outcome]:
-        """Show a question."""
+        """Shows a question and records that the run waits at it."""
         outcomes = self.tell(event)
         self._wait_at(len(self._shown.questions) - 1)
         return outcomes
 
     def missed(self, task: Json) -> Iterator[Json]:
-        """Statuses that a Task's history says this run has told while nobody listened.
+        """Yields the statuses in a Task's history that this run emitted while no sidecar was reading.
 
-        A status's message moves to the history when the next status comes. Messages that clients were told, by
-        this run or an earlier one, move the cursor instead.
+        A status's message moves to the history when the next status arrives. Messages that were already shown, by
+        this run or an earlier one, advance the cursor instead.
 
         Yields:
-            Statuses to tell; each must have been told when the next one is asked for.
+            Statuses to show. The caller must show each one before it requests the next.
         """
         said = [each for each in task.get("history") or () if each.get("role") == "ROLE_AGENT"]
         known = max((index + 1 for index, each in enumerate(said) if self.heard(each)), default=0)
@@ -177,11 +175,11 @@ class Retelling:
             self._use(message, seen)
         at = self.cursor
         if not known and not self._fresh:
-            # Nothing was heard since this sidecar started: the history goes back to where the run began.
+            # No message was seen since this sidecar started, so match from the start of the run.
             at = min(at, self._floor())
         for message in said[known:]:
             found = self._find(message, at)
-            # A question that was answered by replay away from the cursor stands nowhere among the statuses.
+            # A question whose answer was replayed out of order may not be found among the statuses.
             used = self._use(message, seen)
             if found is not None:
                 at = found + 1
@@ -193,11 +191,11 @@ class Retelling:
         self._walked = at
 
     def overtake(self, status: Json) -> bool:
-        """Look for a snapshot's status among those that were told: it shows only the last of several.
+        """Looks for a snapshot's status among the shown ones. A snapshot may skip intermediate statuses.
 
         Returns:
-            The status is what clients look at, or what this run is known to have told: nothing is to be done.
-            Otherwise the rules for statuses apply, at the cursor where this has left it.
+            True if the status is the current one or this run has already emitted it, so nothing needs to be done.
+            Otherwise the caller reconciles it as usual, from the cursor, which this call may have moved.
         """
         if self._is_current(status) or self._is_watched(status):
             self.hear(status)
@@ -205,14 +203,14 @@ class Retelling:
         return False
 
     def position(self) -> Json:
-        """Its part of a step's position (see ``cut``)."""
+        """Returns the status and question members of a step's position (see ``cut``)."""
         position: Json = {"same": True} if self._fresh else {"status": self._cursor, "used": [*self._used]}
         if self.pending is not None:
             position["pending"] = self.pending
         return position
 
     def _repeats(self, status: Json) -> bool:
-        """Whether the status was told at the cursor, or after nothing but such as leave nothing behind."""
+        """Whether the status is the shown one at the cursor; moves the cursor past transient ones to reach it."""
         statuses, at = self._shown.statuses, self.cursor
         while at < len(statuses) and not same_status(statuses[at], status):
             if not _passes(statuses[at]):
@@ -224,7 +222,7 @@ class Retelling:
         return True
 
     def _floor(self) -> int:
-        """What was told below this was told before the run began."""
+        """Returns the number of statuses that were shown before this run's starting checkpoint."""
         return self._shown.base.status if self._shown.base and not self._fresh else 0
 
     def _is_current(self, status: Json) -> bool:
@@ -234,14 +232,14 @@ class Retelling:
         last, own_ids = self._last, True
         if last is None and cursor > self._floor():
             last = statuses[cursor - 1]
-            # Otherwise it may have been told by an earlier run, with that run's message id.
+            # Otherwise an earlier run may have emitted it, with that run's message id.
             own_ids = self._fresh or self._shown.told
         if last is None or not same_status(last, status):
             return False
         return not (own_ids and _id_of(last) and _id_of(status))
 
     def _is_watched(self, status: Json) -> bool:
-        """Move to where the status was told, if it was; whether it is a wait that clients look at now."""
+        """Moves the cursor to the matching shown status; True if this run passed it or it is the current wait."""
         statuses = self._shown.statuses
         for at in range(self._walked, len(statuses)):
             if same_status(statuses[at], status):
@@ -253,7 +251,7 @@ class Retelling:
                     return True
                 break
             if at >= self.cursor and _passes(status) and not _passes(statuses[at]):
-                break  # it says nothing: it may be an earlier one that was never told
+                break  # a transient status may be an earlier one that was never shown
         return False
 
     def _find(self, message: Json, at: int) -> int | None:
@@ -263,7 +261,7 @@ class Retelling:
         )
 
     def _use(self, message: Json, seen: dict[int, None]) -> bool:
-        """Note that this run has had the answer to a question, where the message is one that has an answer."""
+        """Marks a question's answer as used if the message is an answered question; returns whether it is."""
         for number, question in enumerate(self._shown.questions):
             unseen = number not in seen and question.answer
             if unseen and same_message(question.status.get("message"), message):
@@ -277,7 +275,7 @@ class Retelling:
 
 
 def _passes(status: Json) -> bool:
-    """Whether a status leaves nothing behind in a Task once the next one comes."""
+    """Whether a status is transient: working without a message, so the next status leaves no trace of it."""
     return status.get("state") == WORKING and not status.get("message")
 
 

@@ -1,8 +1,7 @@
-"""Which operation an HTTP request means, by method and path (§11.3).
+"""Routing of an HTTP+JSON request to its operation, by method and path (§11.3).
 
-The paths are those of the table of operations; what is here turns them into patterns, once. This file must not
-know where a request comes from or what an operation does. The failure it prevents: a path that an agent would
-answer as A2A and the sidecar would not, so that it leads past the journal.
+The patterns are compiled from the table of operations. They must match every path that an agent would treat as
+A2A, because an unmatched request bypasses the journal.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ _VARIABLE = re.compile(r"\{(\w+)\}")
 
 
 class Match(NamedTuple):
-    """A request that means an operation.
+    """A request that matched an operation.
 
     Attributes:
-        operation: which.
-        variables: members of its request that stand in the path, the tenant among them.
+        operation: the matched operation.
+        variables: the request members taken from the path, including the tenant.
     """
 
     operation: Operation
@@ -34,7 +33,7 @@ def _pattern(path: str) -> str:
 
 
 def _templates(operations: Iterable[Operation]) -> tuple[tuple[re.Pattern[str], Operation], ...]:
-    """The most particular first: ``/tasks/{id}:subscribe`` is no task of that name."""
+    """Compiles the paths, most specific first, so that ``:subscribe`` is not read as part of a task id."""
     return tuple(
         (re.compile(_pattern(each.path)), each)
         for each in sorted(operations, key=lambda each: -len(_VARIABLE.sub("", each.path)))
@@ -49,14 +48,14 @@ ANY_PATH = "|".join(dict.fromkeys(re.sub(r"\(\?P<\w+>", "(?:", each.pattern) for
 
 
 class Routes:
-    """The operations at one or more places.
+    """The routing table for the operations below one or more base paths.
 
-    A tenant may stand in front of an operation's path, and in front of the place: the SDK's clients write the
-    first, its servers mount the second. Both mean the same. An operation without a tenant has precedence.
+    A tenant may come after the base path (as the SDK's clients write it) or before it (as its servers mount it). A
+    match without a tenant has precedence.
 
     Args:
         bases: paths of HTTP+JSON interfaces, without trailing slash ("": root).
-        operations: with their paths there; those of 1.0 unless others are given.
+        operations: the operations, with their paths below a base. Defaults to those of 1.0.
     """
 
     def __init__(self, bases: Iterable[str], operations: Iterable[Operation] | None = None) -> None:
@@ -64,11 +63,11 @@ class Routes:
         self._templates = _TEMPLATES if operations is None else _templates(operations)
 
     def find(self, method: str, path: str) -> Match | None:
-        """The operation that a request means, None where it means none.
+        """Returns the operation that a request matches, or None.
 
         Args:
-            method: of HTTP. HEAD means GET, save where the answer would be a stream.
-            path: percent-decoded. A trailing slash changes nothing.
+            method: the HTTP method. HEAD matches GET, except for streaming operations.
+            path: percent-decoded. A trailing slash is ignored.
         """
         for operation, variables in self._at(path):
             if method in operation.verbs or (
@@ -78,7 +77,7 @@ class Routes:
         return None
 
     def allowed(self, path: str) -> tuple[str, ...]:
-        """The methods that mean an operation at a path, sorted; none where no operation stands there."""
+        """Returns the sorted HTTP methods that match an operation at this path."""
         return tuple(sorted({verb for operation, _ in self._at(path) for verb in operation.verbs}))
 
     def _at(self, path: str) -> Iterator[tuple[Operation, dict[str, str]]]:
@@ -88,7 +87,7 @@ class Routes:
                     yield operation, {**found.groupdict(), **tenant}
 
     def _below(self, path: str) -> Iterator[tuple[str, dict[str, str]]]:
-        """What remains of a path below the places, and the tenant that it names."""
+        """Yields each way to split a path into the remainder below a base and an optional tenant."""
         below = [path[len(base) :] for base in self._bases if path.startswith(base)]
         yield from ((each, {}) for each in below)
         for each in below:

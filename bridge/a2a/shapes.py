@@ -1,11 +1,12 @@
-"""What members A2A's objects have, and of what type: everything that comes from outside is settled here first.
+"""The members and types of A2A objects, and the strict normalisation of incoming JSON against them.
 
-Other rules read members by their JSON names and trust their types. Peers may do otherwise within ProtoJSON: write
-``task_id`` for ``taskId``, a number for an enum name, null for absent. And outside it: anything. What is here
-brings the first to one form in place and refuses the second, as the SDK's parser does (a test compares). Unknown
-members stay. This file must not know what is required or what a member means. The failures it prevents: a client
-that reaches another's task by a spelling that the access check does not read, and one bad member of an agent's
-event that ends a run with a TypeError.
+Other modules read members by their JSON names and trust their types. ProtoJSON allows variants: ``task_id`` for
+``taskId``, a number for an enum name, null for absent. This module normalises the variants in place and rejects
+wrong types, as the SDK's parser does (a test compares). Unknown members are kept, and required ones are not
+checked.
+
+Normalisation must precede access checks: otherwise a client could reach another client's task through a spelling
+that the check does not read.
 """
 
 from __future__ import annotations
@@ -33,12 +34,12 @@ class Many(NamedTuple):
 
 
 class Names(NamedTuple):
-    """A member that is an enum: a name; its number is turned into it. Unknown names of newer peers stay."""
+    """An enum member. Numbers are converted to names; unknown names from newer peers are kept."""
 
     names: tuple[str, ...]
 
 
-# Besides str, bool and dict, whose values fit exactly when they are of that type.
+# Member types besides str, bool and dict, which match only values of exactly that type.
 WHOLE = "a whole number"
 STRINGS = "a list of strings"
 ANYTHING = object
@@ -155,7 +156,7 @@ _WORDS: dict[Any, str] = {
 
 
 class _Misfit(Exception):
-    """A member does not fit; carries where and why outwards."""
+    """A member has the wrong type. Carries the member's path and the reason."""
 
     def __init__(self, where: str, why: str) -> None:
         super().__init__(where, why)
@@ -166,7 +167,7 @@ class _Misfit(Exception):
 
 
 def settle_request(operation: str, params: Json) -> Json:
-    """Bring a client's parameters to one form, in place; returns them.
+    """Normalises a client's parameters in place and returns them.
 
     Args:
         operation: key into ``REQUESTS``.
@@ -186,10 +187,10 @@ def settle_request(operation: str, params: Json) -> Json:
 
 
 def settle_event(event: Json) -> Json:
-    """Bring an agent's StreamResponse to one form, in place; returns it.
+    """Normalises an agent's StreamResponse in place and returns it.
 
     Raises:
-        A2AFault: InvalidAgentResponse, naming the member; also where it is not exactly one of the four kinds.
+        A2AFault: InvalidAgentResponse, naming the member; also if the event is not exactly one of the four kinds.
     """
     try:
         _settle(event, STREAM_RESPONSE)
@@ -201,7 +202,7 @@ def settle_event(event: Json) -> Json:
 
 
 def settle_task(task: Json) -> Json:
-    """Bring an agent's Task object to one form, in place; returns it.
+    """Normalises an agent's Task in place and returns it.
 
     Raises:
         A2AFault: InvalidAgentResponse, naming the member.
@@ -211,7 +212,7 @@ def settle_task(task: Json) -> Json:
 
 
 def _settle(value: Json, shape: Shape) -> None:
-    # Called for every object of every streamed event: the first loop makes nothing and changes nothing here.
+    # Hot path: for a well-formed object, the first loop allocates nothing and changes nothing.
     odd: list[str] | None = None
     for name, member in value.items():
         kind: Any = shape.get(name)

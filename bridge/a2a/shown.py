@@ -1,9 +1,8 @@
-"""What clients have been shown, as reconciliation needs it: a fold of the journal.
+"""The output that clients have been shown, folded from the journal for reconciliation.
 
-``Shown`` is the V and the E of 5-reconcile.md: artifacts with their agents' ids and replace counts, the statuses
-that no rewind has cut, questions with their answers, and the last step. It is advanced by journal entries or, to
-the same result, by outcomes before they are journalled. It must not know what a run is doing: it only remembers.
-The failure it prevents: a sidecar that restarts and believes something else about its clients than the one before.
+``Shown`` holds the artifacts with their agent ids and replace counts, the statuses that were not rewound, the
+questions with their answers, and the last step. Journal entries and not yet journalled outcomes advance it to the
+same state, so a restarted sidecar rebuilds exactly the state of its predecessor.
 """
 
 from __future__ import annotations
@@ -55,28 +54,28 @@ class Question:
 
 
 class Shown:
-    """The fold.
+    """The shown output of one task.
 
     Attributes:
         begun: clients have been shown a task.
         task_id, context_id: its public ids.
         artifacts: by public id, in the order in which they appeared.
-        statuses: TaskStatus objects, cut by status rewinds. The bare SUBMITTED that a Task begins with is none:
-            it may have been made up by the sidecar, and a re-run's Task says it again.
-        status: the current one.
+        statuses: TaskStatus objects that were not rewound. Excludes a Task's initial bare SUBMITTED, which the
+            sidecar may have generated and which every re-run repeats.
+        status: the current status.
         questions: in the order in which they were asked.
         open: the last question is the current status and has no answer.
         inputs: bodies of ``input`` entries.
-        unasked: those since the last step and the last question that answered nothing and were not refused: a run
-            from the cut knows nothing of them, and will not ask.
-        message_ids: of the messages that the running run has shown.
+        unasked: the inputs since the last step and the last question that were neither answers nor refused. A run
+            that resumes from the cut has not seen them and will not ask for them.
+        message_ids: ids of the messages that the current run has shown.
         cut: the last step.
-        base: the step from which the running run began.
-        own: the artifacts that the running run has shown something of, by public id, with its own ids. Showing
-            makes what is shown equal to what the run has made: these need no other record of where it stands.
-        asked: number of questions before the running run began.
-        told: the running run has shown a status: it has told all of ``statuses``.
-        receipts: of all steps, oldest first.
+        base: the step from which the current run began.
+        own: public id to agent id, for the artifacts to which the current run has shown output. For these, the
+            shown content equals the run's content, so no separate position is recorded.
+        asked: number of questions before the current run began.
+        told: the current run has shown a status, so it has caught up with all of ``statuses``.
+        receipts: receipts of all steps, oldest first.
         replies: Messages that were shown before any Task.
         finished: the terminal entry's kind.
     """
@@ -126,7 +125,7 @@ class Shown:
 
     @classmethod
     def fold(cls, entries: Iterable[Entry]) -> Shown:
-        """What was shown by the end of these entries.
+        """Builds the shown output from journal entries.
 
         Args:
             entries: a journal from its start. A step whose body was dropped is superseded by a later one.
@@ -138,7 +137,7 @@ class Shown:
         return shown
 
     def apply(self, kind: Kind, body: Json) -> None:
-        """Advance by one journal entry; kinds that do not concern what is shown change nothing."""
+        """Applies one journal entry. Kinds that do not affect the shown output are ignored."""
         if kind is Kind.EVENT:
             self.show(body["event"], body.get("agent"), body.get("replaces"))
         elif kind is Kind.REWOUND:
@@ -157,13 +156,13 @@ class Shown:
             self.caught_up(body["repeated"])
         elif kind is Kind.RESOLVED:
             self.receipts = settled(self.receipts, body.get("effects") or ())
-        elif kind in TERMINAL and self.finished is None:  # what follows the first one only seals it
+        elif kind in TERMINAL and self.finished is None:  # later terminal entries only seal the first
             self.finished = kind
             if "event" in body and kind is not Kind.REPLY:
                 self.show(body["event"])
 
     def take(self, outcome: Show | Step | Receipts | Finish | Reply) -> None:
-        """Advance by an outcome that is about to be journalled."""
+        """Applies an outcome that is about to be journalled."""
         if isinstance(outcome, Show):
             self.show(outcome.event, outcome.agent, outcome.replaces)
         elif isinstance(outcome, Step):
@@ -177,12 +176,12 @@ class Shown:
             self.apply(Kind.REPLY, {})
 
     def show(self, event: Json, agent: str | None = None, replaces: int | None = None) -> None:
-        """Clients have been shown a StreamResponse with public ids.
+        """Records that clients have been shown a StreamResponse with public ids.
 
         Args:
-            event: kept by reference in parts, never changed.
-            agent: the agent's id of the artifact where it is another than the public one.
-            replaces: the artifact's replace count afterwards; None leaves it as it was.
+            event: never changed, but references into it are kept.
+            agent: the agent's id of the artifact, if it differs from the public id.
+            replaces: the artifact's new replace count; None leaves it unchanged.
         """
         update = event.get("artifactUpdate")
         if update is not None:
@@ -195,24 +194,25 @@ class Shown:
             self.replies.append(message)
 
     def rewind(self, status: int | None) -> None:
-        """What is shown from this status on is superseded; an artifact's rewind changes nothing by itself."""
+        """Drops the statuses from this index on. An artifact's rewind (None) changes nothing."""
         if status is not None:
             del self.statuses[status:]
 
     def step(self, state: Any, receipts: list[Any], position: Json) -> None:
-        """A checkpoint was committed."""
+        """Records a committed checkpoint as the new cut."""
         self.cut = read_cut(self, state, receipts, position)
         self.unasked = []
 
     def owed(self, task: Json) -> Json | None:
-        """The recorded answer that the run has not been given, as a Task of its agent shows: it asks on.
+        """Returns the recorded answer to the last question if the agent's Task shows that it still waits for it.
 
         Args:
-            task: a Task object of the agent that has the run.
+            task: a Task object from the agent that runs the task.
 
         Returns:
-            Body of the ``input`` entry. None where nothing is asked, nothing was answered, or the answer stands in
-            the agent's history.
+            The body of the ``input`` entry. None if there is no question, it is unanswered, or the answer is
+            already
+            in the agent's history.
         """
         question = self.questions[-1] if self.questions else None
         if question is None or question.answer is None or question.status is not self.status:
@@ -221,16 +221,16 @@ class Shown:
         return question.answer if asks and not tells_of(task, question.answer) else None
 
     def awaits(self, task: Json) -> bool:
-        """Whether the run waits at the question that clients look at, as a Task of its agent shows."""
+        """Whether the agent's Task shows that the run waits at the open question that clients see."""
         status = task.get("status") or {}
         if not self.open or status.get("state") != INPUT_REQUIRED:
             return False
-        # A run that repeats what was told may stand at an earlier question, and one that was answered stands on as
-        # a state without its message: neither is the one that clients look at.
+        # The state alone is not enough: a re-run may be at an earlier question, and an answered question leaves
+        # the state input-required without its message.
         return same_status(self.questions[-1].status, status)
 
     def begin_run(self) -> None:
-        """Another run begins at the cut; nothing of what is shown is its own yet."""
+        """Starts a new run at the cut. None of the shown output belongs to it yet."""
         self.base = self.cut
         self.own = {}
         self.message_ids = set()
@@ -238,7 +238,7 @@ class Shown:
         self.told = False
 
     def caught_up(self, repeated: dict[str, str]) -> None:
-        """A re-run waits at a question: all that is shown is its own, including what it only repeated."""
+        """Records that a waiting re-run has produced all shown output, including artifacts it only repeated."""
         self.own.update(repeated)
         self.told = True
 
@@ -247,11 +247,11 @@ class Shown:
         if self.open:
             self.questions[-1].answer = body
             self.open = False
-        elif (self.status or {}).get("state") != AUTH_REQUIRED:  # which is never answered by replay
+        elif (self.status or {}).get("state") != AUTH_REQUIRED:  # input for auth-required is never replayed
             self.unasked.append(body)
 
     def _refused(self, message_id: str) -> None:
-        """The agent did not take a later message, and its client was told so."""
+        """Undoes the effect of a follow-up message that the agent rejected; reopens the question it answered."""
         self.unasked = [each for each in self.unasked if each["id"] != message_id]
         last = self.questions[-1] if self.questions else None
         if last and last.status is self.status and last.answer and last.answer["id"] == message_id:
@@ -293,7 +293,8 @@ class Shown:
         self.task_id = task.get("id") or ""
         self.context_id = task.get("contextId") or ""
         status = task.get("status") or {}
-        # What was said before the Task was first seen has been told with it, and is no news in a re-run.
+        # Agent messages in the first Task's history count as shown statuses, so a re-run does not show them
+        # again.
         said = [each for each in task.get("history") or () if each.get("role") == "ROLE_AGENT"]
         self.statuses += [{"state": WORKING, "message": each} for each in said]
         if not is_bare(status):
@@ -307,6 +308,6 @@ class Shown:
 
 
 def tells_of(task: Json, input_body: Json) -> bool:
-    """Whether a Task's history holds a client's later message."""
+    """Whether a Task's history contains the message of this ``input`` entry."""
     wanted = input_body["message"].get("messageId")
     return any(said.get("messageId") == wanted for said in task.get("history") or ())

@@ -1,10 +1,8 @@
-"""What a Task object of a running agent says that its stream has not: differences as events.
+"""Conversion of a running agent's Task snapshot into the artifact events that the sidecar has missed.
 
-After reattaching, and from an agent that cannot stream, the sidecar sees whole Tasks. This file turns one into the
-events that would have led there; the rules for events then decide what of it is news. A Task may be older than
-what the stream has brought, so having less means nothing. It must not know what was shown, only what this run has
-made.
-The failure it prevents: output that fell into the gap between two connections.
+The sidecar receives whole Tasks after reattaching, and when it polls an agent that cannot stream. A Task is
+compared with the current run's output, not with the shown output; the resulting events are then reconciled as
+usual. A Task may be older than the stream, so content that it lacks is ignored.
 """
 
 from __future__ import annotations
@@ -21,11 +19,11 @@ Json = dict[str, Any]
 
 
 class Made(NamedTuple):
-    """What a run has of an artifact.
+    """A run's state of one artifact.
 
     Attributes:
-        now: as it has made it, None where it has not.
-        carried: as the cut had it, None where the run began it itself.
+        now: the artifact as the run has produced it so far, or None.
+        carried: the artifact at the cut; None if this run created it.
     """
 
     now: Artifact | None
@@ -33,11 +31,11 @@ class Made(NamedTuple):
 
 
 def artifact_differences(task: Json, made: Callable[[Json], Made]) -> Iterator[Json]:
-    """Artifact events that lead from what a run has made to what a Task object holds.
+    """Yields the artifact events that turn a run's output so far into the artifacts of a Task.
 
     Args:
         task: a Task object whose artifacts have the agent's ids.
-        made: what the run has of the artifact. Asked when its turn comes.
+        made: returns the run's state of an artifact. Called lazily, once for each artifact.
 
     Yields:
         StreamResponse objects.
@@ -51,7 +49,8 @@ def artifact_differences(task: Json, made: Callable[[Json], Made]) -> Iterator[J
 
 
 def _whole(artifact: Json, carried: CutArtifact | None) -> Json:
-    # An agent that resumed inside an artifact tells its own server, which never saw the beginning, only the rest.
+    # If the agent resumed inside an artifact, its server stores only the remainder. Prepend the part from the
+    # cut.
     metadata = artifact.get("metadata") or {}
     if CONTINUES not in metadata:
         return artifact

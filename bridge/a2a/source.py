@@ -1,4 +1,4 @@
-"""What the sidecar learned about an agent's card besides its content: where it is, and who may read it.
+"""Facts about an agent's card besides its content: its location and its access rules.
 
 These facts are stored inside the card, under one private member, so that they reach gateways and survive a
 restart with it. ``split`` removes the member before the card is served.
@@ -46,17 +46,17 @@ class CardSource:
 
 
 def digest(text: str) -> str:
-    """A short fingerprint of text that must not be stored in clear."""
+    """Returns a short fingerprint of text that must not be stored in clear."""
     return sha256(text.encode(errors="replace")).hexdigest()[:16]
 
 
 def digested(query: str) -> tuple[tuple[str, str], ...]:
-    """The parameters of a query, with each name and value replaced by its digest."""
+    """Returns the parameters of a query, with each name and value replaced by its digest."""
     return tuple((digest(name), digest(value)) for name, value in parse_qsl(query, keep_blank_values=True))
 
 
 def attach(card: Json, source: CardSource) -> Json:
-    """The card with its source. A member of that name which the agent wrote itself is dropped."""
+    """Returns the card with its source attached. A member of that name from the agent itself is dropped."""
     facts = {
         "path": source.path if source.path != WELL_KNOWN else "",
         "private": source.private,
@@ -70,7 +70,7 @@ def attach(card: Json, source: CardSource) -> Json:
 
 
 def split(card: Json) -> tuple[Json, CardSource]:
-    """The card without its source, and the source. Returns the same object if the card has none."""
+    """Separates a card from its source. Returns the same card object if no source is attached."""
     if MEMBER not in card:
         return card, CardSource()
     facts = card[MEMBER] if isinstance(card[MEMBER], dict) else {}
@@ -85,7 +85,7 @@ def split(card: Json) -> tuple[Json, CardSource]:
 
 
 def default_group(card: Json) -> str:
-    """The group of a sidecar that was given none: the card's name.
+    """Returns the group for a sidecar that has none configured: the card's name.
 
     Agents that one server tells apart by a query often share a name, so their endpoint is added to it. A card
     without a name is identified by its endpoint, description and skills.

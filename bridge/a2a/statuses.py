@@ -1,8 +1,4 @@
-"""What a status says, apart from its ids and its time.
-
-This file must not know who was shown it. The failure it prevents: a re-run's status that is taken for news because
-its message has another id.
-"""
+"""Comparison of statuses and messages by content, because a re-run repeats them with new ids and timestamps."""
 
 from __future__ import annotations
 
@@ -15,19 +11,19 @@ Json = dict[str, Any]
 
 
 def is_bare(status: Json) -> bool:
-    """Whether a status says no more than that a task exists."""
+    """Whether a status is submitted (or has no state) and has no message."""
     return status.get("state") in (None, SUBMITTED) and not status.get("message")
 
 
 def same_status(one: Json, other: Json) -> bool:
-    """Whether two statuses say the same: state and content; ids and timestamps do not count."""
+    """Whether two statuses have the same state and message content. Ids and timestamps are ignored."""
     if one.get("state") != other.get("state"):
         return False
     return same_message(one.get("message"), other.get("message"))
 
 
 def same_message(one: Json | None, other: Json | None) -> bool:
-    """Whether two messages say the same, or there are none."""
+    """Whether two messages have the same role and content, or both are absent."""
     if not one or not other:
         return not one and not other
     if one.get("role") != other.get("role"):

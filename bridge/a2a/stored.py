@@ -1,4 +1,4 @@
-"""Compares the Task that an agent has stored at the end of a turn with what its stream carried.
+"""Comparison of the agent's stored Task at the end of a turn with the output that its stream carried.
 
 Some agents put their result, their history or their metadata only into the stored Task. Missing artifacts become
 events. The rest becomes a patch, which is journalled with the last event of the turn and changes what GetTask
@@ -23,10 +23,10 @@ _FOLDED_MEMBERS = frozenset({"id", "contextId", "status", "artifacts", "history"
 
 
 def unstreamed(stored: Sequence[Json], streamed: Collection[Artifact]) -> list[Json]:
-    """Returns the stored artifacts that may say something new.
+    """Returns the stored artifacts that may have content which was not streamed.
 
-    An agent may store what it streamed under other ids, in other pieces, or only its last chunk. None of that is
-    news, and showing it would repeat or damage the result.
+    An agent may store streamed content under other ids, in other pieces, or only its last chunk. Showing that
+    content again would repeat or damage the result.
     """
     whole = Content(part for each in streamed for part in each.content.parts)
     parts = [part for each in stored for part in each.get("parts") or ()]
@@ -91,8 +91,8 @@ def _changed(old: Json, new: Json) -> Json:
 def _merged_history(shown: Sequence[Json], stored: Sequence[Json]) -> list[int | Json]:
     """Returns the history in the form of a patch; empty if the stored one has nothing new.
 
-    A stored history that has all of the client's messages is the whole story, and replaces the shown one. Another
-    may cover only the last turn, so its new messages are inserted.
+    A stored history that has all of the client's messages is complete, and replaces the shown one. Any other may
+    cover only the last turn, so its new messages are inserted.
     """
     matched = _match(shown, stored)
     found = {each for each in matched if isinstance(each, int)}

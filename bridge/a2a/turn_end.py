@@ -1,4 +1,4 @@
-"""Decides where an agent's turn ends in its stream.
+"""Detection of the end of an agent's turn in its stream.
 
 By the specification, a terminal status, a question or a Message is the last event of a stream. Some agents send
 more: the result after ``completed``, or one Message per sentence. A journal takes nothing after its terminal
@@ -132,7 +132,7 @@ class TurnEnd:
             ready.append(event)
 
     def _merge(self, end: Json, late: Json, ready: list[Json]) -> Json:
-        """Puts an event that followed the ending ahead of it, and returns the ending. Its first state stands."""
+        """Moves an event that followed the ending ahead of it, and returns the ending with its original state."""
         if "artifactUpdate" in late:
             ready.append(late)
             return end

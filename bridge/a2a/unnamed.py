@@ -1,4 +1,4 @@
-"""Gives ids to artifacts that an agent sends without one."""
+"""Generated ids for artifacts that an agent sends without one."""
 
 from __future__ import annotations
 
