@@ -6,15 +6,14 @@ tasks. The commands never open a store.
 
 from __future__ import annotations
 
-import http.client
 from collections.abc import Iterable, Sequence
+from http import HTTPStatus
 
 from sidecar.config import Config
 from sidecar.errors import ConfigError
 from sidecar.ops.asking import WHERE, Report, asked, not_done, ordered
-from sidecar.ops.control import CLUSTER
 from sidecar.ops.inspect import OK, WRONG, Screen
-from sidecar.ops.orders import MEMBERS
+from sidecar.ops.orders import CLUSTER, MEMBERS
 from sidecar.ops.timeline import paint, visible
 
 _ID_SHOWN = 8
@@ -33,7 +32,7 @@ def fetch(host: str, port: int) -> Report:
     where, status, report = asked(host, port, "GET", CLUSTER)
     if "detail" in report:
         raise ConfigError(f"{where} answers with {status}: {report['detail']}", WHERE)
-    if status != http.client.OK or "members" not in report:
+    if status != HTTPStatus.OK or "members" not in report:
         raise ConfigError(f"what answers at {where} is no control port of this release ({status})", WHERE)
     return report
 
@@ -50,11 +49,11 @@ def change(screen: Screen, config: Config, action: str, what: str) -> int:
     status, said = _ordered(config, action, what)
     if screen.json:
         screen.object(said)
-    elif status == http.client.OK:
+    elif status == HTTPStatus.OK:
         _done(screen, said)
     else:
         not_done(screen, status, said)
-    return OK if status == http.client.OK else WRONG
+    return OK if status == HTTPStatus.OK else WRONG
 
 
 def force(screen: Screen, config: Config, lost: str, *, sure: bool) -> int:
@@ -75,7 +74,7 @@ def force(screen: Screen, config: Config, lost: str, *, sure: bool) -> int:
     status, said = _ordered(config, "force" if sure else "plan", lost)
     if screen.json:
         screen.object(said)
-    elif status != http.client.OK:
+    elif status != HTTPStatus.OK:
         not_done(screen, status, said)
     else:
         for line in _given_up(said):
@@ -84,7 +83,7 @@ def force(screen: Screen, config: Config, lost: str, *, sure: bool) -> int:
             _done(screen, said)
         else:
             screen.line(paint("NOTHING WAS DONE", _YELLOW, on=screen.colour) + "  --yes does it")
-    return OK if sure and status == http.client.OK else WRONG
+    return OK if sure and status == HTTPStatus.OK else WRONG
 
 
 def _given_up(said: Report) -> Iterable[str]:

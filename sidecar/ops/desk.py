@@ -1,6 +1,6 @@
 """The control port's ``/tasks`` endpoint, which accepts an operator's order about one task.
 
-``orders.admitted`` authorises the request. A malformed order is rejected as a whole.
+``control`` authorises the request. A malformed order is rejected as a whole.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from http import HTTPStatus
 from typing import Any, NamedTuple
 
 from sidecar.console import REASON_MAX
-from sidecar.ops.orders import BY_MAX, Answer, Receive, Scope, admitted, answered, problem, said_in
+from sidecar.ops.orders import BY_MAX, Answer, answered, problem, said_in
 from sidecar.ops.timeline import visible
 from sidecar.records import TaskOrder
 
@@ -30,11 +30,8 @@ class Desk(NamedTuple):
     secret: bytes
 
 
-async def ordered(scope: Scope, receive: Receive, desk: Desk) -> Answer:
-    """Authorises, parses and executes an order about a task."""
-    body = await admitted(scope, receive, desk.secret)
-    if isinstance(body, Answer):
-        return body
+async def ordered(body: bytes, desk: Desk) -> Answer:
+    """Parses and executes an authorised order about a task."""
     order = _order(body)
     if order is None:
         text = f"an order is an object with task and action ({', '.join(ACTIONS)}), and what that needs"

@@ -1,8 +1,7 @@
-"""Authorisation of operators' orders at the control port, and the endpoint that changes the member list.
+"""Operators' orders at the control port: signatures, responses, and the order that changes the member list.
 
-An order must come from loopback and not from a web page. If the cluster has a secret, the order must also carry an
-HMAC made with it. A membership order names the cluster and the version of the member list, so a replayed order is
-refused.
+The command line imports this module, so it must not import Starlette. A membership order names the cluster and the
+version of the member list, so a replayed order is refused.
 
 Every failure is an RFC 9457 problem with a stable ``code``; its ``changed`` field says whether anything changed.
 """
@@ -10,32 +9,25 @@ Every failure is an RFC 9457 problem with a stable ``code``; its ``changed`` fie
 from __future__ import annotations
 
 import hmac
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Mapping
 from hashlib import sha256
 from http import HTTPStatus
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
 
 import orjson
 
 from sidecar.errors import OrderRefused, SidecarError
 from sidecar.ops.timeline import visible
-from sidecar.options import is_loopback
 from sidecar.records import Order
 
-Scope = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
-Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
-App = Callable[[Scope, Receive, Send], Awaitable[None]]
 Change = Callable[[Order], Awaitable[Mapping[str, Any]]]
 
+CLUSTER = "/cluster"
 MEMBERS = "/cluster/members"
 PROOF = "dhp-proof"
 JSON, PROBLEM = "application/json", "application/problem+json"
-BODY_MAX = 16 << 10
 ACTIONS = ("add", "remove", "plan", "force")
 BY_MAX = 200
-NO_PEERS = "this sidecar has no peers: it was started without --peers"
 _STATUS = {
     "not_reached": HTTPStatus.UNPROCESSABLE_ENTITY, "not_a_member": HTTPStatus.NOT_FOUND,
     "no_such_task": HTTPStatus.NOT_FOUND, "no_such_host": HTTPStatus.NOT_FOUND,
@@ -76,35 +68,15 @@ def problem(status: HTTPStatus, detail: str, code: str = "", **fields: Any) -> A
     return Answer(status.value, PROBLEM, orjson.dumps(body | ({"code": code} if code else {})))
 
 
-async def ordered(scope: Scope, receive: Receive, asked: Asked | None) -> Answer:
-    """Authorises, parses and executes an order about the member list."""
-    if asked is None:
-        return problem(HTTPStatus.NOT_FOUND, NO_PEERS, "no_peers")
-    body = await admitted(scope, receive, asked.secret)
-    if isinstance(body, Answer):
-        return body
+async def ordered(body: bytes, asked: Asked) -> Answer:
+    """Parses and executes an authorised order about the member list."""
     order = _order(body)
     if order is None:
-        text = "an order is an object with action (add, remove, plan, force), what, cluster and list"
+        text = (
+            f"an order must be a JSON object with the fields action ({', '.join(ACTIONS)}), what, cluster and list"
+        )
         return problem(HTTPStatus.BAD_REQUEST, text, "malformed", changed=False)
     return await answered(asked.change(order))
-
-
-async def admitted(scope: Scope, receive: Receive, secret: bytes) -> bytes | Answer:
-    """Returns the body of an authorised order, or the error response for any other request."""
-    path = scope["path"]
-    if scope["method"] != "POST":
-        return problem(HTTPStatus.METHOD_NOT_ALLOWED, f"{path} takes orders (POST)")
-    headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in scope["headers"]}
-    if (refused := _stranger(scope, headers)) is not None:
-        return refused
-    body = await _body(receive)
-    if body is None:
-        return problem(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"an order has at most {BODY_MAX} bytes", "too_large")
-    if secret and not hmac.compare_digest(headers.get(PROOF, "").encode(), proof(secret, path, body).encode()):
-        text = "the order does not prove that its sender knows the cluster's secret"
-        return problem(HTTPStatus.FORBIDDEN, text, "no_proof", changed=False)
-    return body
 
 
 async def answered(work: Awaitable[Mapping[str, Any]]) -> Answer:
@@ -116,36 +88,6 @@ async def answered(work: Awaitable[Mapping[str, Any]]) -> Answer:
         return problem(status, why.message, why.why, changed=False, hint=why.hint)
     except SidecarError as error:
         return problem(HTTPStatus.GATEWAY_TIMEOUT, error.message, "outcome_unknown", changed=None, hint=error.hint)
-
-
-def _stranger(scope: Scope, headers: Mapping[str, str]) -> Answer | None:
-    client = scope.get("client") or ("",)
-    if not is_loopback(client[0]) or not is_loopback(_named(headers)) or "origin" in headers:
-        text = "orders are given on this host: on its loopback address, and not by a web page"
-        return problem(HTTPStatus.FORBIDDEN, text, "not_local", changed=False)
-    if headers.get("content-type", "").partition(";")[0].strip().lower() != JSON:
-        return problem(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, f"an order is {JSON}", "malformed", changed=False)
-    return None
-
-
-def _named(headers: Mapping[str, str]) -> str:
-    """Returns the host name in the request's Host header, or "" if it is missing or invalid."""
-    try:
-        return urlsplit(f"//{headers.get('host', '')}").hostname or ""
-    except ValueError:
-        return ""
-
-
-async def _body(receive: Receive) -> bytes | None:
-    body, more = b"", True
-    while more:
-        message = await receive()
-        if message["type"] != "http.request":
-            return b""
-        body, more = body + message.get("body", b""), message.get("more_body", False)
-        if len(body) > BODY_MAX:
-            return None
-    return body
 
 
 def said_in(body: bytes) -> dict[str, Any]:

@@ -150,3 +150,19 @@ async def test_lifespan_is_answered(health: Health) -> None:
 
     await control_app(health, Metrics(), DESK)({"type": "lifespan"}, receive, send)
     assert sent == ["lifespan.startup.complete", "lifespan.shutdown.complete"]
+
+
+@pytest.mark.parametrize("path", ["/healthz%0A", "/tasks%0A", "/tasks/"])
+async def test_paths_match_exactly(client: httpx.AsyncClient, path: str) -> None:
+    assert (await client.post(path, json={}, headers={"Host": "127.0.0.1"})).status_code == 404
+
+
+@pytest.mark.parametrize("method", ["GET", "POST", "DELETE"])
+async def test_without_peers_every_method_finds_no_member_list(client: httpx.AsyncClient, method: str) -> None:
+    answer = await client.request(method, "/cluster/members")
+    assert (answer.status_code, answer.json()["code"]) == (404, "no_peers")
+
+
+async def test_orders_must_be_posted(client: httpx.AsyncClient) -> None:
+    answer = await client.get("/tasks")
+    assert (answer.status_code, answer.headers["allow"]) == (405, "POST")
