@@ -6,9 +6,9 @@ It distinguishes an order that was refused from one whose outcome is unknown.
 from __future__ import annotations
 
 import getpass
-import http.client
 import os
 import platform
+import ssl
 from collections.abc import Mapping
 from typing import Any
 
@@ -22,7 +22,7 @@ from sidecar.ops.timeline import paint, visible
 
 TIMEOUT_S = 5.0
 CHANGED_WITHIN_S = 60.0
-WHERE = "--host and --control-port say where to ask (the environment and --config count as for run)"
+WHERE = "set the address with --host and --control-port; the environment and --config apply as they do for run"
 _EVERYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1", "[::]": "::1"}  # noqa: S104 - used to connect, not to listen
 _WIDEST, _RED = 2000, "31"
 
@@ -60,25 +60,36 @@ def asked(
         ConfigError: the control port is disabled, or no sidecar answers there.
     """
     if not port:
-        raise ConfigError(
-            "the control port is off", "give --control-port, the one that the sidecar was started with"
-        )
+        raise ConfigError("the control port is off", "set --control-port to the running sidecar's control port")
+    import httpx  # noqa: PLC0415 - commands that only read a store import this module too
+
     there = _EVERYWHERE.get(host, host).strip("[]")
     where = f"http://{there}:{port}{path}"
     timeout_s = TIMEOUT_S if method == "GET" else CHANGED_WITHIN_S
-    connection = http.client.HTTPConnection(there, port, timeout=timeout_s)
+    sent = {"accept-encoding": "identity", **(headers or {})}
+    # The port is plain HTTP, so skip loading the CA bundle. Proxy variables and .netrc must not apply.
+    no_roots = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
-        connection.request(method, path, body or None, dict(headers or {}))
-        answer = connection.getresponse()
-        return where, answer.status, _read(answer.read())
-    except (OSError, http.client.HTTPException) as fault:
-        why = getattr(fault, "strerror", None) or str(fault) or type(fault).__name__
-        if method != "GET" and not isinstance(fault, ConnectionRefusedError):
-            text = f"{where} did not answer: {why}; whether it did what was ordered is not known"
-            raise ConfigError(text, "look before you order it again") from None
+        url = httpx.URL(scheme="http", host=there, port=port, path=path)
+        with (
+            httpx.Client(timeout=timeout_s, trust_env=False, verify=no_roots) as client,
+            client.stream(method, url, content=body or None, headers=sent) as response,
+        ):
+            return where, response.status_code, _read(b"".join(response.iter_raw()))
+    except (httpx.HTTPError, httpx.InvalidURL) as error:
+        cause = _os_error(error) or error
+        why = getattr(cause, "strerror", None) or str(cause) or type(cause).__name__
+        if method != "GET" and not isinstance(cause, ConnectionRefusedError | httpx.InvalidURL):
+            text = f"{where} did not answer: {why}; it is not known whether the order was executed"
+            raise ConfigError(text, "check the current state before you repeat the order") from None
         raise ConfigError(f"no sidecar answers at {where}: {why}", WHERE) from None
-    finally:
-        connection.close()
+
+
+def _os_error(error: BaseException | None) -> OSError | None:
+    """Returns the operating system's error that httpx wrapped, if there is one."""
+    while error is not None and not isinstance(error, OSError):
+        error = error.__cause__ or error.__context__
+    return error
 
 
 def whoever() -> str:
