@@ -1,1 +1,4 @@
-"""What a sidecar does with handoffs: owning them, tailing them, taking over orphans."""
+"""The sidecar's runtime: accepts messages, owns handoffs, drives the agent and takes over orphans.
+
+The fronts call it through ``tasks``. It carries out the rules of ``bridge`` against the store and the agent link.
+"""

@@ -1,10 +1,8 @@
-"""Tasks that only the agent knows: begun before this sidecar was there, taken in when a client names them.
+"""Adoption of tasks that began at the agent before the sidecar was installed.
 
-The agent is asked once, with the caller's own credentials; what it has becomes a journal under the same id, and
-from there on the task is like any other. Sidecars that are asked at once meet at one journal, and one begins it.
-
-This file must not know what a Task says of its past (``bridge.a2a.adoption``). The failures it prevents: clients
-whose tasks are gone because a sidecar was installed, and an agent that is asked again and again for made-up ids.
+When a client names a task that has no journal, the sidecar asks the agent for it with the caller's credentials and
+writes the answer to a new journal under the same id. If several sidecars adopt a task at once, only one creates
+the journal. Unknown ids are cached briefly, so that made-up ids do not flood the agent.
 """
 
 from __future__ import annotations
@@ -51,11 +49,11 @@ _Asked = tuple[str, Caller, str]
 
 
 class Adoption:
-    """Takes in tasks of the agent beside this sidecar.
+    """Adopts tasks of the local agent.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: drives what was taken in.
+        node: the sidecar's shared state.
+        ownership: drives the adopted tasks.
     """
 
     def __init__(self, node: Node, ownership: Ownership) -> None:
@@ -65,19 +63,19 @@ class Adoption:
         self._deadlines = Deadlines(ASK_S)
 
     async def adopt(self, task: str, caller: Caller, headers: Mapping[str, str]) -> bool:
-        """Take a task in that the caller was told of by the agent itself.
+        """Creates a journal for a task that only the agent knows.
 
         Args:
-            task: the id that no journal was found under.
-            caller: whose it will be.
-            headers: of its request: the agent decides by them whether it has such a task for this caller.
+            task: a task id that has no journal.
+            caller: the caller that the task will belong to.
+            headers: the request's headers, which the agent uses to authorize the lookup.
 
         Returns:
-            Whether there is a journal of that id now.
+            Whether a journal with that id exists now.
 
         Raises:
-            AgentError: the agent cannot say; that is not the same as having none.
-            StoreError: it could not be journalled.
+            AgentError: the agent gave no usable answer; the task may still exist.
+            StoreError: the journal could not be written.
         """
         node = self._node
         if node.config.gateway or node.superseded or task == MEMBERS or len(task) > TASK_ID_LONGEST:
@@ -87,7 +85,7 @@ class Adoption:
             if self._absent.get(asked, 0.0) > node.clock.monotonic():
                 return False
             if await node.store.handoff_row(task) is not None:
-                return True  # whoever waited here with this one has taken it in
+                return True  # a concurrent request has adopted it
             found = await self._ask(task, headers, caller.tenant)
             past = None if found is None else self._past(task, found)
             if past is None or await self._journalled(task, past, caller):
@@ -96,7 +94,7 @@ class Adoption:
             return await self._take_in(task, past, caller, kept(node, headers))
 
     async def _ask(self, task: str, headers: Mapping[str, str], tenant: str) -> Json | None:
-        """An agent that is away is given the time to come back that a new message would give it."""
+        """Gets the Task from the agent, waiting up to ``agent.absent_timeout_s`` if the agent is down."""
         link, now = self._node.link, self._node.clock.monotonic
         until = now() + self._node.config.agent.absent_timeout_s
         while True:
@@ -109,7 +107,7 @@ class Adoption:
                     text = f"the agent did not say within {limit:g} s whether it has task {task}"
                     raise AgentTimeout(text) from None
                 except AgentUnavailable:
-                    pass  # it has just gone: it has not seen the question
+                    pass  # the agent has just gone down: retry
             if now() >= until:
                 text = f"task {task} is in no journal, and the agent cannot be asked"
                 raise AgentUnavailable(f"{text}: {link.reason}")
@@ -129,9 +127,10 @@ class Adoption:
             raise AgentError(f"the agent's answer about task {task} cannot be used: {error}") from error
 
     async def _journalled(self, task: str, past: Adopted, caller: Caller) -> bool:
-        """Whether it is a run of a task that has a journal under another id: one run must not have two owners.
+        """Returns whether the agent's task is a run of a task that is journalled under another id.
 
-        Nothing is indexed by an agent's ids. Such a task began with the same message, or is in the same context.
+        A run must not have two owners. The agent's ids are not indexed, so this searches the tasks that began with
+        the same message or share the context.
         """
         store, alike = self._node.store, list[str]()
         if past.message is not None:
@@ -170,7 +169,7 @@ class Adoption:
         raise AgentError(f"task {task} could not be taken in: its journal is contended")
 
     async def _follow(self, handoff: Handoff) -> None:
-        """See a task that is at work to its end, whether or not anybody asks for it again."""
+        """Follows an adopted task to its end if it is running, even if no client asks for it again."""
         self._node.observer.count("adopted")
         log.info(
             "task %s: taken in from the agent, %s", handoff.task_id, handoff.state,

@@ -1,4 +1,4 @@
-"""Tasks that run beside something and must neither be lost to the garbage collector nor fail unheard."""
+"""Background asyncio tasks: keeps them safe from the garbage collector and logs their failures."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class Asides:
-    """Keeps tasks until they are done."""
+    """Holds references to background tasks until they finish."""
 
     def __init__(self) -> None:
         self._running: set[asyncio.Task[Any]] = set()
@@ -22,14 +22,14 @@ class Asides:
         return len(self._running)
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run something beside; a failure is logged."""
+        """Starts a background task and logs its exception if it fails."""
         task = asyncio.get_running_loop().create_task(work)
         self._running.add(task)
         task.add_done_callback(self._done)
         return task
 
     async def cancel(self) -> None:
-        """Cancel everything and wait for it."""
+        """Cancels all tasks and waits for them."""
         for task in self._running:
             task.cancel()
         await asyncio.gather(*self._running, return_exceptions=True)

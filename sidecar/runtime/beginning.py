@@ -1,7 +1,7 @@
-"""How a journal is begun: its first entries under the first fence that nobody else was promised.
+"""Creation of a journal: its first entries and its first fence.
 
-The failure it prevents: a message that nobody can dispatch any more, because whoever was promised its task died
-before it had written anything.
+A sidecar can die after it was promised a fence and before it wrote anything. ``begin`` then retries with a higher
+fence, so that the message can still be dispatched.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ CLAIM_TRIES = 4
 
 
 def dispatched_body(node: Node, task: str, intent: Intent, handoff: str, key: Json) -> Json:
-    """What a ``dispatched`` entry says, whatever has led to it.
+    """Returns the body of a ``dispatched`` entry, for a new message or an adopted task.
 
     Args:
-        node: what this sidecar holds in common.
+        node: the sidecar's shared state.
         task: the public task id.
-        intent: what is wanted.
-        handoff: its hash.
-        key: of the message, with its generation.
+        intent: the requested work.
+        handoff: the hash of the intent.
+        key: the message key, with its generation.
     """
     return {
         "task": task,
@@ -49,22 +49,22 @@ def dispatched_body(node: Node, task: str, intent: Intent, handoff: str, key: Js
 
 
 def new_run(node: Node) -> Draft:
-    """The ``bound`` of a run that this sidecar's agent is about to be asked for."""
+    """Returns the ``bound`` entry for a new run at the local agent."""
     return Draft(Kind.BOUND, write({"endpoint": node.endpoint, "task": "", "context": "", "fresh": True}))
 
 
 def first_entries(
     node: Node, body: Json, receiver: Json | None, *, ready: bool, given_up: bool, to: str = ""
 ) -> list[Draft]:
-    """What a journal begins with, in one commit.
+    """Returns the entries of a journal's first commit.
 
     Args:
-        node: what this sidecar holds in common.
-        body: of the ``dispatched`` entry.
-        receiver: who is to be told of the task's events.
-        ready: its first run begins here.
-        given_up: another sidecar is to have it.
-        to: which one should, "" if any.
+        node: the sidecar's shared state.
+        body: the body of the ``dispatched`` entry.
+        receiver: the webhook that came with the message, if any.
+        ready: the first run starts on this sidecar.
+        given_up: the task is orphaned at once, for another sidecar to claim.
+        to: the name of the preferred sidecar, or "" for any.
     """
     drafts = [
         Draft(Kind.DISPATCHED, write(body)),
@@ -87,10 +87,10 @@ async def begin(
     view_of: Callable[[Handoff], TaskView],
     keys: Sequence[KeyRow] = (),
 ) -> Handoff | None:
-    """Write a journal's first entries; None if it has been begun, or is promised to somebody at this moment.
+    """Writes a journal's first entries. Returns None if the journal exists or another session is creating it.
 
     Raises:
-        StoreError: nothing was written, or nobody knows.
+        StoreError: the write failed, or its outcome is unknown.
     """
     start, n = genesis(task), 1
     for _ in range(CLAIM_TRIES):

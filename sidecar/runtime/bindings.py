@@ -1,7 +1,7 @@
-"""Which run of which agent a task is, or was last, bound to: what its agent calls it.
+"""Lookup of a task's latest binding: the agent that ran it, and that agent's task and context ids.
 
-It stands in the task's journal, which is read for it; of a task that has ended it never changes and is kept. This
-file must not know who asks. The failure it prevents: whole journals read for every message of a conversation.
+Bindings are read from the journal. Those of finished tasks never change and are cached, so that a conversation
+does not read whole journals for every message.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ class Binding(NamedTuple):
     """The agent's side of a task.
 
     Attributes:
-        endpoint: of the agent, "" where no run ever began.
-        task: its id there, "" while unknown.
-        context: its context there, "" while unknown.
-        at: a time at which that agent had it, in milliseconds since 1970 UTC.
+        endpoint: the agent's address, "" if no run ever started.
+        task: the agent's task id, "" while unknown.
+        context: the agent's context id, "" while unknown.
+        at: a time at which that agent had the task, in milliseconds since 1970 UTC.
         forgotten: why that agent had not seen the earlier turns of the context; "" if it had.
     """
 
@@ -39,25 +39,25 @@ class Binding(NamedTuple):
 
 
 class Bindings:
-    """Remembers those of tasks that have ended."""
+    """Cache of the bindings of finished tasks."""
 
     def __init__(self) -> None:
         self._ended: OrderedDict[str, Binding] = OrderedDict()
 
     def note(self, handoff: Handoff, at: int = 0) -> None:
-        """A task has ended, at this time, and that is durable."""
+        """Caches the binding of a task that ended at time ``at``. The terminal entry must be committed."""
         self._keep(handoff.task_id, _binding(handoff.bound or {}, at))
 
     async def of(self, store: Store, task: str, *, ended: bool) -> Binding:
-        """The last binding of a task.
+        """Returns the latest binding of a task.
 
         Args:
-            store: has its journal.
-            task: public task id.
-            ended: whether it is over, durably.
+            store: holds the journal.
+            task: the public task id.
+            ended: the task's end is committed, so the result may be cached.
 
         Raises:
-            StoreError: its journal cannot be read.
+            StoreError: the journal cannot be read.
         """
         if (kept := self._ended.get(task)) is not None:
             return kept
@@ -78,7 +78,7 @@ class Bindings:
 
 
 async def was_bound(store: Store, task: str, agent_task: str) -> bool:
-    """Whether any run of a task had this id at its agent.
+    """Returns whether any run of the task had the agent-side id ``agent_task``.
 
     Raises:
         StoreError: its journal cannot be read.

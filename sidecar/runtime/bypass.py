@@ -1,9 +1,8 @@
-"""Whether requests go past the journal: it cannot be written, and the operator prefers that to an outage.
+"""The switch that lets requests bypass the journal while it cannot be written.
 
-While that lasts a new message, and whatever is asked about a task that no journal knows, goes to the agent as it
-came. Nothing of it outlives the agent; once the journal can be written again such a task is taken in like any
-other that the agent has (``adoption``). This file must not know how a request passes. The failure it prevents: an
-outage of the store that becomes one of the agent, where nobody wanted that.
+It applies with ``store.on_failure = bypass`` and in observe mode. New messages, and requests about tasks without a
+journal, then go straight to the agent and do not survive its crash. Once the store recovers, such a task is
+adopted like any other that only the agent knows (``adoption``).
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ log = logging.getLogger(__name__)
 
 
 class Bypass:
-    """The way past the journal.
+    """Decides whether requests bypass the journal.
 
     Args:
-        node: what this sidecar holds in common.
-        watch: tries the store.
-        kept_from_writing: says why no task can be begun here although the store can be written, "" where one can.
+        node: the sidecar's shared state.
+        watch: probes the store.
+        kept_from_writing: returns why no task can start here although the store is writable, or "".
     """
 
     def __init__(self, node: Node, watch: StoreWatch, kept_from_writing: Callable[[], str]) -> None:
@@ -34,17 +33,17 @@ class Bypass:
 
     @property
     def reason(self) -> str:
-        """Why messages pass unjournalled now, "" where they do not."""
+        """Why messages bypass the journal now, or "" if they do not."""
         return (self._watch.problem or self._kept_from_writing()) if self._allowed else ""
 
     def noticed(self, error: StoreError) -> None:
-        """A message could not be journalled: the next one need not find that out."""
+        """Records a failed journal write, so that the next message bypasses the journal at once."""
         if self._allowed:
             self._watch.noticed(error)
 
     @property
     def open(self) -> bool:
-        """Whether they do; told in the log when it changes."""
+        """Whether messages bypass the journal now. Logs each change."""
         reason = self.reason
         if bool(reason) != self._told:
             self._told = bool(reason)
@@ -55,7 +54,7 @@ class Bypass:
         return self._told
 
     async def passes(self, task_id: str | None) -> bool:
-        """Whether a request passes: it begins a task, or is about one that no journal knows.
+        """Returns whether a request bypasses the journal: it starts a task, or names one that has no journal.
 
         Raises:
             StoreError: the journals cannot be read either.

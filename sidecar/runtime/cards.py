@@ -1,8 +1,7 @@
-"""The agent's card as it was last: kept in the store, so that a start without the agent knows what it needs.
+"""The agent's last known card, saved in the store so that the sidecar can start while the agent is down.
 
-A card says which paths are A2A, and its name is the group where no other was given. Messages are taken before the
-agent has answered for the first time: they must be of its group even then, or nobody of it would take them over.
-This file must not know how a card is read. The failure it prevents: a task that belongs to no group.
+The card gives the A2A paths and the default group name. Messages accepted before the agent first answers must
+already carry the group, or no standby would take them over.
 """
 
 from __future__ import annotations
@@ -18,15 +17,15 @@ log = logging.getLogger(__name__)
 
 
 def of_group(group: str) -> str:
-    """The name under which a group's card is kept."""
+    """Returns the store key of a group's card."""
     return f"group {group}"
 
 
 class Cards:
-    """Keeps the card of the agent beside this sidecar.
+    """Saves and loads the local agent's card.
 
     Args:
-        node: what this sidecar holds in common; its group may be set here.
+        node: the sidecar's shared state; this class may set its group.
     """
 
     def __init__(self, node: Node) -> None:
@@ -34,7 +33,7 @@ class Cards:
         self._recalled = False
 
     async def recall(self) -> None:
-        """Take the card that was kept, until the agent's own is read.
+        """Loads the saved card, which is used until the agent serves its own.
 
         Raises:
             StoreError: the store cannot be read.
@@ -48,13 +47,13 @@ class Cards:
                 self._take_name()
 
     def was_read(self) -> None:
-        """The agent was looked at: the first card that it shows itself names the group, unless one was given."""
+        """Sets the group from the first card that the agent itself serves, unless a group is configured."""
         if self._node.link.card is not None and (self._recalled or not self._node.group):
             self._take_name()
             self._recalled = not self._node.link.ready
 
     async def keep(self) -> None:
-        """Keep the card: for the next start, and for gateways."""
+        """Saves the card for the next start and for gateways."""
         node = self._node
         card = write(node.link.card).decode()
         try:

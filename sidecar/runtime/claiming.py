@@ -1,7 +1,6 @@
-"""How a journal that exists is claimed: under a higher fence, adopted up to the granted tip, the claim committed.
+"""Claiming an existing journal: obtain a higher fence, catch up to the granted tip, and commit the claim.
 
-This file must not know why it is claimed or who drives it then (``ownership``). The failure it prevents: something
-that is done for a handoff, or written with its claim, on the ground of a journal that has moved on.
+If the journal has advanced since it was read, a binding decided on the old state is not written.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ from sidecar.runtime.views import Viewer, row_of, told_at, whose
 
 
 class Known(NamedTuple):
-    """A handoff, and all of the journal that it was folded from.
+    """A handoff and the complete journal that it was folded from.
 
     Attributes:
-        binding: the ``bound`` of a new run that was decided on. It shares the claim's commit, unless the journal
-            has moved on: then that decision is void.
+        binding: the ``bound`` entry of a planned new run. It is committed with the claim, unless the journal has
+            advanced in the meantime.
     """
 
     handoff: Handoff
@@ -34,7 +33,7 @@ class Known(NamedTuple):
 
 
 class Claimed(NamedTuple):
-    """A handoff whose claim is committed, and what its owner needs; ``bound``: so is the binding."""
+    """A committed claim and the state that its owner needs. ``bound`` is true if the binding was committed too."""
 
     handoff: Handoff
     shown: Shown
@@ -43,16 +42,16 @@ class Claimed(NamedTuple):
 
 
 async def claim(node: Node, known: Known, seen: Fence, reason: str) -> Claimed | None:
-    """Claim a handoff for this session; None if another one has it, or it was never accepted.
+    """Claims a handoff for this session. Returns None if another session has it or it was never accepted.
 
     Args:
-        node: what this sidecar holds in common.
-        known: its journal as it was read a moment ago; the handoff is advanced.
+        node: the sidecar's shared state.
+        known: the journal as just read; its handoff is advanced in place.
         seen: the newest fence of an entry that this sidecar has seen (``quorum.Claim``).
-        reason: as the ``claimed`` entry says it.
+        reason: the reason recorded in the ``claimed`` entry.
 
     Raises:
-        StoreError: nothing is owned, or nobody knows.
+        StoreError: the claim failed, or its outcome is unknown.
     """
     task, n = known.handoff.task_id, known.handoff.fence.n + 1
     for _ in range(CLAIM_TRIES):
@@ -69,7 +68,7 @@ async def claim(node: Node, known: Known, seen: Fence, reason: str) -> Claimed |
 
 
 async def _adopt(node: Node, known: Known, granted: Granted) -> Known | None:
-    """Bring the fold up to exactly the granted tip."""
+    """Advances the fold to exactly the granted tip. Returns None if it cannot."""
     handoff, tip = known.handoff, granted.tip
     if tip.seq > handoff.tip.seq:
         more = await node.store.voter.read(handoff.task_id, handoff.tip.seq, tip.seq - handoff.tip.seq)
@@ -80,7 +79,7 @@ async def _adopt(node: Node, known: Known, granted: Granted) -> Known | None:
 
 
 async def _open(node: Node, known: Known, fence: Fence, reason: str) -> Claimed | None:
-    """Commit the claim: only then may anything be done."""
+    """Commits the ``claimed`` entry. The owner may act only after this commit."""
     handoff, entries, binding = known
     task, tip = handoff.task_id, handoff.tip
     body = {"owner": node.name, "attempt": handoff.attempts, "reason": reason}
@@ -92,8 +91,8 @@ async def _open(node: Node, known: Known, fence: Fence, reason: str) -> Claimed 
     view = row_of(handoff, fold, caller, context, told_at(entries))
     reach("claim.before_commit")
     answer = node.store.voter.append_soon(Append(task, fence, tip.seq, tip.hash, opening, tip.seq), view)
-    await asyncio.sleep(0)  # it leaves for the voters
-    shown = Shown.fold(entries)  # while the disks write
+    await asyncio.sleep(0)  # lets the append go out to the voters
+    shown = Shown.fold(entries)  # overlaps with the disk writes
     if isinstance(await answer, Refused):
         return None
     reach("claim.after_commit")

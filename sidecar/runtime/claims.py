@@ -1,8 +1,8 @@
-"""Claims that are not made to run something: to learn how a handoff stands, go on with it, pass it on, move it.
+"""Claims that start no run: to settle a journal, raise its fence, pass it on, deliver webhooks or change voters.
 
-Among several voters nobody living may know whether the last entries of a journal are committed, and one voter may
-have promised a handoff to somebody who never came. Only a claim settles either. The failure this prevents: a task
-that has ended, or waits for its client, and looks for ever as if it were running.
+With several voters, it can happen that no live session knows whether a journal's last entries are committed, or
+that a voter has promised the handoff to a session that never claimed it. Only a new claim settles either case.
+Without one, a finished or suspended task would appear to run for ever.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from sidecar.runtime.ownership import Ownership
 from sidecar.store import HandoffRow
 
 LEARN_AFTER_MS = 1_000
-"""Whoever can go on with a handoff comes before whoever only wants to know how it stands."""
+"""Delay before a claim that only settles a journal, so that a sidecar that can run the task claims first."""
 
 
 def untold(row: HandoffRow) -> bool:
-    """Something is written of it that is not known here to be committed."""
+    """Returns whether the journal has entries that are not known here to be committed."""
     return row.voter.committed < row.voter.tip.seq
 
 
 async def learn(ownership: Ownership, task: str, reason: str, orphaned_ms: int) -> int:
-    """Own what nobody living owns, to know how it stands, and so that the others are told.
+    """Claims an orphan in order to settle its journal and announce the commit position to the other voters.
 
     Returns:
-        In how many milliseconds it is to be tried; 0 where it was: what is to be done now is seen by another look.
+        Milliseconds to wait before calling again, or 0 if the claim was tried. The next sweep does the rest.
     """
     if orphaned_ms < LEARN_AFTER_MS:
         return LEARN_AFTER_MS - orphaned_ms
@@ -38,9 +38,9 @@ async def learn(ownership: Ownership, task: str, reason: str, orphaned_ms: int) 
 
 
 def stepped_back(node: Node, ownership: Ownership) -> list[str]:
-    """What some voter has promised to another, who does not claim it: to be claimed anew above what was promised.
+    """Abandons and returns the tasks that a voter has promised to another session, which has not claimed them.
 
-    Its run is let go of and found again: to its agent nothing happens.
+    The caller claims them again above the promised fence and reattaches to their runs. The agent is not affected.
     """
     tasks = [*node.store.step_back()]
     for task in tasks:
@@ -52,30 +52,30 @@ def stepped_back(node: Node, ownership: Ownership) -> list[str]:
 
 
 async def pass_on(ownership: Ownership, task: str, reason: str) -> None:
-    """What is owned here and has to be run cannot be run here: whoever can may have it."""
+    """Orphans a task that is owned here but cannot run here, so that another sidecar can claim it."""
     owner = await ownership.own(task, reason)
     if owner is not None and not owner.working:
         await owner.hand_over("no_agent_here")
 
 
 async def tell(ownership: Ownership, row: HandoffRow, handoff: Handoff, reason: str) -> bool:
-    """Own what has ended, or waits, while somebody is owed news of it: whoever owns it delivers (``outbox``).
+    """Claims a finished or waiting task that has undelivered webhook events, since only the owner delivers.
 
     Returns:
-        Whether that is all that there is to do for it.
+        Whether the task needs nothing but that delivery.
     """
     owes = handoff.push is not None and handoff.push.standing is Standing.OWED
     word = at_work(handoff.state, due=bool(handoff.due), cancel=handoff.cancel_pending)
     if not owes or word in WORKING:
         return False
-    # Any agent's sidecar can post; one that waits for an answer should be owned by who can go on with it then.
+    # Any sidecar can post, but a suspended task should be owned by one that can continue it.
     if ownership.has(row) or await ownership.may_run():
         await ownership.own(row.task, reason)
     return True
 
 
 async def move(ownership: Ownership, node: Node, task: str) -> None:
-    """Name other voters for a handoff, because the members are others now; it is owned for that if it can be."""
+    """Claims a handoff if possible and writes its new voter set, after a membership change."""
     owner = await ownership.own(task, "members")
     body = node.store.moving(task)
     if owner is not None and body is not None and owner.journal.flowing:

@@ -1,4 +1,4 @@
-"""The host's clocks behind ``ports.Clock``."""
+"""The host's implementation of ``ports.Clock``."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from pathlib import Path
 
 
 class HostClock:
-    """Wall time for people, CLOCK_BOOTTIME for rules: it goes on while the host sleeps and never jumps.
+    """Wall time for display, and CLOCK_BOOTTIME for timeouts: it counts during suspend and never jumps.
 
     Attributes:
-        boot: the host's boot id; readings of ``monotonic`` compare within one boot only.
+        boot: the host's boot id. Readings of ``monotonic`` are comparable only within one boot.
     """
 
     def __init__(self) -> None:
         self.boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970 UTC."""
+        """Returns milliseconds since 1970 UTC."""
         return time.time_ns() // 1_000_000
 
     def monotonic(self) -> float:
-        """Seconds since the host booted."""
+        """Returns seconds since the host booted."""
         return time.clock_gettime(time.CLOCK_BOOTTIME)

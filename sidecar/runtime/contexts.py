@@ -1,10 +1,8 @@
-"""What the agent knows of contexts and tasks that a message names beside the one that it belongs to.
+"""Lookup of the agent's ids for the context and the other tasks that a message refers to.
 
-Only the agent decides whether a message with a context alone begins a task or belongs to one that waits there; its
-first answer tells. Nothing is guessed before. Where it names a task that the client knows already, the message is
-handed to that one, and whoever waits for its answer is led there. This file must not know how a task is followed.
-The failures it prevents: a task that waits for ever because its answer went to another one, and an agent that
-loses the thread because it calls a conversation, or an earlier task, something else than its client does.
+When a message names only a context, the agent decides whether it starts a task or continues one that waits in that
+context, and its first event shows which. If the agent continues a task that the client already knows, the message
+is moved to that task's journal and the client's stream is redirected there.
 """
 
 from __future__ import annotations
@@ -28,16 +26,16 @@ from sidecar.runtime.onbehalf import HEADERS
 KNOWN_MOST = 20
 HOMES_MOST = 3
 LOOK_S = 5.0
-"""Nobody waits so long but on a machine that is short of everything: a wrong name would be worse there, too."""
+"""Timeout of a lookup. Only an overloaded machine reaches it, and even there a wrong id is worse than a wait."""
 
 
 class Context(NamedTuple):
-    """What the agent beside this sidecar knows of a client's context.
+    """The local agent's view of a client's context.
 
     Attributes:
-        name: the agent's own, "" where it has none, or the client's.
-        tasks: of the tasks there that have not ended, the agent's id and the public one.
-        known: of all tasks there that were looked at, the public id and the agent's.
+        name: the agent's own context id; "" if it has none or uses the client's.
+        tasks: maps the agent's id to the public id, for the context's unfinished tasks.
+        known: maps the public id to the agent's id, for all tasks that were looked up.
         views: the newest tasks of the context, wherever they ran; None if the store did not answer.
     """
 
@@ -48,7 +46,7 @@ class Context(NamedTuple):
 
 
 async def context_of(node: Node, handoff: Handoff, caller: Caller) -> Context:
-    """Look at the other tasks of the context that a first message names; nothing is known that takes too long."""
+    """Looks up the other tasks in the first message's context. Returns an empty result on a timeout or error."""
     named = handoff.dispatched.get("context")
     if not named:
         return Context()
@@ -71,10 +69,10 @@ async def context_of(node: Node, handoff: Handoff, caller: Caller) -> Context:
 
 
 async def home_of(node: Node, context: str | None, caller: Caller) -> str:
-    """Name of the other sidecar whose agent had the newest task of a context, as long as it takes new ones.
+    """Returns the name of the other ready sidecar whose agent ran the context's newest task.
 
-    An agent may remember a conversation: who has it goes on with it. "" where that is this sidecar or nobody, and
-    where finding out fails: then any agent will do, as after a death.
+    An agent may keep a conversation in memory, so it should get the next task too. Returns "" if that sidecar is
+    this one, if there is none, or if the lookup fails. Any agent will do then, as after a crash.
     """
     if not context or node.observes:
         return ""
@@ -97,9 +95,9 @@ async def home_of(node: Node, context: str | None, caller: Caller) -> str:
 
 
 async def referred(node: Node, handoff: Handoff, caller: Caller) -> Mapping[str, str]:
-    """What the agent calls the tasks that a handoff's messages refer to: of each public id its own.
+    """Maps the public ids in the messages' ``referenceTaskIds`` to the local agent's ids.
 
-    Left out are tasks that it does not have, those of other callers, and what takes too long.
+    Omits tasks that this agent did not run, tasks of other callers, and lookups that time out.
     """
     bodies = (*reversed(handoff.inputs), handoff.dispatched["intent"]["inputs"])
     said = [(body.get("message") or {}).get("referenceTaskIds") or () for body in bodies]
@@ -122,13 +120,13 @@ async def _here(node: Node, task: str, caller: Caller) -> Mapping[str, str]:
 
 
 async def hand_on(node: Node, handoff: Handoff, caller: Caller, task: str) -> Json:
-    """Give the first message of a handoff to another task, whose run at the agent has it already.
+    """Moves a handoff's first message to another task, whose run at the agent has already received it.
 
     Returns:
-        Where that goes on: what the handoff's last entry says.
+        The task and position at which the answer continues, for the handoff's last entry.
 
     Raises:
-        StoreError: it could not be handed on.
+        StoreError: the other task's inbox could not be written.
     """
     params = handoff.dispatched["intent"]["inputs"]
     message, digest = params["message"], digest_of_message(params)
@@ -143,5 +141,5 @@ async def hand_on(node: Node, handoff: Handoff, caller: Caller, task: str) -> Js
         await node.store.inbox_put(task, "push", write(setting(id_, receiver.host, receiver.sealed)))
     await node.store.inbox_put(task, "input", write(given))
     node.kick.set()
-    # Nothing follows the tip of a task that has ended meanwhile: that one is shown from its beginning.
+    # Nothing follows the tip of a task that has ended meanwhile, so it is shown from its beginning.
     return {"task": task, "after": row.voter.tip.seq if row and not row.terminal else 0}

@@ -39,7 +39,7 @@ class ConversationCheck:
     """Checks one run, and reports the result to its relay.
 
     Args:
-        node: what this sidecar holds in common.
+        node: the sidecar's shared state.
         relay: of the run.
         headers: with which the agent is asked.
     """

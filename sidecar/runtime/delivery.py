@@ -1,9 +1,8 @@
-"""Posting what one receiver is owed of one task, event after event, until it has all or was tried long enough.
+"""Delivery of one task's events to one webhook receiver, in order and with retries.
 
-Each event is posted, then marked in the journal, and only then the next one: whoever owns the task next repeats at
-most the last one, under the same id. This file must not know who is owed something (``outbox``). The failures it
-prevents: a gap or another order at a receiver, and a dead one that is asked for ever or that holds anything but
-itself up.
+Each event is posted and then recorded in the journal before the next one is posted. The next owner therefore
+repeats at most one event, under the same id. A receiver that keeps failing is given up, and it delays no other
+receiver.
 """
 
 from __future__ import annotations
@@ -30,10 +29,10 @@ SPREAD = 0.2
 
 
 class Stands(NamedTuple):
-    """How this session stands to the task.
+    """This session's relation to a task.
 
     Attributes:
-        owned: it owns it, as far as is known here.
+        owned: this session owns the task, as far as it knows.
         over: the task has ended.
     """
 
@@ -42,30 +41,30 @@ class Stands(NamedTuple):
 
 
 class Owning(Protocol):
-    """The task's journal, as a delivery needs it."""
+    """The operations that a delivery needs on the task's journal."""
 
     async def stands(self, task: str) -> Stands:
-        """How this session stands to it."""
+        """Returns whether this session owns the task, and whether the task has ended."""
         ...
 
     async def note(self, task: str, body: Body) -> bool:
-        """Have a change of a receiver durable; False where another session owns the task."""
+        """Commits a change to a receiver. Returns False if another session owns the task."""
         ...
 
 
 class Delivery:
-    """Everything that a receiver is owed.
+    """Posts all pending events of a task to one receiver.
 
     Args:
-        node: what this sidecar holds in common.
-        owning: the journal.
-        task: public task id.
-        receiver: as the journal has it.
+        node: the sidecar's shared state.
+        owning: gives access to the journal.
+        task: the public task id.
+        receiver: the receiver as recorded in the journal.
 
     Attributes:
-        fence: number under which this session owns the task.
-        again: there may be more than was found when it was looked for last.
-        pausing: it waits for the next attempt.
+        fence: the fence number under which this session owns the task.
+        again: new events may have been committed since the last read.
+        pausing: the delivery is waiting to retry.
     """
 
     def __init__(self, node: Node, owning: Owning, task: str, receiver: Receiver) -> None:
@@ -78,22 +77,22 @@ class Delivery:
         self._pause_s = PAUSE_FIRST_S
 
     async def run(self) -> None:
-        """Post until nothing is owed, the receiver is given up, or another session owns the task."""
+        """Posts until no event is pending, the receiver is given up, or another session owns the task."""
         going = True
         while going:
             self.again = False
             try:
                 going, refused = await self._post_some()
-                if refused is not None:  # its events are read again then: in a pause of minutes nobody keeps them
+                if refused is not None:  # the retry rereads the events: a backoff can last minutes
                     going = await self._failed(refused)
             except StoreError as error:
-                # Not the receiver's fault: it is not given up for it.
+                # A store error does not count against the receiver.
                 told = "task %s: telling of it waits for its journal: %s"
                 log.warning(told, self._task, error, extra=self._extra())
                 await self._pause()
 
     async def _post_some(self) -> tuple[bool, Posted | None]:
-        """Post what comes next: whether there may be more, and what has kept the last one from being taken."""
+        """Posts the next events. Returns whether more may be pending, and the failed post if there was one."""
         frames, head = await self._node.hub.shown(self._task, self._after)
         if not frames and head > self._after:
             self._after = head
@@ -115,7 +114,7 @@ class Delivery:
         return bool(frames) or self.again, None
 
     async def _failed(self, posted: Posted) -> bool:
-        """Wait for the next attempt; False where there is none."""
+        """Waits for the next attempt or gives the receiver up. Returns whether to try again."""
         node, options = self._node, self._node.config.push
         node.observer.count("push.failed")
         now = node.clock.monotonic()
@@ -130,15 +129,15 @@ class Delivery:
         if posted.final or now - self._failing_since >= patience_s:
             final = over or posted.final
             await self._give_up(posted, final=final)
-            # It may have ended while that was written, and of that this one is told after all.
+            # If the task ended during that write, the receiver must still be sent the end.
             return not final and (await self._owning.stands(self._task)).over
         await self._pause()
         return True
 
     async def _pause(self) -> None:
         self.pausing = True
-        self._past = Past(self._node.store, self._task)  # it holds the whole task
-        # Receivers that failed together do not come back together.
+        self._past = Past(self._node.store, self._task)  # frees the folded task during the pause
+        # Jitter spreads out the retries of receivers that failed together.
         await asyncio.sleep(self._pause_s * random.uniform(1 - SPREAD, 1 + SPREAD))  # noqa: S311
         self.pausing = False
         self._pause_s = min(self._pause_s * 2, PAUSE_MOST_S)

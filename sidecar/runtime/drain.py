@@ -1,8 +1,4 @@
-"""How a sidecar leaves: it takes nothing new, hands over what runs, and lets clients read to the end.
-
-This file must not know what clients are connected to, only how many wait. The failure it prevents: a rolling
-restart that clients notice, because their tasks or their streams were cut while somebody could have gone on.
-"""
+"""Graceful shutdown: stop starting work, hand over running tasks, and let open responses finish."""
 
 from __future__ import annotations
 
@@ -24,24 +20,24 @@ LAST_WORDS_S = 1.0
 
 
 async def drain(node: Node, ownership: Ownership, membership: Membership, responses: Callable[[], int]) -> None:
-    """Take no new work; hand over what runs as soon as somebody can take it; let clients read on meanwhile.
+    """Hands running tasks over as soon as a standby is ready, and keeps serving open responses meanwhile.
 
-    Where nobody can, what runs here runs on: its clients are told how it ended, if that is in time. Whatever
-    is left then belongs to the next sidecar that starts, which finds the run that is alive.
+    Without a standby, tasks keep running here until they end or ``drain_s`` expires. The next sidecar to start
+    claims the rest and reattaches to the runs that are still alive.
 
     Args:
-        node: this sidecar.
-        ownership: what it owns.
-        membership: tells the others that it leaves.
-        responses: how many are open.
+        node: the sidecar's shared state.
+        ownership: the handoffs to hand over.
+        membership: announces the drain to the other sidecars.
+        responses: returns the number of open responses.
     """
     node.draining = True
     membership.renew_now()
     with suppress(TimeoutError):
         async with asyncio.timeout(node.config.drain_s):
-            while await _goes_on(node, ownership, responses):  # noqa: ASYNC110 - looks at the store, too
+            while await _goes_on(node, ownership, responses):  # noqa: ASYNC110 - also polls the store
                 await asyncio.sleep(LOOK_S)
-            async with asyncio.timeout(LAST_WORDS_S):  # of what has ended; nothing else ends any more
+            async with asyncio.timeout(LAST_WORDS_S):  # only responses of ended tasks can still finish
                 while responses():  # noqa: ASYNC110 - they end by themselves
                     await asyncio.sleep(LOOK_S)
     if responses():
@@ -49,7 +45,7 @@ async def drain(node: Node, ownership: Ownership, membership: Membership, respon
 
 
 async def _goes_on(node: Node, ownership: Ownership, responses: Callable[[], int]) -> bool:
-    """One look: hand over what can be; whether there is anything left to wait for."""
+    """Hands over tasks if a standby is ready. Returns whether anything is left to wait for."""
     try:
         if not node.superseded:
             if not await node.others_ready():
@@ -64,7 +60,7 @@ async def _goes_on(node: Node, ownership: Ownership, responses: Callable[[], int
 
 
 async def unless(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
-    """Do something, and leave it when the event is set."""
+    """Runs ``work`` until it finishes or the event is set."""
     working, waiting = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
     await asyncio.wait((working, waiting), return_when=asyncio.FIRST_COMPLETED)
     for each in (working, waiting):

@@ -1,7 +1,6 @@
-"""The ways in which this sidecar itself ends, parks or gives up a handoff's run.
+"""The ways in which the sidecar itself ends, suspends or gives up a run.
 
-Each is one append with its count and its log line, so that an operator who reads only one of journal, metrics
-and log is told the same. This file must not know when one of them is due.
+Each writes its journal entry, metric and log line in one place, so that the three agree.
 """
 
 from __future__ import annotations
@@ -33,23 +32,23 @@ LATE_EVENTS_S = 5.0
 
 
 class Endings:
-    """Ends runs of one handoff.
+    """Ends the runs of one handoff.
 
     Args:
-        node: what this sidecar holds in common.
+        node: the sidecar's shared state.
         journal: the handoff's journal.
-        viewer: makes the row that reads use.
+        viewer: builds the task's view row.
     """
 
     def __init__(self, node: Node, journal: OwnedJournal, viewer: Viewer) -> None:
         self._node, self._journal, self._viewer = node, journal, viewer
 
     async def dead_letter(self, relay: Relay, last: str = "") -> None:
-        """No other run can begin, or too many have: the task fails, its journal is kept whole.
+        """Fails a task that cannot be rerun or has used all its attempts. Its journal is kept whole.
 
         Args:
-            relay: of the task.
-            last: why the last run was lost, where no entry says it.
+            relay: the task's relay.
+            last: why the last run was lost, if no entry records it.
         """
         lost = await self._losses()
         if relay.over or self._journal.lost.is_set():
@@ -68,7 +67,7 @@ class Endings:
         )  # fmt: skip
 
     async def _losses(self) -> list[str]:
-        """Why each run was lost; nothing where the store cannot say: a task is given up all the same."""
+        """Returns why each run was lost. Ignores store errors, which must not block the dead letter."""
         journal, entries = self._journal, list[Entry]()
         with suppress(StoreError):
             while more := await self._node.store.entries(journal.task_id, entries[-1].seq if entries else 0):
@@ -78,12 +77,12 @@ class Endings:
     def orphan(
         self, reason: str, of: Collection[State] = (State.CLAIMED, State.RUNNING), said: Json | None = None
     ) -> None:
-        """The run is lost: whoever can resume the handoff may claim it.
+        """Writes an ``orphaned`` entry, so that any sidecar that can resume the handoff may claim it.
 
         Args:
-            reason: why, as the journal says it.
-            of: the states in which there is something to give up.
-            said: what else the entry says.
+            reason: the reason recorded in the entry.
+            of: the states in which the entry is written; in any other the call does nothing.
+            said: extra fields for the entry.
         """
         journal = self._journal
         if journal.lost.is_set() or journal.handoff.state not in of:
@@ -94,30 +93,30 @@ class Endings:
         log.warning("task %s: %s", *self._about(lastwords.orphaned(reason)), extra=self._extra())
 
     async def elsewhere(self, relay: Relay, *, first: bool) -> bool:
-        """There is no agent here: whether that settles it.
+        """Handles a missing local agent by orphaning or refusing the task. Returns False if it did neither.
 
         Args:
-            relay: of the task.
-            first: it is the task's first run, of which its client has heard nothing.
+            relay: the task's relay.
+            first: this is the task's first run, and the client has received nothing yet.
         """
         if await self._node.others_ready():
             self.orphan("no_agent_here")
-        elif first and not self._node.link.endpoint:  # a gateway has nobody to try it with
+        elif first and not self._node.link.endpoint:  # a gateway has no agent to try
             self.not_begun(relay, lastwords.NOT_BEGUN["no_agent"])
         else:
             return False
         return True
 
     def not_begun(self, relay: Relay, why: str) -> None:
-        """No agent got the message, and none will: its client is told, and may send it again."""
+        """Expires a message that reached no agent. The client gets an error and may send it again."""
         relay.answer_error(error_object("Internal", why), Kind.EXPIRED)
 
     def review(self, reason: str, body: Json | None = None) -> None:
-        """Nobody can tell what the run is doing, or has done: an operator has to look, nothing resets.
+        """Puts the task in review, because the state of its run is unknown. Nothing is retried automatically.
 
         Args:
-            reason: a stable word.
-            body: of the entry, where there is more to say.
+            reason: a stable reason code.
+            body: the entry's body, if there is more detail.
         """
         said = body or {"reason": reason, "detail": "The run is alive but leads to nothing."}
         self._write(Kind.REVIEW, {"attempt": self._journal.handoff.attempts, **said})
@@ -126,13 +125,13 @@ class Endings:
         log.error(told, task, reason, task[:8], extra=self._extra())
 
     def refuse_input(self, relay: Relay, request: Request, error: Json, suspended: str) -> None:
-        """The agent refused a later message: its sender is told; a task that waited goes on waiting.
+        """Records that the agent refused a later message. Its sender gets the error; a waiting task keeps waiting.
 
         Args:
-            relay: of the run that refused it.
-            request: that brought it.
-            error: JSON-RPC error object of the agent.
-            suspended: task state to wait in again; "" where the run goes on.
+            relay: the relay of the run that refused it.
+            request: the request that carried the message.
+            error: the agent's JSON-RPC error object.
+            suspended: the task state to wait in again, or "" if the run continues.
         """
         body = {"messageId": request.input.get("id", "?"), "input": request.position, "error": error}
         relay.run.shown.apply(Kind.ANSWERED, body)
@@ -141,26 +140,26 @@ class Endings:
             self.wait_again(suspended)
 
     def error(self, end: RunEnd) -> Json:
-        """``error_of`` for the journal: with the agent's HTTP response, if it failed with one."""
+        """Returns ``error_of(end)`` for the journal, with the agent's encrypted HTTP response if there is one."""
         error = {name: value for name, value in error_of(end).items() if name != "http"}
         return error if end.response is None else {**error, "http": responses.sealed(self._node, end.response)}
 
     def not_answered(self, relay: Relay, error: AgentError) -> None:
-        """The agent does not say how its run stands."""
+        """Handles a failed read of the agent's Task: asks the client for credentials, or orphans the task."""
         if isinstance(error, AgentRefuses):
             self._ask_for_credentials(relay)
         else:
             self.orphan("agent_gone")
 
     def failed_by_agent(self, relay: Relay, error: Json) -> None:
-        """The agent ended its stream with an error and keeps no Task: the client gets that error."""
+        """Passes on the error that ended the agent's stream, when the agent keeps no Task."""
         if relay.run.shown.begun:
             relay.say(FAILED, f"The agent ended the task with error {error.get('code')}: {error.get('message')}")
         else:
             relay.answer_error(error)
 
     def result_unread(self, relay: Relay, error: AgentError, *, may_rerun: bool) -> bool:
-        """The agent's stream completed without a result, and its Task cannot be read.
+        """Handles a stream that completed without a result, when the agent's Task cannot be read either.
 
         Returns:
             Whether to run the task again: the agent is gone, and the client has received nothing at all.
@@ -179,7 +178,7 @@ class Endings:
         self._write(Kind.ANSWERED, {"messageId": "paused", "paused": True})
 
     def not_resumed(self, relay: Relay, end: RunEnd) -> bool:
-        """The agent did not go on with the task; whether to try again."""
+        """Handles the agent's failure to resume the task. Returns whether to try again."""
         if end.refuses_caller:
             self._ask_for_credentials(relay)
             return False
@@ -189,14 +188,14 @@ class Endings:
         return True
 
     def _ask_for_credentials(self, relay: Relay) -> None:
-        # What was said of the client is not taken any more: the task waits until the client says it anew.
+        # The stored credentials are no longer accepted: the task waits until the client sends new ones.
         relay.say(AUTH_REQUIRED, lastwords.CREDENTIALS)
         self._node.observer.count("credentials_refused")
         told = "task %s: its agent refuses its client's credentials: it waits for new ones"
         log.warning(told, self._journal.task_id, extra=self._extra())
 
     def wait_again(self, state: str = INPUT_REQUIRED) -> None:
-        """The run waits for its client, as it did before it was asked."""
+        """Suspends the task again, so that it keeps waiting for its client."""
         self._write(Kind.SUSPENDED, {"state": state})
 
     def _write(self, kind: Kind, body: Json) -> None:
@@ -210,7 +209,7 @@ class Endings:
 
 
 async def read_out(agent_run: AgentRun, batches: AsyncIterator[list[Json]], observer: Observer) -> None:
-    """Read a stream whose task has ended to its own end, for a while: its connection can then be used again."""
+    """Drains the stream of an ended task for a limited time, so that its connection can be reused."""
     try:
         async with asyncio.timeout(LATE_EVENTS_S):
             async for batch in batches:
@@ -222,7 +221,7 @@ async def read_out(agent_run: AgentRun, batches: AsyncIterator[list[Json]], obse
 
 
 def error_of(end: RunEnd) -> Json:
-    """What the sender of a request is told that has led to nothing: its error, or what its answer means."""
+    """Returns the JSON-RPC error for the sender of a failed request: the agent's own, or a derived one."""
     if end.refuses_caller:
         return refusal_object(end.status, f"The agent refuses the credentials: {end.detail}", end.challenge)
     if end.error is not None and (end.response is None or type(end.error.get("code")) is int):
@@ -233,11 +232,11 @@ def error_of(end: RunEnd) -> Json:
 
 
 def unusable(end: RunEnd) -> str:
-    """What is said of a request that led to nothing that could be used."""
+    """Returns the error text for an unusable answer from the agent."""
     status = f" (HTTP status {end.status})" if end.status else ""
     return f"The agent's answer cannot be used{status}: {end.detail or end.kind.value}"
 
 
 def has_ended(task_id: str, state: str) -> A2AFault:
-    """What a client is told that wants something new of a task which has ended."""
+    """Returns the error for an operation on a task that has ended."""
     return A2AFault("UnsupportedOperation", f"Task {task_id} is in terminal state {state}", {"taskId": task_id})

@@ -1,8 +1,7 @@
-"""What is done for handoffs beside one another: one errand for each, a few at once; what fails is tried again.
+"""Background recovery jobs: at most one per task, with bounded concurrency and a pause after a failure.
 
-Whoever wants an errand asks again and again; this file says which begin. It must not know what they do. The
-failures it prevents: a task whose voters are away and that keeps others from being looked after; tries that follow
-one another without a pause while nobody can be reached; and a log with a line for each of them.
+Jobs are not queued. The supervisor submits them again at each sweep, and this module decides which ones start. A
+task whose voters are unreachable does not block the others, and its repeated failures are not each logged.
 """
 
 from __future__ import annotations
@@ -33,13 +32,13 @@ class _Failed:
 
 
 class Errands:
-    """One sidecar's.
+    """Runs the recovery jobs of one sidecar.
 
     Args:
-        node: what this sidecar holds in common.
-        fence_of: under which a task is owned here, 0 where it is not.
-        failed: told that something is to be tried again.
-        room: told that there is room for what was left out.
+        node: the sidecar's shared state.
+        fence_of: returns the fence under which a task is owned here, or 0.
+        failed: called when a job has failed and needs a retry.
+        room: called when a slot becomes free after all were taken.
     """
 
     def __init__(
@@ -50,7 +49,7 @@ class Errands:
         self._failed: dict[str, _Failed] = {}
 
     def run(self, task: str, errand: Errand) -> None:
-        """Begin it, unless something is done for the task already, it has just failed, or there is no room."""
+        """Starts the job, or drops it if the task has one already, has just failed, or no slot is free."""
         failed = self._failed.get(task)
         pauses = failed is not None and self._node.clock.monotonic() < failed.not_before
         if pauses or task in self._running or len(self._running) >= AT_ONCE:

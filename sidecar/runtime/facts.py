@@ -1,8 +1,4 @@
-"""What this sidecar knows of a handoff beyond its journal, as ``bridge.recovery`` wants it.
-
-This file must not decide anything. The failure it prevents: a decision that rests on a fact which one part of the
-runtime sees otherwise than another.
-"""
+"""The facts beyond the journal that ``bridge.recovery`` needs to decide about a handoff."""
 
 from __future__ import annotations
 
@@ -16,11 +12,11 @@ from sidecar.runtime.node import Node
 
 
 class Facts:
-    """Gathers them.
+    """Builds the ``Situation`` for a recovery decision.
 
     Args:
-        node: what this sidecar holds in common.
-        limits: the operator's bounds.
+        node: the sidecar's shared state.
+        limits: the configured recovery limits.
     """
 
     def __init__(self, node: Node, limits: Limits) -> None:
@@ -28,32 +24,32 @@ class Facts:
         self._absent_since: float | None = None
 
     def note_agents(self, *, ready: bool) -> None:
-        """What a look at all sessions has shown: whether anybody of the group has an agent."""
+        """Records whether any sidecar of the group has a ready agent."""
         if ready:
             self._absent_since = None
         elif self._absent_since is None:
             self._absent_since = self._node.clock.monotonic()
 
     def of(self, handoff: Handoff, entries: Sequence[Entry], standbys: list[str], orphaned_ms: int) -> Situation:
-        """What is known here of a handoff that can be claimed.
+        """Returns the situation of a claimable handoff, as seen by this sidecar.
 
         Args:
-            handoff: fold of its journal.
+            handoff: the fold of its journal.
             entries: that journal.
-            standbys: names of the sidecars that could run it.
-            orphaned_ms: for how long nobody living has owned it, as seen from here.
+            standbys: the names of the sidecars that could run it.
+            orphaned_ms: how long this sidecar has seen it without a live owner.
         """
         node = self._node
         mine = handoff.owner == node.name
         order, given_up, waited_ms = rank(standbys, handoff.task_id), _given_up(entries), orphaned_ms
-        if keepers := node.store.keepers(handoff.task_id):  # they see at once that there is something to be done
+        if keepers := node.store.keepers(handoff.task_id):  # they see the orphan first, so they rank first
             order.sort(key=lambda name: name not in keepers)
         if not mine and handoff.owner in order and not given_up:
-            # It is back, and the run may have outlived it: it is left the time that a claim may take it.
+            # The previous owner is back and its run may have survived: give it time to claim first.
             order = [handoff.owner, *(each for each in order if each != handoff.owner)]
             waited_ms = max(0, orphaned_ms - int(node.patience_s * 1000))
         if (chosen := _chosen(entries)) in order and chosen != node.name:
-            # It is wanted there; if that one cannot after all, anybody may have it, also who has given it up.
+            # The chosen sidecar goes first. If it does not claim, any other may, including the last owner.
             order, mine = [chosen, *(each for each in order if each != chosen)], False
             waited_ms = max(0, orphaned_ms - int(node.patience_s * 1000))
         elif chosen == node.name:
@@ -74,8 +70,8 @@ class Facts:
         )
 
     def _bound_run(self, handoff: Handoff, entries: Sequence[Entry]) -> BoundRun:
-        # An orphaned entry says that the run is gone, whoever claimed since; without one, it may have outlived
-        # its sidecar.
+        # After an ``orphaned`` entry the run is gone, regardless of later claims. Without one, the run may have
+        # outlived its sidecar.
         bound = handoff.bound
         reachable = bound is not None and bound["endpoint"] == self._node.endpoint and bound["task"]
         if _given_up(entries) or not reachable or not self._node.link.ready:
@@ -87,15 +83,15 @@ class Facts:
             return 0
         accepted = handoff.dispatched.get("accepted") or {}
         if accepted.get("host", self._node.store.voter_id) != self._node.store.voter_id:
-            return orphaned_ms  # of another host's clock nothing is known here but how long it has been silent
+            return orphaned_ms  # another host's clock is not comparable, so use the time without an owner
         if accepted.get("boot") != self._node.clock.boot:
-            # The host has booted since: whoever asked has long been told that the connection broke.
+            # The host has rebooted since, so the client saw its connection break long ago.
             return self._limits.dispatch_max_ms + 1
         return max(0, int(self._node.clock.monotonic() * 1000) - int(accepted["ms"]))
 
 
 def _chosen(entries: Sequence[Entry]) -> str:
-    """The sidecar that it was given up for, where nobody has claimed it since; else ""."""
+    """Returns the sidecar that the task was orphaned for, or "" if there is none or it was claimed since."""
     for entry in reversed(entries):
         if entry.kind is Kind.CLAIMED:
             return ""
@@ -105,6 +101,6 @@ def _chosen(entries: Sequence[Entry]) -> str:
 
 
 def _given_up(entries: Sequence[Entry]) -> bool:
-    """The last that was said of its run is that it is gone, or that another one is to begin."""
+    """Returns whether the latest entry about the run says that it is gone or that a new one must start."""
     said = (each.kind for each in reversed(entries) if each.kind in (Kind.BOUND, Kind.ORPHANED, Kind.RESOLVED))
     return next(said, None) in (Kind.ORPHANED, Kind.RESOLVED)

@@ -1,11 +1,8 @@
-"""Agents that hang: the process is there, its connections stay open, and nothing will ever come through them.
+"""Detection of hung agents, whose process and connections stay up but never answer.
 
-Only a request that goes unanswered tells such an agent from one that works in silence, and even that is no proof:
-an agent that makes one long blocking call answers nothing meanwhile and is well. So while a run is silent its
-agent is probed; when it has answered nothing for as long as the operator allows, its runs are given up, for a
-standby or for itself once it answers again, and each is told to stop then. This file must not know how a probe is
-made. The failures it prevents: a task that waits for a stopped process until somebody looks, and a healthy one
-that runs twice.
+While a run is silent, the sidecar probes its agent. An unanswered probe is no proof, since a healthy agent may be
+in one long blocking call. Runs are therefore orphaned only after ``agent.hang_limit_s`` without an answer. When
+the agent answers again, each orphaned run is cancelled so that it does not run twice.
 """
 
 from __future__ import annotations
@@ -25,11 +22,11 @@ BACK_LOOK_S = 0.25
 
 
 class HangWatch:
-    """Watches the agent of this sidecar while runs are silent.
+    """Probes the local agent while runs are silent.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: knows the runs.
+        node: the sidecar's shared state.
+        ownership: lists the runs.
     """
 
     def __init__(self, node: Node, ownership: Ownership) -> None:
@@ -37,7 +34,7 @@ class HangWatch:
         self._asides = Asides()
 
     async def run_forever(self) -> None:
-        """Probe whenever a run has been silent for as long as a probe may take, until cancelled."""
+        """Probes the agent whenever a run has been silent for longer than the probe timeout, until cancelled."""
         node = self._node
         pause_s = node.config.agent.probe_timeout_s
         answered_at = node.clock.monotonic()
@@ -50,10 +47,10 @@ class HangWatch:
             await asyncio.sleep(pause_s)
 
     async def _look(self, pause_s: float, answered_at: float) -> float:
-        """One look; returns when the agent last answered."""
+        """Checks once. Returns the time at which the agent last counted as responsive."""
         node = self._node
         silent = not node.observes and any(owner.working and owner.silent_s > pause_s for owner in self._owners())
-        # A refusal or a broken connection is noticed by whoever holds one.
+        # Refused and broken connections are handled by the code that uses them.
         if not silent or await node.link.probe() is not Probe.HANGING:
             return node.clock.monotonic()
         if node.clock.monotonic() - answered_at > node.config.agent.hang_limit_s:
@@ -70,7 +67,7 @@ class HangWatch:
             self._asides.start(self._stop_when_back(owner))
 
     async def _stop_when_back(self, owner: Owner) -> None:
-        while not self._node.link.ready:  # noqa: ASYNC110 - a level, not an event
+        while not self._node.link.ready:  # noqa: ASYNC110 - readiness has no event
             await asyncio.sleep(BACK_LOOK_S)
         await owner.tell_to_stop()
 

@@ -1,8 +1,8 @@
-"""Tails: everybody who follows a task hears the same committed events in the same order.
+"""Fan-out of committed events: all followers of a task get the same events in the same order.
 
-The owner publishes what was committed; followers on this sidecar read it from a short memory, everybody else, and
-whoever is too slow, from the store. Nothing enters here before its commit, so nothing can be shown before it is
-durable. A follower that goes away takes only itself along: it is no parent of anything that works on the task.
+The owner publishes entries only after their commit. Followers on the owner's sidecar read them from a small
+buffer; slow followers and those on other sidecars read from the store. A follower that disconnects does not affect
+the task.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ Watch = Callable[[str, int], AbstractContextManager[None]]
 
 
 class Channel:
-    """What this process knows of one task's tail.
+    """The buffer and wake-up signal for the followers of one task.
 
     Attributes:
         live: this process owns the handoff, so ``head`` is its newest committed position.
         base: everything after this position, up to ``head``, is in memory.
-        head: newest committed position that was published here.
+        head: the newest committed position that was published here.
         version: grows with every change; followers wait for it to differ.
     """
 
@@ -52,7 +52,7 @@ class Channel:
         self._changed: asyncio.Future[None] | None = None
 
     def publish(self, notes: Sequence[Note], head: int) -> None:
-        """Add committed notes and wake the followers."""
+        """Adds committed notes and wakes the followers."""
         for note in notes:
             self.notes.append(note)
             self._size += len(note.event or b"") + 64
@@ -64,7 +64,7 @@ class Channel:
         self.wake()
 
     def open_at(self, head: int) -> None:
-        """This process owns the handoff from here on."""
+        """Marks the handoff as owned by this process from position ``head``, with an empty buffer."""
         self.notes.clear()
         self._size = 0
         self.base = self.head = head
@@ -72,7 +72,7 @@ class Channel:
         self.wake()
 
     def since(self, after: int) -> list[Note] | None:
-        """Notes after a position, None where memory does not reach back that far."""
+        """Returns the notes after a position, or None if the buffer does not reach back that far."""
         if not self.live or after < self.base:
             return None
         if after >= self.head:
@@ -81,14 +81,14 @@ class Channel:
         return list(islice(self.notes, len(self.notes) - fresh, None))
 
     def wake(self) -> None:
-        """Let every follower look again."""
+        """Wakes all followers."""
         self.version += 1
         if self._changed is not None and not self._changed.done():
             self._changed.set_result(None)
         self._changed = None
 
     async def changed(self, seen: int) -> None:
-        """Return once ``version`` differs from ``seen``."""
+        """Waits until ``version`` differs from ``seen``."""
         if self.version != seen:
             return
         if self._changed is None:
@@ -104,13 +104,12 @@ def _newer(notes: deque[Note], after: int) -> Iterable[Note]:
 
 
 class Hub:
-    """All tails of this process.
+    """The channels of all tasks that this process owns or follows.
 
     Args:
-        read: reads committed entries of a task after a position, at most so many and so many bytes.
-        watch: holds the store's change notices while somebody waits for what follows a position of a task that
-            another process owns.
-        unseal: decrypts an agent's HTTP response in a journal.
+        read: reads a task's committed entries after a position, up to a count and a byte limit.
+        watch: subscribes to the store's change notices while a follower waits on a task owned by another process.
+        unseal: decrypts an agent's HTTP response stored in a journal.
     """
 
     def __init__(self, read: Read, watch: Watch, unseal: Unseal = AgentResponse.from_json) -> None:
@@ -118,14 +117,14 @@ class Hub:
         self._channels: dict[str, Channel] = {}
 
     def channel(self, task_id: str) -> Channel:
-        """The channel of a task, made if missing."""
+        """Returns a task's channel, creating it if needed."""
         channel = self._channels.get(task_id)
         if channel is None:
             channel = self._channels[task_id] = Channel()
         return channel
 
     def release(self, task_id: str) -> None:
-        """This process owns the handoff no longer; followers go on from the store."""
+        """Marks the handoff as no longer owned here. Its followers continue from the store."""
         channel = self._channels.get(task_id)
         if channel is not None:
             channel.live = False
@@ -134,7 +133,7 @@ class Hub:
             self._forget(task_id, channel)
 
     def publish(self, task_id: str, notes: Sequence[Note], head: int) -> None:
-        """This process committed entries: followers on this sidecar hear of them, if there is any."""
+        """Passes entries committed by this process to the task's local followers."""
         channel = self._channels.get(task_id)
         if channel is None:
             return
@@ -144,7 +143,7 @@ class Hub:
             channel.wake()
 
     def poke(self, task_ids: Iterable[str] | None) -> None:
-        """Another process committed something: followers of these tasks (None: of any) look again."""
+        """Wakes the followers of these tasks (None: all tasks) after a commit by another process."""
         names = list(self._channels) if task_ids is None else task_ids
         for task_id in names:
             channel = self._channels.get(task_id)
@@ -152,7 +151,7 @@ class Hub:
                 channel.wake()
 
     def fail(self, task_id: str, error: SidecarError) -> None:
-        """End the tails that are open now with an error; later ones start afresh."""
+        """Ends the task's open tails with an error. Tails opened later are not affected."""
         channel = self._channels.get(task_id)
         if channel is not None:
             channel.failure = error
@@ -173,7 +172,7 @@ class Hub:
             self._channels.pop(task_id, None)
 
     async def shown(self, task_id: str, after: int) -> tuple[list[Frame], int]:
-        """Committed events after a position, some at least if there are any, and how far was looked."""
+        """Returns the next batch of committed events after a position, and the last position read."""
         channel = self._channels.get(task_id)
         notes = channel.since(after) if channel is not None else None
         if channel is not None and notes is not None:
@@ -186,7 +185,7 @@ class Hub:
     async def tail(  # noqa: C901 - one loop, on the hot path
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
     ) -> AsyncGenerator[list[Frame], None]:
-        """Committed events after a position; see ``ports.Tasks.tail``."""
+        """Yields committed events after a position; see ``ports.Tasks.tail``."""
         elsewhere: Json | None = None
         with self._following(task_id) as channel:
             cursor = after
@@ -229,7 +228,7 @@ class Hub:
                     yield frames
 
     def _response(self, notes: Sequence[Note], position: int) -> list[Frame]:
-        """A frame with the headers of the agent's newest response to the message at a position, or none."""
+        """Returns a frame with the headers of the agent's newest response to the message at a position, if any."""
         for note in reversed(notes):
             if note.response and note.answers == position and (headers := self._unseal(note.response).headers):
                 return [Frame(note.seq, b"", False, headers=headers)]
@@ -255,7 +254,7 @@ def _frames(
             continue
         if note.event is not None:
             frames.append(_frame(note, note.event))
-        # A question ends the stream only while it is the last word: who catches up later reads on.
+        # A question ends the stream only if it is the last note: a follower that is catching up reads on.
         ends = note.ends or (note.pauses and not past_questions and index == len(notes) - 1)
         if ends:
             if frames and not frames[-1].ends:

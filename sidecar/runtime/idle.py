@@ -1,8 +1,7 @@
-"""Telling operators of tasks that wait for a client who may never come back.
+"""Reporting of tasks that have waited too long for their client.
 
-Some clients begin a new task with every message, and what they were asked before is never answered. Nobody can
-tell such a task from one whose person is on holiday, so it is reported, once, and waits on. This file must not end
-anything. The failure it prevents: paused tasks that pile up, and that nobody sees.
+Some clients start a new task with every message and never answer a question. Such a task looks the same as one
+whose user is merely slow, so it is reported once and never ended.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ AT_ONCE = 100
 
 
 class Idle:
-    """One sidecar's.
+    """Counts and logs idle tasks.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: knows the fences of what is owned here.
+        node: the sidecar's shared state.
+        ownership: supplies fence numbers for the log.
     """
 
     def __init__(self, node: Node, ownership: Ownership) -> None:
@@ -36,12 +35,12 @@ class Idle:
         self._count = 0
 
     def gauges(self) -> list[Gauge]:
-        """What is watched all the time."""
+        """Returns the ``tasks_idle`` gauge."""
         told = "tasks of this sidecar's store that have waited for their client for front.idle_limit_s"
         return [Gauge("tasks_idle", told, lambda: self._count)]
 
     async def run_forever(self) -> None:
-        """Look now and then, until cancelled."""
+        """Checks periodically until cancelled."""
         while True:
             try:
                 if self._limit_s:
@@ -51,7 +50,7 @@ class Idle:
             await asyncio.sleep(min(LOOK_S, max(LOOK_LEAST_S, self._limit_s / 10 or LOOK_S)))
 
     async def look(self) -> None:
-        """Count those that have waited for too long, and tell of each that nobody has told of."""
+        """Counts the idle tasks and logs those that have not been reported yet."""
         node = self._node
         before_ms = node.clock.wall_ms() - int(self._limit_s * 1000)
         self._count, found = await node.store.idling(before_ms, AT_ONCE)
@@ -64,7 +63,7 @@ class Idle:
             _, found = await node.store.idling(before_ms, AT_ONCE)
 
     def _tells(self, task: str, living: Collection[str]) -> bool:
-        """Hosts that keep the same task in files of their own all find it, and one of them tells."""
+        """Returns whether this sidecar logs the task: of the live hosts that store it, the first by name does."""
         name = self._node.name
         return name == min({name, *living} & {*self._node.store.keepers(task, all_too=True)}, default=name)
 

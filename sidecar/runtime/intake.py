@@ -1,8 +1,8 @@
-"""Taking messages in: journalled before the agent hears of them, once per message however often it is sent.
+"""Message intake: journals each message once, however often it is sent, before the agent sees it.
 
-A repeat of a message that is still unanswered attaches to the run that it began; an answered one, or one with
-another content, is a new message (2-protocol: identity). The journal's own task id is the lock between sidecars:
-two dispatches of one key and generation meet at one journal, and one of them wins it.
+A repeat of an unanswered message attaches to the existing run. After the answer, or with different content, the
+same messageId counts as a new message. The task id is derived from the message key and generation, so concurrent
+dispatches on several sidecars race for one journal and only one wins.
 """
 
 from __future__ import annotations
@@ -40,20 +40,20 @@ from sidecar.store import HandoffRow
 DISPATCH_TRIES = 20
 
 LARGE_BYTES = 256 << 10
-"""Requests above this are hashed beside the event loop: millions of numbers take seconds."""
+"""Larger requests are hashed in a thread, because millions of numbers take seconds."""
 
 
 class Intake:
     """Accepts messages for new and for existing tasks.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: claims handoffs and drives the ones that are owned here.
-        reading: knows which tasks a caller may see.
-        receivers: takes in who is to be told of an existing task.
+        node: the sidecar's shared state.
+        ownership: claims and drives handoffs.
+        reading: checks which tasks a caller may see.
+        receivers: registers webhooks for existing tasks.
 
     Attributes:
-        told: messages whose response was written out just now: their rows may not say so yet.
+        told: keys of messages that were just answered; their rows in the store may not show it yet.
     """
 
     def __init__(self, node: Node, ownership: Ownership, reading: Reading, receivers: TaskReceivers) -> None:
@@ -62,11 +62,11 @@ class Intake:
         self.told: set[KeyRow] = set()
 
     async def send(self, call: SendCall) -> Sent:
-        """See ``ports.Tasks.send``.
+        """Journals a message; see ``ports.Tasks.send``.
 
         Raises:
-            A2AFault: the message may not be sent there.
-            StoreError: it could not be journalled; the agent heard nothing of it.
+            A2AFault: the message is refused.
+            StoreError: the message could not be journalled and was not sent to the agent.
         """
         message = call.params["message"]
         public = message.get("taskId") or None
@@ -86,8 +86,8 @@ class Intake:
         wanted = await _hashed(handoff_id, intent, call.size)
         durable = extension.URI in call.extensions
         first = task_id(key, 0)
-        # Most messages are new, and where one is not its journal refuses to begin again: only then is it worth
-        # reading what became of it. What was begun here a moment ago is known without asking.
+        # Most messages are new, so skip the key lookup on the first try: for a repeat, the dispatch fails and the
+        # next try reads the keys. A task that is owned here is known to exist without that.
         known = first in self._ownership.owners or not node.link.ready
         for _ in range(DISPATCH_TRIES):
             rows = await node.store.keys(digest) if known else []
@@ -111,19 +111,19 @@ class Intake:
     async def _repeated(
         self, rows: list[KeyRow], wanted: str, message_id: str, *, durable: bool, later: bool = False
     ) -> KeyRow | None:
-        """The newest message that this one repeats: others may have had the same id since."""
+        """Returns the key of the newest message that this one repeats, if any. A messageId can be reused."""
         for row in reversed(rows):
             if await self._attaches(row, wanted, message_id, durable=durable, later=later):
                 return row
         return None
 
     async def _attaches(self, row: KeyRow, wanted: str, message_id: str, *, durable: bool, later: bool) -> bool:
-        # Nothing authenticates callers yet: only an unguessable id proves that the same client sends again.
+        # Callers are not authenticated, so only an unguessable id proves that the same client is retrying.
         if row.intent != wanted or not is_random_uuid(message_id):
             return False
         kept = await self._node.store.handoff_row(row.task_id)
         if kept is not None and (kept.voter.purged or kept.state == State.EXPIRED):
-            return False  # what never began may begin now
+            return False  # a purged or expired message may start again
         answered = row.answered or row in self.told
         if answered and not (durable and await self._within_window(row.task_id)):
             return False
@@ -131,7 +131,7 @@ class Intake:
         return not ((first or later) and await repeats.refused(self._node.store, row, message_id, first=first))
 
     async def _within_window(self, task: str) -> bool:
-        """A client with the durability extension may repeat a message that was answered, for a while."""
+        """Returns whether a client with the durability extension may still repeat an answered message."""
         view = await self._node.store.view(task)
         window_ms = self._node.config.journal.idempotency_window_s * 1000
         return view is not None and self._node.clock.wall_ms() - view.status_at <= window_ms
@@ -150,12 +150,13 @@ class Intake:
         durable = extension.URI in call.extensions
         same = await self._repeated(rows, wanted, key.message_id, durable=durable, later=True)
         if same:
-            # Also where the task has ended since: the repeat asks for what the message has led to.
+            # A repeat gets the result of the original message, even if the task has ended since.
             after = await repeats.position(node.store, public, key.message_id, wanted)
             return _sent(public, after, before, key, same, attached=True)
         state = view.task_state
         if before.terminal and state not in TERMINAL_STATES:
-            # It has ended since the first look, and nothing would follow ``before``; or its end is not committed.
+            # Either the task ended after the view was read and nothing will follow ``before``, or its end is not
+            # committed yet.
             _, _, state = await self._reading.snapshot(public, call.caller)
         if state in TERMINAL_STATES:
             raise has_ended(public, state)
@@ -169,11 +170,11 @@ class Intake:
 
 
 def _sent(task: str, after: int, before: HandoffRow, key: MessageKey, row: KeyRow, *, attached: bool) -> Sent:
-    """A later message that stands behind a position; or (0) behind one that nobody knows yet.
+    """Returns the ``Sent`` for a later message at position ``after``, or at an unknown position if that is 0.
 
-    Then it is looked for by its id: a client that was shown what came before would answer the same question twice.
-    An earlier try may have put it among what a voter has already, so the search begins at the start; only where
-    the id was used before, behind what is committed.
+    With an unknown position, the tail searches for the messageId and skips earlier events; otherwise the client
+    would see the same question again. An earlier try may already have committed the message, so the search starts
+    at the beginning. Only for a reused id does it start at the commit position.
     """
     if after:
         return Sent(task, after, attached, key.message_id, row)
@@ -184,5 +185,5 @@ def _sent(task: str, after: int, before: HandoffRow, key: MessageKey, row: KeyRo
 async def _hashed(hash_of: Callable[[Any], str], value: Any, size: int) -> str:
     if size <= LARGE_BYTES:
         return hash_of(value)
-    # Every other task and this session's lease go on meanwhile.
+    # Hash in a thread, so that other tasks and lease renewal keep running.
     return await asyncio.to_thread(hash_of, value)

@@ -1,7 +1,7 @@
-"""Work for a client that waits for a journal: the client hears of an outage before it gives up, the work goes on.
+"""Journal writes on behalf of a client.
 
-This file must not know what the work is, nor how an outage is noticed. The failures it prevents: a call that hangs
-for as long as the store does, and a wish that is carried out once for each time that it was asked.
+During a store outage the request fails early and the write continues in the background. A retry joins the pending
+write, so the operation is carried out once.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ T = TypeVar("T")
 
 
 class InTime:
-    """The wishes that wait for one journal.
+    """The client operations that are waiting for one journal.
 
     Attributes:
-        outage: set for as long as the journal has been unwritable for longer than a client should wait.
+        outage: set while the journal has been unwritable for longer than a client should wait.
     """
 
     def __init__(self) -> None:
@@ -27,14 +27,14 @@ class InTime:
         self._working: dict[str, asyncio.Future[Any]] = {}
 
     async def do(self, what: str, work: Coroutine[Any, Any, T]) -> T:
-        """Do something on behalf of a client.
+        """Runs an operation and returns its result, unless an outage is declared first.
 
         Args:
-            what: names the wish. A repeat joins the work for it that is still waiting.
-            work: what is to be done.
+            what: identifies the operation. A call with the same value joins the pending one.
+            work: the operation.
 
         Raises:
-            StoreUnavailable: the journal cannot be written; the work goes on beside, and its outcome is unknown.
+            StoreUnavailable: the journal cannot be written. The operation continues, with unknown outcome.
         """
         working = self._working.get(what)
         if working is None:

@@ -1,8 +1,6 @@
-"""What people are told when a run is given up or a task ends: in the log, and in a dead letter's status.
+"""Texts for log lines and status messages about orphaned runs, dead letters and finished tasks.
 
-Each end is told once, when it is durable; a task that goes on pays nothing for it. This file must not know when a
-run is lost (``pursuit``, ``owner``) or given up (``endings``). The failure it prevents: a task that ended, or that
-stays where it is, and nothing in the log that says why and what happens next.
+A task's end is logged once, after its commit.
 """
 
 from __future__ import annotations
@@ -43,16 +41,16 @@ BEGINNING_UNKNOWN = (
     "The agent has lost this task. It was begun before there was a sidecar, and the agent kept no record of the "
     "message that began it, so nobody else can run it: send the message again as a new task."
 )
-"""What the client of a task is told that cannot be run again."""
+"""Status text of an adopted task that cannot be rerun."""
 
 ENDLESS = "The agent has said more than the journal of one task may hold (journal.task_bytes_max)."
-"""What the client of a task is told that was stopped."""
+"""Status text of a task that exceeded the journal size limit."""
 
 CREDENTIALS = (
     "The agent does not accept the credentials of this task any more. Send any message to the task with valid "
     "ones, and it goes on."
 )
-"""What the client of a task is told that waits for them."""
+"""Status text of a task that waits for new credentials."""
 
 OBSERVED = "The agent has lost this task, and its sidecar only observes (mode = observe): nothing is run again."
 
@@ -60,21 +58,21 @@ NOT_BEGUN = {
     "unacknowledged": "The message waited too long to begin (journal.unacknowledged_s): send it again.",
     "no_agent": "No agent of the group is reachable: send the message again later.",
 }
-"""What the client of a message is told that no agent got, by the reason of ``bridge.recovery``."""
+"""Error texts for a message that reached no agent, keyed by the reason from ``bridge.recovery``."""
 
 
 def runs(count: int) -> str:
-    """A number of runs."""
+    """Formats a number of runs."""
     return f"{count} run" if count == 1 else f"{count} runs"
 
 
 def orphaned(reason: str) -> str:
-    """What an orphaned handoff's log line says: why, and what happens next."""
+    """Returns the log text for an orphaned handoff: the reason and the next step."""
     return f"{_NEXT.get(reason, _RETRY)} ({reason})"
 
 
 def losses(entries: Iterable[Entry]) -> list[str]:
-    """For each run that an agent was asked for, the reason of the entry that gave it up; "" where none says it."""
+    """Returns the reason why each run was orphaned, with "" where no entry records one."""
     found: list[str] = []
     for entry in entries:
         if entry.body is None or entry.kind not in (Kind.BOUND, Kind.ORPHANED):
@@ -91,11 +89,11 @@ def losses(entries: Iterable[Entry]) -> list[str]:
 
 
 def given_up(count: int, lost: Sequence[str]) -> str:
-    """What the client of a dead letter is told.
+    """Returns the status text of a dead letter.
 
     Args:
-        count: how many runs were begun.
-        lost: why, see ``losses``.
+        count: the number of runs started.
+        lost: the result of ``losses``.
     """
     how = Counter(_HOW.get(each, "the run was lost") for each in lost)
     if len(how) == 1:
@@ -106,7 +104,7 @@ def given_up(count: int, lost: Sequence[str]) -> str:
 
 
 def tell_end(handoff: Handoff, entries: Iterable[Entry]) -> None:
-    """Log how a task ended, if it did so with one of these entries."""
+    """Logs how the task ended, if its terminal entry is among ``entries``."""
     for entry in entries:
         if entry.kind is handoff.terminal:
             level, words = _end(handoff, entry)

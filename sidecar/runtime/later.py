@@ -1,8 +1,7 @@
-"""Later messages for a run that is at work: its agent gets them beside the stream that is being followed.
+"""Forwarding of later messages to a running task, on a request separate from the stream being followed.
 
-What the agent says of one belongs to the run, and is seen there, or it is another task of the agent's, which the
-relay takes in as well. This file must not know when a run is followed. The failures it prevents: a message that is
-delivered twice, an answer that nobody reads, and a task that ends while its agent begins to answer.
+The agent answers either within the run or with another task of its own, whose events the relay also journals. Each
+message is delivered once, and the run's end is held back briefly while an answer may be starting.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ ANSWER_BEGINS_S = 1.0
 
 
 class LaterMessages:
-    """Delivers them for one handoff.
+    """Forwards the later messages of one handoff.
 
     Args:
-        agent: asked on behalf of the task's client.
+        agent: calls the agent with the client's credentials.
         journal: the handoff's journal, owned by this session.
-        endings: says that the agent refused one.
-        asides: keeps what runs beside.
+        endings: records a message that the agent refuses.
+        asides: holds the background tasks.
     """
 
     def __init__(self, agent: OnBehalf, journal: OwnedJournal, endings: Endings, asides: Asides) -> None:
@@ -44,23 +43,23 @@ class LaterMessages:
         self._given: list[Json] = []
 
     def owed_to(self, relay: Relay) -> list[Request]:
-        """Another run begins: what it has to be told of what the client said unasked, oldest first."""
+        """Returns the client's unprompted messages that a new run must be sent again, oldest first."""
         self._given = []
         return [Request(Ask.FOLLOW, body, unasked=True) for body in relay.run.shown.unasked]
 
     async def forward(self, request: Request, relay: Relay, message: Callable[[Request], Awaitable[Json]]) -> None:
-        """Send one to the agent, and read what it answers."""
+        """Sends one message to the agent and journals the answer."""
         if any(each is request.input for each in self._given):
-            return  # it came while this run began, and was owed to it as well
+            return  # it arrived while this run was starting, and was also queued for replay
         self._given.append(request.input)
         self._forwarded.add(request.position)
         aside, answered = relay.beside(), asyncio.Event()
-        earlier = [*self._unanswered] if request.unasked else []  # replays come all at once, and have an order
+        earlier = [*self._unanswered] if request.unasked else []  # concurrent replays must keep their order
         self._unanswered.add(answered)
         try:
             await _begin(earlier)
             if earlier and (relay.over or relay.suspended):
-                return  # it has ended meanwhile, or would take this for an answer
+                return  # the run has ended, or would mistake this message for an answer
             agent_run = await self._agent.start(await message(request), request)
             reading = self._asides.start(_read(agent_run, relay, aside, answered))
             await self._read_out(reading, relay)
@@ -73,7 +72,7 @@ class LaterMessages:
             self._endings.refuse_input(relay, request, self._endings.error(end), "")
 
     async def begun(self, batch: Sequence[Json]) -> None:
-        """Before the run's end is taken: the agent may be about to answer a message within another task."""
+        """If the batch may end the run, waits briefly for the answers to forwarded messages to start."""
         if self._unanswered and _may_end(batch):
             await _begin([*self._unanswered])
 
@@ -83,7 +82,7 @@ class LaterMessages:
         await asyncio.wait([reading], timeout=LATE_EVENTS_S)
 
     def unheard(self, task: Json, due: Mapping[int, Json]) -> list[Request]:
-        """What the run was to be told and does not show that it was: an earlier owner may have died over it."""
+        """Returns the due messages that the agent's Task does not show: the last owner may not have sent them."""
         return [
             Request(Ask.FOLLOW, body, {}, position)
             for position, body in due.items()
@@ -92,12 +91,12 @@ class LaterMessages:
 
 
 def may_hear(relay: Relay, request: Request) -> bool:
-    """Whether a run can be given a later message now."""
-    # A run that has just begun is not known by name yet: without one the message would begin another. One that
-    # repeats an earlier run would take it for an answer that was given before.
+    """Returns whether a later message can be sent to the run now."""
+    # Without the agent's task id, the message would start another task. A run that is still repeating an earlier
+    # one would mistake the message for a recorded answer.
     if not relay.ids.agent_task or relay.run.recalls:
         return False
-    # What an earlier run was told unasked answers nothing: this one must not ask, nor have an answer on its way.
+    # A replayed unprompted message answers no question, so the run must not be waiting for an answer.
     return not request.unasked or (relay.heard > 0 and not relay.settled)
 
 
@@ -120,5 +119,5 @@ async def _read(agent_run: AgentRun, relay: Relay, aside: Aside, answered: async
 def _may_end(batch: Sequence[Json]) -> bool:
     try:
         return any(state_of(event) in ENDS_STREAM for event in batch)
-    except (AttributeError, TypeError):  # no event of A2A: the relay drops it
+    except (AttributeError, TypeError):  # not an A2A event: the relay drops it
         return True

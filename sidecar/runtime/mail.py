@@ -1,9 +1,8 @@
-"""Taking in what other sidecars received for a handoff: messages, cancels, receivers, notes of written answers.
+"""Inbox processing: messages, cancels, orders, webhook changes and answer records from other sidecars.
 
-They left it in the store's inbox, because somebody else owned the handoff; whoever owns it now takes it into the
-journal, in one transaction with its deletion. This file must not know when to look (``supervisor``). The failures
-it prevents: a message that is journalled twice, by an owner that had read the inbox before an earlier one emptied
-it; and a handoff that is claimed for its mail by somebody who then does nothing else for it.
+A sidecar that does not own a handoff leaves these in the store's inbox. The owner journals each row and deletes it
+in one transaction. It rereads the inbox after it has become the owner, so that it does not journal a row that the
+previous owner has already taken.
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ WISHES_MAX = 10_000
 
 
 class Mail:
-    """The inbox as this session empties it.
+    """Moves inbox rows into journals.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: claims handoffs and knows who is owned here.
+        node: the sidecar's shared state.
+        ownership: claims handoffs and finds their local owners.
     """
 
     def __init__(self, node: Node, ownership: Ownership) -> None:
@@ -38,12 +37,12 @@ class Mail:
         self._wishes: OrderedDict[str, InboxRow] = OrderedDict()
 
     async def cancels(self, task: str) -> bool:
-        """Whether a wish to cancel waits: then the handoff is claimed to carry it out, and not resumed before."""
+        """Returns whether a cancel is pending. If so, the handoff is claimed to cancel it, not to resume it."""
         return any(row.kind == "cancel" for row in await self._waiting(task))
 
     @property
     def wished(self) -> set[str]:
-        """Tasks of whose cancelling another sidecar has told while nobody could own them."""
+        """Tasks with a cancel that another sidecar forwarded while they could not be claimed here."""
         return set(self._wishes)
 
     async def _waiting(self, task: str) -> list[InboxRow]:
@@ -51,22 +50,22 @@ class Mail:
         return [*await self._node.store.inbox_take(task), *([wish] if wish else [])]
 
     async def take_in(self, task: str) -> bool:
-        """Fold in what waits for a handoff that is owned here, or by nobody living.
+        """Journals the pending rows of a handoff that is owned here or has no live owner.
 
         Returns:
-            Whether the handoff is owned here now and has more to be done for it, which nothing does yet.
+            Whether the handoff is now owned here and has work due that is not running yet.
         """
         waiting = await self._waiting(task)
         if not waiting:
             return False
         owner = await self._ownership.own(task)
         if owner is None and not any(row.id for row in waiting) and await self._over(task):
-            self._wishes.pop(task, None)  # whoever ended it was told by others
+            self._wishes.pop(task, None)  # the task has ended without this cancel
             return False
         owner = owner or await self._claim_for(task, waiting)
         if owner is None:
             return False
-        # Only owners take mail in: what an earlier one has taken is known once this session is the owner.
+        # Only the owner consumes rows, so reread the inbox now that this session is the owner.
         await owner.journal.written()
         for row in await self._waiting(task):
             await self._take(owner, row)
@@ -79,20 +78,20 @@ class Mail:
         return row is None or row.terminal
 
     async def brought(self, task: str, kind: str, body: bytes) -> int:
-        """Take in what another sidecar brings, if the handoff is owned here or this should own it; else refuse it.
+        """Journals an item forwarded by another sidecar, if this session owns the handoff or should claim it.
 
         Returns:
-            The journal position that it has led to.
+            The resulting journal position.
 
         Raises:
-            Fenced: it is not owned here.
+            Fenced: the handoff is not owned here.
             StoreError: the outcome is unknown.
         """
         row = InboxRow(0, task, kind, body)
         owner = await self._ownership.own(task) or await self._claim_for(task, [row])
         if owner is None and kind == "cancel":
-            # It waits where it came from. Whoever is the next owner must know of it before anything is run again,
-            # and that may be this sidecar, at a moment at which the other one is gone.
+            # The sender keeps the cancel, but remember it here too: this sidecar may become the owner while the
+            # sender is down, and must not rerun the task then.
             self._wishes[task] = row
             if len(self._wishes) > WISHES_MAX:
                 self._wishes.popitem(last=False)
@@ -107,10 +106,10 @@ class Mail:
             owner.note_answered(body["answered"]["messageId"], KeyRow(**body["key"]), inbox)
         elif row.kind == "order":
             await obey(owner, body, inbox)
-        elif row.kind == "push":  # also after the end: of that they are to be told, or not any more
+        elif row.kind == "push":  # webhooks can be changed after the task's end too
             return self._ownership.outboxes.change(owner.journal, body, inbox)
         elif owner.over:
-            # It ended meanwhile, and whoever sent this follows its journal and has been told so.
+            # The task ended meanwhile. The sender follows the journal and sees that.
             if inbox:
                 owner.write([Draft(Kind.ANSWERED, write({"messageId": "late"}))], (), inbox)
         elif row.kind == "input":
@@ -121,13 +120,13 @@ class Mail:
         return 0
 
     async def _claim_for(self, task: str, waiting: Sequence[InboxRow]) -> Owner | None:
-        """Claim a handoff for what waits in its inbox, unless whoever runs it will take that in."""
+        """Claims a handoff to process its inbox, unless the sidecar that will run it can do that."""
         row = await self._node.store.handoff_row(task)
         if row is None:
             return None
         at_rest = row.terminal or row.state in (State.SUSPENDED, State.REVIEW)
         to_cancel = any(each.kind == "cancel" or (each.kind == "order" and ends(each.body)) for each in waiting)
-        # What this session owns and has let go of is nobody else's to claim.
+        # No other sidecar claims a handoff that this session owns, even if it is unloaded from memory.
         mine = self._ownership.has(row)
         if to_cancel or (at_rest and (mine or await self._ownership.may_run())):
             return await self._ownership.own(task, "inbox")

@@ -1,8 +1,8 @@
-"""This sidecar's session: renewed in time, and given up when a newer boot of the same name appears.
+"""Renewal of this sidecar's session, which covers all handoffs of the process.
 
-One session covers all handoffs of the process. A renewal that fails is unknown, not lost: it is tried again.
-Only a clear answer that a newer session exists makes this sidecar stop claiming; it goes on serving reads, and
-says why it is not ready, so that two sidecars of one name do not fence each other for ever.
+A failed renewal has an unknown outcome and is retried. The sidecar stops claiming only when the store confirms
+that a newer session has the same name. It then keeps serving reads and reports why it is not ready, so that two
+sidecars with one name do not fence each other for ever.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from sidecar.trouble import Trouble
 log = logging.getLogger(__name__)
 
 STILL_S = 1.0
-"""A timer that comes so late is told of: this process was not running."""
+"""A timer that fires this late is logged as a process stall."""
 
 
 class Membership:
     """Keeps the session alive.
 
     Args:
-        node: what this sidecar holds in common.
-        session: as registered.
-        ownership: loses everything if the session is fenced.
+        node: the sidecar's shared state.
+        session: the registered session.
+        ownership: its handoffs are abandoned if the session is superseded.
 
     Attributes:
-        problem: why the last renewal failed, "" when it did not.
+        problem: why the last renewal failed, or "" if it succeeded.
     """
 
     def __init__(self, node: Node, session: Session, ownership: Ownership) -> None:
@@ -54,15 +54,15 @@ class Membership:
 
     @property
     def lapsed(self) -> bool:
-        """The session could not be renewed for so long that another may have taken over: no read is fresh."""
+        """Whether the lease has run out, so that another sidecar may have taken over and reads may be stale."""
         return not may_write(self._lease, self._now_ms())
 
     def renew_now(self) -> None:
-        """What others should know has changed: do not wait for the timer."""
+        """Triggers a renewal at once, to publish a change of state."""
         self._due.set()
 
     async def run_forever(self) -> None:
-        """Renew every quarter of the TTL until cancelled; superseded, only wait: the process goes on to serve."""
+        """Renews every quarter of the TTL until cancelled. A superseded sidecar only idles here."""
         pause = self._node.config.lease.ttl_ms / 4000
         self._expect(pause)
         try:
@@ -85,7 +85,7 @@ class Membership:
         self._due.clear()
 
     def _expect(self, pause: float) -> None:
-        """Look whether this process runs on: a timer comes late if it does not."""
+        """Schedules a timer that detects a process stall by firing late."""
         due = self._node.clock.monotonic() + pause
         self._tick = asyncio.get_running_loop().call_later(pause, self._ticked, due, pause)
 
@@ -105,8 +105,8 @@ class Membership:
             if not self._lapse_counted:
                 self._lapse_counted = True
                 node.observer.count("lapses")
-            # While nobody heard of this session others may have claimed what it owns; one that was about to may
-            # still commit after the renewal that ends the lapse.
+            # Other sidecars may have claimed this session's handoffs during the lapse, and a claim in flight can
+            # still commit after the renewal that ends it.
             self._doubt_until_ms = sent_ms + self._lease.ttl_ms
         try:
             answer = await node.store.sessions.renew(
@@ -128,7 +128,7 @@ class Membership:
         if answer is Renewal.RENEWED:
             lease = self._lease
             self._lease = Lease(lease.session, sent_ms, lease.ttl_ms, lease.margin_ms)
-            self._lapse_counted = self.lapsed  # an answer may come so late that it ends nothing
+            self._lapse_counted = self.lapsed  # the reply may be too late to end the lapse
             return
         node.superseded = True
         log.critical(
@@ -139,7 +139,7 @@ class Membership:
             owner.journal.abandon()
 
     def _tell(self, error: StoreError | None) -> None:
-        """The log hears of renewals that fail for a while, of a lapse, and of the end of either."""
+        """Logs persistent renewal failures, a lapse, and recovery from either."""
         now = self._node.clock.monotonic()
         if error is None:
             lasted = self._trouble.over(now)
@@ -158,8 +158,8 @@ class Membership:
             )
 
     async def _follow_who_claimed(self) -> None:
-        """Stop what another session has taken over: renewals may fail where nothing else does."""
-        with suppress(StoreError):  # nothing can be known: what is written meanwhile waits or is refused
+        """Abandons handoffs that another session has claimed. Reads may work even when renewals fail."""
+        with suppress(StoreError):  # safe to skip: writes wait or are refused meanwhile
             await self._ownership.yield_claimed()
 
     def _failed(self, error: Exception) -> None:

@@ -1,7 +1,6 @@
-"""What one sidecar process holds in common: its session, its store, its agent, its tails.
+"""The shared state of one sidecar process: its session, store, agent link and event hub.
 
-A record, not a manager: it is made once by ``main`` and handed to the parts of the runtime, so that none of them
-needs a global.
+``main`` creates one ``Node`` and passes it to the parts of the runtime, so that none of them needs a global.
 """
 
 from __future__ import annotations
@@ -24,25 +23,25 @@ from sidecar.store import SessionRow, Store
 
 @dataclass(slots=True)
 class Node:
-    """One sidecar process.
+    """The shared state of one sidecar process.
 
     Attributes:
-        config: its settings.
-        name: its name; one session per name counts.
-        session: boot nonce of this process, 32 hex digits: part of every fence.
-        store: journals, rows, sessions.
-        link: the agent beside it.
-        hub: tails of tasks.
-        clock: wall time for people, CLOCK_BOOTTIME for rules.
-        observer: counts and times.
-        courier: posts a task's events to those who are told of them.
-        group: agents that can continue each other's tasks.
-        draining: no new work is taken.
-        superseded: a newer sidecar of this name has started: this one owns nothing and only serves reads.
-        judges_from: when the silence of other sessions counts again (seconds, monotonic): see ``living``.
-        kick: set to have the supervisor look at once.
-        bindings: what agents call tasks.
-        sessions: those of the store as the last sweep has found them: good enough for a preference.
+        config: the settings.
+        name: the sidecar's name; only the newest session of a name is valid.
+        session: this process's boot nonce, 32 hex digits; part of every fence.
+        store: holds journals, view rows and sessions.
+        link: the connection to the local agent.
+        hub: distributes committed events to followers.
+        clock: wall time and monotonic time.
+        observer: records metrics.
+        courier: posts events to webhooks and encrypts secrets.
+        group: the name shared by agents that can continue each other's tasks.
+        draining: the sidecar is shutting down and starts no new work.
+        superseded: a newer sidecar of this name has started; this one owns nothing and only serves reads.
+        judges_from: the monotonic time from which silent sessions count as dead again; see ``living``.
+        kick: set it to trigger a supervisor sweep.
+        bindings: the agents' ids for tasks.
+        sessions: the sessions at the last sweep; possibly stale, so use them only as a hint.
         task_reads: decides whether the agent's stored Task is read at the end of a turn.
     """
 
@@ -66,20 +65,20 @@ class Node:
 
     @property
     def endpoint(self) -> str:
-        """The agent's address as a journal names it: who has the same one can reach the same run.
+        """The agent's address as recorded in journals. Sidecars with the same endpoint can reach the same run.
 
-        Without peers every sidecar of the store is on one host.
+        Without peers, all sidecars of the store are on one host, so the address needs no host qualifier.
         """
         endpoint = self.link.endpoint
         return reached_as(endpoint, self.clock.boot) if self.config.peer_urls else endpoint
 
     @property
     def observes(self) -> bool:
-        """It journals what its own agent does, and takes nothing over, hands nothing over and repeats nothing."""
+        """Whether the sidecar is in observe mode: it journals, but never takes over, hands over or reruns."""
         return self.config.mode == "observe"
 
     def may_repeat(self, handoff: Handoff) -> bool:
-        """Whether another run of a task may begin: its first message is known, and this sidecar may do so."""
+        """Returns whether a task may be rerun: its first message is known and this is not observe mode."""
         return beginning_known(handoff.dispatched) and not self.observes
 
     @property
@@ -88,21 +87,21 @@ class Node:
         return (self.config.lease.ttl_ms + self.config.lease.margin_ms) / 1000
 
     async def living(self) -> list[SessionRow]:
-        """The sessions of the store that count as alive: no evidence against them, renewed in time.
+        """Returns the live sessions: those renewed in time and with no evidence of death.
 
-        Who could not renew its own session cannot tell a dead one from a store that took no renewals: after such
-        an outage the others have one lease's time to be heard of before their silence counts.
+        A sidecar whose own renewal failed cannot tell a dead session from a store outage. After such a failure,
+        the other sessions get one lease period to renew before they count as dead.
         """
         return self.alive(await self.store.sessions.list())
 
     def alive(self, rows: Iterable[SessionRow]) -> list[SessionRow]:
-        """Those of all sessions that count as alive: see ``living``."""
+        """Returns the sessions in ``rows`` that count as alive; see ``living``."""
         limit = self.patience_s * 1000
         judging = self.clock.monotonic() >= self.judges_from
         return [row for row in rows if row.evidence is None and (row.age_ms < limit or not judging)]
 
     async def others_ready(self) -> bool:
-        """Another sidecar of this group has an agent and takes work."""
+        """Returns whether another sidecar of this group has a ready agent and accepts work."""
         return not self.observes and any(
             row.ready and not row.draining and row.group == self.group and row.session != self.session
             for row in await self.living()

@@ -1,8 +1,6 @@
-"""What a journal entry means to somebody who follows the task from outside.
+"""Conversion of journal entries to notes: the events, stream ends and errors that a follower sees.
 
-A tail shows events, ends where a stream ends, and fails where the handoff ended in an error instead of a task.
-This file reads that off entries; it must not know where they come from (memory or the store), so that a stream
-on the owner's sidecar and one on any other show the same.
+The same code handles entries from memory and from the store, so a stream is the same on every sidecar.
 """
 
 from __future__ import annotations
@@ -25,15 +23,15 @@ class Note(NamedTuple):
     """One entry as a follower sees it.
 
     Attributes:
-        seq: journal position.
-        event: StreamResponse as JSON text, None where the entry shows nothing.
-        ends: nothing follows (a terminal).
-        pauses: nothing follows for now (input is required).
-        error: a JSON-RPC error object instead of an event.
-        answers: position of the input that the error answers, 0 for the whole task.
-        input: id of a client's later message that stands here.
-        elsewhere: the message belongs to another task: which, and the position after which it goes on there.
-        fence: number under which the entry was written.
+        seq: the journal position.
+        event: the StreamResponse as JSON text, or None if the entry has no event.
+        ends: the entry is terminal.
+        pauses: the task now waits for input.
+        error: a JSON-RPC error object, in place of an event.
+        answers: the position of the input that the error answers, or 0 for the whole task.
+        input: the messageId, if the entry is a client's later message.
+        elsewhere: the task and position to continue from, if the message belonged to another task.
+        fence: the fence number under which the entry was written.
         response: the agent's HTTP response to the input at ``answers``, encrypted.
     """
 
@@ -50,7 +48,7 @@ class Note(NamedTuple):
 
 
 def event_text(body: bytes) -> bytes | None:
-    """The StreamResponse inside a body: ``event`` is always the last member, so its bytes can be cut out."""
+    """Returns the StreamResponse in a body without parsing it. ``event`` is always the last member."""
     if body.startswith(_EVENT_FIRST):
         return body[len(_EVENT_FIRST) : -1]
     mark = body.find(_EVENT_MARK)
@@ -58,7 +56,7 @@ def event_text(body: bytes) -> bytes | None:
 
 
 def behind(notes: Sequence[Note], message_id: str) -> tuple[Sequence[Note], int]:
-    """What follows a client's later message, and where that stands; before it stands (0), nothing but an end."""
+    """Returns the notes after a later message and its position; if it is absent, only terminal notes and 0."""
     for index, note in enumerate(notes):
         if note.input == message_id:
             return notes[index + 1 :], note.seq
@@ -66,7 +64,7 @@ def behind(notes: Sequence[Note], message_id: str) -> tuple[Sequence[Note], int]
 
 
 def notes_of(entries: Iterable[Entry]) -> list[Note]:
-    """Everything in these entries that a follower must hear of, in order."""
+    """Returns the notes for these entries, in order."""
     notes: list[Note] = []
     for entry in entries:
         kind, body = entry.kind, entry.body or b"{}"
@@ -75,7 +73,7 @@ def notes_of(entries: Iterable[Entry]) -> list[Note]:
         elif kind is Kind.INPUT:
             notes.append(Note(entry.seq, None, input=parse(body).get("id", "")))
         elif kind is Kind.SUSPENDED:
-            # Who waits for credentials may get them from somebody else: its streams stay open (§7.6).
+            # Credentials may arrive out of band, so streams stay open during auth-required (A2A §7.6).
             notes.append(Note(entry.seq, None, pauses=parse(body).get("state") != AUTH_REQUIRED))
         elif kind in (Kind.COMPLETED, Kind.FAILED, Kind.CANCELED, Kind.REJECTED):
             notes.append(Note(entry.seq, event_text(body), ends=True, fence=entry.fence.n))

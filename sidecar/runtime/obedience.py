@@ -1,8 +1,7 @@
-"""What an owner does with an operator's word about its task.
+"""Execution of an operator's order by the task's owner.
 
-The word reaches it directly or through the inbox, perhaps twice and perhaps late: one that is about an earlier
-ownership or an earlier review changes nothing. This file must not know who may give orders or which make sense
-(``orders``). The failure it prevents: an order that is carried out again on a task that has moved on.
+An order arrives directly or through the inbox, possibly twice or late. An order about an earlier ownership or an
+earlier review is ignored.
 """
 
 from __future__ import annotations
@@ -22,17 +21,17 @@ _ENDING = ("cancel", "fail", "settle")
 
 
 def ends(body: bytes) -> bool:
-    """Whether an order needs an owner and no agent: whoever gets it may claim the task for it."""
+    """Returns whether an order needs no agent, so that any sidecar may claim the task to carry it out."""
     return parse_stored(body)["action"] in _ENDING
 
 
 async def obey(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> None:
-    """Carry an order out, if it is still about what there is.
+    """Carries out an order if it still applies.
 
     Args:
-        owner: of the task.
-        order: as ``orders`` makes it: ``{action, by, fence, ...}``.
-        inbox: ids of inbox rows that brought it.
+        owner: the task's owner.
+        order: ``{action, by, fence, ...}``, as built by ``orders``.
+        inbox: ids of the inbox rows that carried it.
     """
     handoff = owner.journal.handoff
     if not _stands(handoff, order):
@@ -44,13 +43,13 @@ async def obey(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> None:
             await owner.tell_to_stop()
             owner.write([Draft(Kind.RESOLVED, write(order["resolution"]))], (), inbox)
             if await owner.journal.written():
-                owner.journal.abandon()  # whoever can run it claims it anew, this session among them
+                owner.journal.abandon()  # any sidecar that can run it claims it again, including this one
         case "settle":
             said = order["resolution"]
             gone = said.get("erased") is True
             owner.write([*(_untold(handoff) if gone else ()), Draft(Kind.RESOLVED, write(said))], (), inbox)
             if gone and await owner.journal.written():
-                owner.journal.abandon()  # this session's memory of it is not to be read from any more
+                owner.journal.abandon()  # stops reads from this session's in-memory copy
         case "cancel" if not order["force"]:
             await owner.cancel({"by": by, "metadata": {}}, inbox)
         case "cancel":
@@ -78,13 +77,13 @@ def _stands(handoff: Handoff, order: Json) -> bool:
 
 
 async def _end(owner: Owner, state: str, text: str) -> None:
-    # The client is told first: an agent that hangs must not keep the end from it.
+    # End the task first, so that a hung agent cannot delay the client.
     await owner.end(state, text)
     await owner.tell_to_stop()
 
 
 def _untold(handoff: Handoff) -> list[Draft]:
-    """Nobody is to be told of what is about to be erased; what is on its way to somebody is stopped."""
+    """Returns the entry that removes the task's webhooks before an erase, stopping deliveries in flight."""
     outbox = handoff.push
     return [outbox.draft(handoff.tip.seq + 1, forgetting())] if outbox is not None else []
 

@@ -1,11 +1,8 @@
-"""Asking the agent on behalf of a task's client, also when that client is not there.
+"""Calls to the agent with the client's credentials, even when the client is not connected.
 
-An agent may want to know with every request who asks: with the first one, when it is asked how the task stands,
-and after a takeover. What the client's newest request said of that is kept in the task's journal, encrypted, so
-that whoever drives the task can say it too. An operator may have nothing kept, or give the sidecar credentials.
-
-This file must not know what is asked, nor when. The failures it prevents: a task that fails after a takeover, or
-behind a gateway, because its agent is asked by nobody in particular; and a token that can be read in a journal.
+An agent may authenticate every request, including status reads and requests after a takeover. The headers of the
+client's newest request are therefore stored in the journal, encrypted, for any owner to use. An operator can turn
+this off (``agent.keep_credentials``) or give the sidecar its own credentials (``agent.authorization_file``).
 """
 
 from __future__ import annotations
@@ -32,18 +29,18 @@ log = logging.getLogger(__name__)
 BUSY_LOOK_S = 0.2
 
 HEADERS = "headers"
-"""Names what a journal's entry keeps of its request."""
+"""The entry field that holds a request's encrypted headers."""
 
 _OF_EVERY_CLIENT = frozenset({"user-agent", "a2a-extensions", "x-a2a-extensions"})
-"""Say nothing of who asks: where there is no more, nothing is kept."""
+"""Headers that do not identify the caller. If a request has no others, nothing is stored."""
 
 
 def kept(node: Node, headers: Mapping[str, str]) -> Json:
-    """What the entry of a request keeps of its headers, encrypted; nothing where they tell nothing.
+    """Returns the entry field with a request's encrypted headers, or {} if none need storing.
 
     Args:
-        node: what this sidecar holds in common.
-        headers: end-to-end headers of the request.
+        node: the sidecar's shared state.
+        headers: the request's end-to-end headers.
     """
     if not node.config.agent.keep_credentials or headers.keys() <= _OF_EVERY_CLIENT:
         return {}
@@ -54,8 +51,8 @@ class KeptHeaders:
     """Reads the client's headers back from a handoff's journal.
 
     Args:
-        node: what this sidecar holds in common.
-        handoff: the fold of its journal.
+        node: the sidecar's shared state.
+        handoff: the fold of the journal.
     """
 
     def __init__(self, node: Node, handoff: Handoff) -> None:
@@ -63,14 +60,14 @@ class KeptHeaders:
         self._read: dict[str, Mapping[str, str]] = {"": {}}
 
     def headers(self, only: Json | None = None) -> Mapping[str, str]:
-        """What is said of the client while it is not there; by the entry with the body ``only``, if given."""
+        """Returns the client's newest stored headers, or those of the entry body ``only`` if it is given."""
         handoff = self._handoff
         bodies = (only,) if only else (handoff.cancel or {}, *reversed(handoff.inputs), handoff.dispatched)
         sealed = next((each[HEADERS] for each in bodies if each.get(HEADERS)), "")
         extensions = ", ".join(handoff.dispatched.get("extensions") or ())
         said = {**({EXTENSIONS_HEADER.lower(): extensions} if extensions else {}), **self._unsealed(sealed)}
         if not only and (query := self._unsealed(handoff.dispatched.get(HEADERS, "")).get(QUERY)):
-            said.setdefault(QUERY, query)  # it may select the agent, and a cancel need not repeat it
+            said.setdefault(QUERY, query)  # the query may select the agent, and a cancel need not repeat it
         agent = self._node.config.agent
         own = "" if only and agent.keep_credentials else agent.authorization_file
         if own and "authorization" not in said and (text := _authorization(Path(own))):
@@ -89,12 +86,12 @@ class KeptHeaders:
 
 
 class OnBehalf(KeptHeaders):
-    """The agent, as one handoff's owner asks it.
+    """Calls the agent for one handoff, with its client's credentials.
 
     Args:
-        node: what this sidecar holds in common.
+        node: the sidecar's shared state.
         journal: the handoff's journal, owned by this session.
-        tenant: that the task belongs to.
+        tenant: the task's tenant.
     """
 
     def __init__(self, node: Node, journal: OwnedJournal, tenant: str) -> None:
@@ -104,14 +101,15 @@ class OnBehalf(KeptHeaders):
         self._busy_until = 0.0
 
     async def start(self, params: Json, request: Request, *, begun: bool = True) -> AgentRun:
-        """Send a message.
+        """Sends a message to the agent.
 
         Args:
-            params: of the message.
-            request: that it is made of.
-            begun: an agent has taken the task's first message.
+            params: the message's parameters.
+            request: the request that they were built from.
+            begun: an agent has accepted the task's first message.
         """
-        # What no agent is known to have taken speaks for itself: else anybody could get in by others' credentials.
+        # A message that no agent has accepted yet goes out with its own headers only. Otherwise any caller could
+        # get in with another caller's credentials.
         later = request.ask is Ask.FOLLOW and (request.position or request.unasked)
         new = request.input if later else None if begun else self._handoff.dispatched
         position = request.position or (None if begun else 0)
@@ -124,11 +122,11 @@ class OnBehalf(KeptHeaders):
         return await self._node.link.start(params, headers, unary)
 
     async def subscribe(self, agent_task: str) -> AgentRun:
-        """Follow a run that is there."""
+        """Subscribes to an existing run."""
         return await self._node.link.subscribe(agent_task, self._about_task(), tenant=self._tenant)
 
     async def get(self, agent_task: str) -> Json | None:
-        """The agent's Task, None where it has none of that id. Errors as the link's.
+        """Returns the agent's Task, or None if it has none with that id. Raises the link's errors.
 
         After ``AgentBusy`` the next call first waits for as long as the agent asked, unless the agent goes away.
         """
@@ -142,7 +140,7 @@ class OnBehalf(KeptHeaders):
             raise
 
     async def cancel(self, agent_task: str) -> Json | None:
-        """Have a run stopped; None where there is none, or it cannot be. Errors as the link's."""
+        """Cancels a run. Returns None if it is unknown or not cancelable. Raises the link's errors."""
         metadata = (self._handoff.cancel or {}).get("metadata")
         return await self._node.link.cancel(agent_task, self._about_task(), tenant=self._tenant, metadata=metadata)
 
@@ -151,7 +149,7 @@ class OnBehalf(KeptHeaders):
 
 
 def _authorization(path: Path) -> str:
-    """Read at each use: such tokens are replaced while a process runs."""
+    """Reads the token file. It is read on every use, because tokens rotate while the process runs."""
     try:
         return path.read_text(encoding="utf-8").strip()
     except (OSError, UnicodeDecodeError) as error:

@@ -1,7 +1,7 @@
-"""One at a time per key: whoever comes second waits, and sees what the first has done.
+"""Per-key asyncio locks.
 
-A lock is forgotten only when nobody holds or awaits it. The failure this prevents: a third that finds no lock and
-runs beside the second, so that one handoff gets two owners in one process.
+A lock is discarded only when no task holds or awaits it. Otherwise a third task could create a new lock and run
+alongside the second, giving one handoff two owners in one process.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from contextlib import asynccontextmanager
 
 
 class OneAtATime:
-    """Locks by key, kept while they are wanted."""
+    """A set of locks by key, each kept only while in use."""
 
     def __init__(self) -> None:
         self._locks: dict[str, tuple[asyncio.Lock, int]] = {}
 
     @asynccontextmanager
     async def __call__(self, key: str) -> AsyncIterator[None]:
-        """Hold the key's lock."""
+        """Holds the key's lock."""
         lock, wanted = self._locks.get(key) or (asyncio.Lock(), 0)
         self._locks[key] = (lock, wanted + 1)
         try:

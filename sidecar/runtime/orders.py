@@ -1,8 +1,7 @@
-"""An operator's word about one task: checked against its journal, given to its owner, and seen to be done.
+"""Operator orders for one task: validated against the journal, sent to the owner, and awaited.
 
-What stands in a journal about it says who gave the word. This file must not know how it came (``sidecar.ops``) or
-how an owner follows it (``obedience``). The failures it prevents: an operator who is told "done" because somebody
-was told to do it; and a review, or a dead letter, that nobody can ever put an end to.
+An order is reported as done only once its result is in the journal, which also records the operator's name. The
+owner's side is in ``obedience``.
 """
 
 from __future__ import annotations
@@ -38,14 +37,14 @@ _HELD = (State.CLAIMED, State.RUNNING, State.SUSPENDED)
 
 
 class Orders:
-    """Carries out what operators order.
+    """Carries out operators' orders.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: claims handoffs and drives the ones that are owned here.
-        tasks: takes a message in.
-        look: has the supervisor look at what this session owns.
-        erase: takes the content out of every file that has some (``Store.erase``).
+        node: the sidecar's shared state.
+        ownership: claims and drives handoffs.
+        tasks: accepts the message of a retry.
+        look: triggers a supervisor sweep that includes this session's handoffs.
+        erase: removes a task's content from every file that holds it (``Store.erase``).
     """
 
     def __init__(
@@ -56,11 +55,11 @@ class Orders:
         self._erase = erase
 
     async def carry_out(self, order: TaskOrder) -> Json:
-        """Do what is ordered, and say how the task stands then: ``{task, state}``, of a retry ``{task, retried}``.
+        """Carries out an order and returns ``{task, state}``; for a retry also ``retried``, the new task's id.
 
         Raises:
-            OrderRefused: it cannot be done, and why; nothing was changed.
-            StoreError: whether it is done is not known.
+            OrderRefused: the order is not possible; nothing was changed.
+            StoreError: the outcome is unknown.
         """
         entries = await self._ownership.journal(order.task)
         if order.action == "erase" and (done := await self._erased(order, entries)) is not None:
@@ -73,24 +72,24 @@ class Orders:
         return await self._done(handoff, await self._word(order, handoff))
 
     async def _erased(self, order: TaskOrder, entries: Sequence[Entry]) -> Json | None:
-        """Have a finished task's content erased; None where nothing is known of the task."""
+        """Erases a finished task's content. Returns None if the task is unknown."""
         task, row = order.task, await self._node.store.handoff_row(order.task)
         if entries:
             handoff = Handoff.fold(task, entries)
             if handoff.state not in FINAL:
                 hint = f"end it first: dhp-sidecar cancel {task[:8]}"
                 raise OrderRefused("not_ended", f"task {task} has not ended, it is {handoff.state}", hint)
-            # Who had it erased stands in its journal before anything is.
+            # Record the operator's name in the journal before anything is erased.
             await self._done(handoff, {"action": "settle", "by": order.by, "resolution": word(order.by)})
             tip = tip_of(task, (await self._ownership.journal(task))[-1:])
         elif row is not None and row.voter.purged:
-            tip = row.voter.tip  # once more, for hosts that were away
+            tip = row.voter.tip  # erase again, for hosts that were down
         else:
             return None
         return {"task": task, "state": "erased", "away": list(await self._erase(Tombstone(task, tip)))}
 
     async def _word(self, order: TaskOrder, handoff: Handoff) -> Json:
-        """What the owner is told."""
+        """Validates an order and returns the message for the owner."""
         word: Json = {"action": order.action, "by": order.by, "fence": handoff.fence.n}
         state, task = handoff.state, order.task
         if state in FINAL:
@@ -131,7 +130,7 @@ class Orders:
         return {**done, **found}
 
     async def _retry(self, handoff: Handoff, entries: Sequence[Entry]) -> str:
-        """Send the first message again, as a new task of the same context; its id."""
+        """Sends the first message again as a new task in the same context, and returns that task's id."""
         caller, context, _ = whose(handoff, entries)
         said, params = handoff.dispatched, handoff.dispatched["intent"]["inputs"]
         message = params.get("message")
@@ -146,11 +145,11 @@ class Orders:
         sent = await self._tasks.send(
             SendCall({**params, "message": again}, caller, extensions, said_of_client, protocol=protocol)
         )
-        await self._tasks.answered(sent)  # nobody waits for an answer who could miss it
+        await self._tasks.answered(sent)  # no client is waiting for the response
         return sent.task_id
 
     async def _done(self, handoff: Handoff, word: Json) -> Json:
-        """Have the owner do it, whoever that is, and wait until it is in the journal."""
+        """Gives the order to the owner, local or remote, and waits until its result is in the journal."""
         task, wanted = handoff.task_id, _SEEN[word["action"]]
         owner = await self._ownership.own(task, "" if word["action"] == "release" else "order")
         if owner is not None:
@@ -160,7 +159,7 @@ class Orders:
             await self._ownership.leave(task, "order", word)
         try:
             async with asyncio.timeout(WAIT_S):
-                # Another process may write it: there is nothing here that could be waited for.
+                # Poll, because another process may write the entry.
                 while not any(each.kind in wanted for each in await self._since(handoff)):  # noqa: ASYNC110
                     await asyncio.sleep(LOOK_S)
         except TimeoutError:

@@ -1,7 +1,7 @@
-"""Since when each orphan could be taken, as seen from here: so long standbys leave it to those ranked before them.
+"""Tracking of how long each orphan has been claimable, which staggers the claims of ranked standbys.
 
-The failure this prevents: several who claim at once what was given up, because each had heard of it long before
-anybody could know that it is so.
+The timer restarts when an ``orphaned`` entry is known to be committed. Otherwise standbys that saw the entry long
+before its commit would all claim at once.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from sidecar.store import HandoffRow
 
 
 class Orphans:
-    """What the last looks have found."""
+    """The time at which each current orphan was first seen."""
 
     def __init__(self) -> None:
         self._since: dict[tuple[str, bool], float] = {}
 
     def waited_ms(self, row: HandoffRow, now: float) -> int:
-        """For how long a handoff is an orphan, from its first look; from its next one once that is committed.
+        """Returns how long a handoff has been seen as an orphan, restarting when its release is committed.
 
         Args:
-            row: as it stands now.
-            now: of the sidecar's clock, in seconds.
+            row: the handoff's current row.
+            now: the monotonic time in seconds.
         """
         return int((now - self._since.setdefault((row.task, row.released and untold(row)), now)) * 1000)
 
     def keep(self, tasks: Collection[str]) -> None:
-        """Forget all others: they are no orphans any more."""
+        """Forgets every task not in ``tasks``."""
         self._since = {seen: since for seen, since in self._since.items() if seen[0] in tasks}

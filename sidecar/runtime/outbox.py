@@ -1,9 +1,8 @@
-"""Who is owed news of the tasks that this session owns, and a delivery for each of them.
+"""Webhook deliveries for the tasks that this session owns.
 
-Whoever owns a task delivers, also after its end: what is owed stands in the journal, so a sweep finds it, and the
-next owner goes on from there (``bridge.push``). A receiver has a delivery only while it is owed something: one
-that has everything costs nothing, whatever the task waits for. This file must not know how something is posted.
-The failures it prevents: the end of a task that nobody tells, and two deliveries of one session to one receiver.
+The owner of a task delivers its events, even after the task has ended. Progress is recorded in the journal, so a
+sweep finds undelivered events and the next owner continues from there (``bridge.push``). A session runs at most
+one delivery per receiver, and only while that receiver has pending events.
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ Running = dict[str, tuple[Delivery, asyncio.Task[None]]]
 
 
 class Outboxes:
-    """The deliveries of this session.
+    """Starts and stops this session's deliveries.
 
     Args:
-        node: what this sidecar holds in common.
-        owners: those in memory, by task id.
-        own: ``Ownership.own``: the owner of a task, loaded where it is not in memory, or claimed for a reason.
+        node: the sidecar's shared state.
+        owners: the owners in memory, by task id.
+        own: ``Ownership.own``, which loads or claims a task's owner.
     """
 
     def __init__(
@@ -39,12 +38,12 @@ class Outboxes:
         self._running: dict[str, Running] = {}
 
     def follow(self, journal: OwnedJournal) -> None:
-        """A task has become this session's: deliver what is owed, now and whenever something is committed."""
+        """Delivers a newly owned task's pending events, now and after every commit."""
         journal.on_commit = self.look
         self.look(journal)
 
     def look(self, journal: OwnedJournal) -> None:
-        """Deliver what is owed, as the journal stands."""
+        """Starts and cancels deliveries to match the journal's receivers."""
         outbox = journal.handoff.push
         if outbox is None or journal.lost.is_set():
             return
@@ -52,7 +51,7 @@ class Outboxes:
         for delivery, work in list(running.values()):
             receiver = outbox.receivers.get(delivery.receiver.id)
             if receiver is None or receiver.sealed != delivery.receiver.sealed:
-                work.cancel()  # also what is on its way: its client wants no more of it
+                work.cancel()  # the client deleted or replaced the receiver: abort a post in flight too
                 del running[delivery.receiver.id]
             delivery.again = True
         for receiver in outbox.owed:
@@ -64,15 +63,15 @@ class Outboxes:
         if not running:
             del self._running[journal.task_id]
         if not outbox.owed and outbox.standing is Standing.OWED:
-            # Every event had been told before the task came to rest: a sweep is to know that.
+            # All events were delivered before the task came to rest. Record that for sweeps.
             journal.write([outbox.draft(journal.handoff.tip.seq + 1, {})])
 
     def busy(self, task: str) -> bool:
-        """Whether something is being delivered, or will be tried again."""
+        """Returns whether a delivery for the task is running or waiting to retry."""
         return task in self._running
 
     def needs(self, task: str) -> bool:
-        """Whether its journal is written to again and again, so that it is worth keeping in memory."""
+        """Returns whether a delivery is actively posting, so that the task's owner should stay in memory."""
         return any(not delivery.pausing for delivery, _ in self._running.get(task, {}).values())
 
     async def stands(self, task: str) -> Stands:
@@ -89,22 +88,22 @@ class Outboxes:
         """See ``delivery.Owning``."""
         owner = await self._own(task, "")
         if owner is None and (await self.stands(task)).owned:
-            owner = await self._own(task, "push")  # among several voters what has rested is claimed anew
+            owner = await self._own(task, "push")  # with several voters, an unloaded handoff must be claimed again
         if owner is None:
             return False
         return await owner.journal.written(self.change(owner.journal, body))
 
     def change(self, journal: OwnedJournal, body: Body, inbox: Sequence[int] = ()) -> int:
-        """Write a change of a task's receivers.
+        """Writes a change to a task's receivers.
 
         Args:
-            journal: the task's, owned by this session.
-            body: see ``bridge.push``. One receiver too many is left out: whoever asked for it sees how many there
-                are.
-            inbox: ids of inbox rows that brought it.
+            journal: the task's journal, owned by this session.
+            body: see ``bridge.push``. A receiver over the limit is dropped; the requester detects that from the
+                count.
+            inbox: ids of the inbox rows that carried the change.
 
         Returns:
-            Its position.
+            The entry's position.
         """
         outbox = journal.handoff.push or Outbox()
         fits = outbox.takes(body, self._node.config.push.receivers_max)
@@ -112,7 +111,7 @@ class Outboxes:
         return journal.write([draft], None, (), inbox, may_wait="set" not in body)
 
     async def close(self) -> None:
-        """Stop; whoever owns the tasks next goes on."""
+        """Stops all deliveries. The tasks' next owners continue them."""
         work = [each for running in self._running.values() for _, each in running.values()]
         for each in work:
             each.cancel()

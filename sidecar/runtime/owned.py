@@ -1,12 +1,10 @@
-"""A journal that this session owns: drafts in, committed entries out, in order, under one fence.
+"""The writer of a journal that this session owns: appends in order, under one fence.
 
-Appends are pipelined: the chain goes on in memory while earlier entries are on their way to disk, and what was
-committed is published in order. When the store cannot be written the entries wait here, bounded, and are offered
-again until it can; nothing is shown meanwhile. When another session turns out to own the handoff, this journal is
-lost: it writes nothing more and says so.
+Appends are pipelined, and entries are published in order after their commit. No event reaches a client, and no
+request reaches the agent, before the entry that records it is durable.
 
-This file must not know why something is written. The failure it prevents: an event reaching a client, or an
-agent being called, before the entry that records it is durable.
+During a store outage, entries wait in a bounded buffer and are retried; nothing is published meanwhile. If another
+session turns out to own the handoff, the journal is marked as lost and writes nothing more.
 """
 
 from __future__ import annotations
@@ -50,21 +48,21 @@ class _Batch:
 
 
 class OwnedJournal:
-    """The writing end of one handoff's journal.
+    """Appends to one handoff's journal.
 
     Args:
-        node: what this sidecar holds in common.
+        node: the sidecar's shared state.
         handoff: the fold of the journal so far; advanced with every write.
         fence: the fence under which this session owns the handoff.
 
     Attributes:
-        lost: set once another session owns the handoff; nothing is written any more.
-        committed: position up to which the journal is known to be durable.
-        in_time: what waits for this journal on behalf of clients.
+        lost: set once this session no longer owns the handoff; nothing is written after that.
+        committed: the position up to which the journal is known to be durable.
+        in_time: the client operations that are waiting for this journal.
         on_lost: called when ``lost`` is set.
-        on_commit: called after each commit where somebody is told of the task's events by push.
-        claim: why it was claimed, until that has led to a run.
-        bound_ahead: the binding of a new run came with the claim, and no request has gone out for it yet.
+        on_commit: called after each commit if the task has webhooks.
+        claim: the reason for the claim; cleared at the first request to the agent.
+        bound_ahead: a new run's binding was committed with the claim, and its request has not been sent yet.
     """
 
     def __init__(self, node: Node, handoff: Handoff, fence: Fence) -> None:
@@ -92,16 +90,16 @@ class OwnedJournal:
 
     @property
     def settled(self) -> bool:
-        """Everything that was written is committed, or nothing more will be."""
+        """Whether all writes are committed or the journal is lost."""
         return not self._waiting or self.lost.is_set()
 
     @property
     def flowing(self) -> bool:
-        """What is written now is offered at once: nothing of an outage waits before it."""
+        """Whether a write goes to the store at once, with no outage backlog ahead of it."""
         return self._offering is None and not self.lost.is_set()
 
     def claimed(self, reason: str, *, bound: bool) -> None:
-        """It was claimed by this session just now."""
+        """Records and logs that this session has just claimed the handoff."""
         self.claim, self.bound_ahead = reason, bound
         told = "task %s: claimed under fence %d (%s)"
         log.info(told, self.task_id, self.fence.n, reason, extra=self._extra())
@@ -115,17 +113,17 @@ class OwnedJournal:
         *,
         may_wait: bool = False,
     ) -> int:
-        """Append drafts; returns at once with the position of the last one.
+        """Appends drafts and returns the position of the last one, without waiting for the commit.
 
         Args:
-            drafts: what to append, checked against the handoff's state: an illegal one raises and changes nothing.
-            view_of: makes the new row for reads once the drafts are applied; None where it did not change.
+            drafts: the entries to append. An illegal one raises and changes nothing.
+            view_of: builds the new view row once the drafts are applied, or returns None if it is unchanged.
             keys: message keys that these entries establish or answer.
-            inbox: ids of inbox rows that these entries take in.
+            inbox: ids of inbox rows that these entries consume.
             may_wait: see ``ports.Voter.append_soon``.
 
         Raises:
-            IllegalTransition: a draft may not stand where the handoff is.
+            IllegalTransition: a draft is not allowed in the handoff's state.
         """
         if self.lost.is_set():
             self._observer.count("writes_refused", len(drafts))
@@ -144,21 +142,21 @@ class OwnedJournal:
         return self.handoff.tip.seq
 
     def use_binding(self) -> bool:
-        """A request is about to go out: whether its binding came with the claim. True once at most."""
+        """Returns whether the next request's binding was committed with the claim. True at most once."""
         ahead, self.bound_ahead = self.bound_ahead, False
         return ahead
 
     async def written(self, seq: int | None = None) -> bool:
-        """Wait until a position (default: the newest) is committed; False if the journal was lost first."""
+        """Waits until a position (default: the newest) is committed. Returns False if the journal is lost."""
         goal = self.handoff.tip.seq if seq is None else seq
         while self.committed < goal and not self.lost.is_set():
             await self._moved()
         return self.committed >= goal
 
     async def room(self) -> None:
-        """Give everybody else a turn, and wait while too much is on its way to the store.
+        """Yields to the event loop, then waits while too many bytes are uncommitted.
 
-        In an outage more may wait: up to the operator's bound, then the agent has to.
+        During an outage the limit is ``journal.buffered_bytes_max``. Above it, the agent gets backpressure.
         """
         await asyncio.sleep(0)
         while not self.lost.is_set():
@@ -168,7 +166,7 @@ class OwnedJournal:
             await self._moved()
 
     def abandon(self) -> None:
-        """Another session owns the handoff, or this one gives it up: write nothing more."""
+        """Stops all writing, because another session owns the handoff or this one gives it up."""
         if not self.lost.is_set():
             self.lost.set()
             self._hub.release(self.task_id)
@@ -186,7 +184,7 @@ class OwnedJournal:
             self._progress.set_result(None)
 
     def _offer(self, batch: _Batch, *, may_wait: bool) -> None:
-        """One pipelined append. Batches are offered and answered in order."""
+        """Sends one pipelined append. Batches are sent and acknowledged in order."""
         sent, last = self._sent, batch.entries[-1]
         append = Append(self.task_id, self.fence, sent.seq, sent.hash, batch.entries, sent.seq)
         self._sent = Tip(last.fence, last.seq, last.hash)
@@ -205,13 +203,13 @@ class OwnedJournal:
         elif isinstance(answer := future.result(), Appended):
             self._commit(batch)
         elif answer.reason is Refusal.GAP and self._offering is not None:
-            pass  # an earlier one failed: everything is offered again in order
+            pass  # an earlier append failed: the retry loop resends everything in order
         else:
             self._refused(answer)
 
     def _commit(self, batch: _Batch) -> None:
         if not self._waiting or self._waiting[0] is not batch:
-            return  # the outage's own offer committed it already
+            return  # the retry loop has already committed it
         self._waiting.popleft()
         self._waiting_bytes -= batch.size
         self.committed = batch.entries[-1].seq
@@ -223,7 +221,7 @@ class OwnedJournal:
         if self.handoff.push is not None and self.on_commit is not None:
             self.on_commit(self)
         if self.handoff.terminal is not None:
-            # Whoever waits for the end is answered first.
+            # Delay the log line, so that waiting clients are answered first.
             asyncio.get_running_loop().call_later(TOLD_AFTER_S, tell_end, self.handoff, batch.entries)
 
     def _refused(self, answer: Refused) -> None:
@@ -243,7 +241,7 @@ class OwnedJournal:
             self._offering = asyncio.get_running_loop().create_task(self._offer_again())
 
     async def _offer_again(self) -> None:
-        """Offer what waits, in order, until the store takes it: then the pipeline goes on."""
+        """Retries the buffered batches in order until the store accepts them. Pipelining then resumes."""
         pause, began = RETRY_FIRST_S, self._clock.monotonic()
         while self._waiting and not self.lost.is_set():
             batch = self._waiting[0]

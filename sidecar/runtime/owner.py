@@ -1,8 +1,6 @@
-"""One handoff that this session owns, and everything that can be wanted of it.
+"""The owner of one handoff: starts its run and handles later messages, cancels and handovers.
 
-Its pursuit of the agent runs in a task of its own: no client connection is its parent, so no client that goes away
-can take it along. This file must not know who may own a handoff (``ownership``) or when an orphan is taken
-(``supervisor``).
+The agent is driven by a separate asyncio task, so a client that disconnects cannot cancel the run.
 """
 
 from __future__ import annotations
@@ -42,14 +40,14 @@ class Owner:
     """Drives one handoff.
 
     Args:
-        node: what this sidecar holds in common.
+        node: the sidecar's shared state.
         journal: the handoff's journal, owned by this session.
-        requests: makes the messages that the agent gets.
-        viewer: makes the row that reads use.
-        on_idle: called when nothing is left to do for now.
+        requests: builds the messages for the agent.
+        viewer: builds the task's view row.
+        on_idle: called when the owner stops driving the agent.
 
     Attributes:
-        idle_since: when it last had something to do (seconds, monotonic).
+        idle_since: the monotonic time of the last activity, in seconds.
     """
 
     def __init__(
@@ -73,12 +71,12 @@ class Owner:
 
     @property
     def relay(self) -> Relay:
-        """Journals what the agent sends."""
+        """The relay that journals the current run's events."""
         return self._pursuit.relay
 
     @property
     def over(self) -> bool:
-        """A terminal entry stands in the journal."""
+        """Whether a terminal entry has been written, committed or not."""
         return self.journal.handoff.terminal is not None
 
     @property
@@ -93,27 +91,27 @@ class Owner:
 
     @property
     def quiet(self) -> bool:
-        """Nothing runs for it and everything that it wrote is committed."""
+        """Whether nothing is running for the task and all its writes are committed."""
         return not self.working and not len(self._asides) and self.journal.settled
 
     @property
     def rests(self) -> bool:
-        """It has ended, or waits for its client: a sweep would find nothing to do."""
+        """Whether the task has ended or waits for its client, so that a sweep has nothing to do."""
         handoff = self.journal.handoff
         waits = handoff.state is State.SUSPENDED and not handoff.due and not handoff.cancel_pending
         return self.over or waits
 
     @property
     def silent_s(self) -> float:
-        """For how long the run that is followed has shown nothing (seconds)."""
+        """Seconds since the run last made progress."""
         return self._node.clock.monotonic() - self._pursuit.progress_at
 
     def start(self, request: Request) -> None:
-        """Begin to drive the handoff; returns at once."""
+        """Starts driving the handoff in the background."""
         self._work = asyncio.get_running_loop().create_task(self._drive(request))
 
     def write(self, drafts: Sequence[Draft], keys: Sequence[KeyRow] = (), inbox: Sequence[int] = ()) -> int:
-        """Journal something that did not come from the agent."""
+        """Journals entries that did not come from the agent."""
         self.idle_since = self._node.clock.monotonic()
         return self.journal.write(drafts, self.viewer.row, keys, inbox)
 
@@ -126,17 +124,17 @@ class Owner:
         *,
         given: bool = False,
     ) -> int | None:
-        """Journal a later message and see that the agent gets it; once, however many sidecars it was sent to.
+        """Journals a later message and delivers it to the agent once, however many sidecars received it.
 
-        Where it was ``given`` it already, only what it leads to is followed.
+        With ``given``, the agent already has the message, and the owner only follows the result.
 
         Returns:
-            The position of its ``input`` entry; None if another session owned the handoff before it was durable.
+            The position of the ``input`` entry, or None if ownership was lost before its commit.
 
         Raises:
             A2AFault: the task has ended.
         """
-        # Nothing is awaited between this look and the write: two of the same cannot both find nothing.
+        # There is no await between this check and the write, so two copies of a message cannot both pass.
         generation, stands = repeats.placed(self.journal.handoff.inputs, body["id"], key)
         if stands:
             return await self._stands(body, inbox)
@@ -151,8 +149,8 @@ class Owner:
         if waited:
             await self._settle_down()
             if self._node.draining:
-                await self.hand_over("drain")  # whoever claims it finds the answer in the journal
-            elif not self.over:  # another message may have come first and led to the end
+                await self.hand_over("drain")  # the next owner finds the message in the journal
+            elif not self.over:  # an earlier message may have ended the task
                 self.start(request)
         elif self.working and not given:
             self._asides.start(self._forward(request))
@@ -166,7 +164,7 @@ class Owner:
         return await repeats.position(self._node.store, self.task_id, body["id"], body["digest"])
 
     def note_answered(self, message_id: str, key: KeyRow, inbox: Sequence[int] = ()) -> None:
-        """Record that the response to a message was written out, so that its id is free for a new one."""
+        """Records that the response to a message was sent, which frees its messageId for reuse."""
         generation, stands = repeats.placed(self.journal.handoff.inputs, message_id, key)
         done = replace(key, generation=generation if stands else key.generation, answered=True)
         if inbox or done not in self._answered:
@@ -175,13 +173,13 @@ class Owner:
             self.write([Draft(Kind.ANSWERED, write(body))], [done], inbox)
 
     async def cancel(self, body: Json, inbox: Sequence[int] = ()) -> bool:
-        """Record the wish, pass it to the agent, and see that the task ends.
+        """Journals a cancel request, passes it to the agent and ends the task.
 
         Returns:
-            Whether the wish is durable: if the task has not ended, the next owner carries it out.
+            Whether the request is committed. If it is and the task has not ended, the next owner carries it out.
 
         Raises:
-            A2AFault: it has ended already.
+            A2AFault: the task has already ended.
         """
         if self.over:
             raise A2AFault("TaskNotCancelable", f"Task {self.task_id} has already ended", {"taskId": self.task_id})
@@ -191,16 +189,16 @@ class Owner:
         return True
 
     async def carry_out_cancel(self) -> None:
-        """Have a recorded wish to cancel carried out: by the agent if it can, else by the sidecar's own word."""
+        """Asks the agent to cancel, and ends the task itself if the agent has not done so after a grace period."""
         followed = self.relay.ids.agent_task
-        for agent_task in [] if self.over else reversed(self.relay.at_work):  # the one that is followed comes last
+        for agent_task in [] if self.over else reversed(self.relay.at_work):  # the followed task comes last
             try:
                 async with asyncio.timeout(CANCEL_GRACE_S):
                     answer = await self._pursuit.agent.cancel(agent_task)
                 if answer is not None and agent_task == followed:
                     self.relay.snapshot(answer)
             except (AgentError, TimeoutError):
-                pass  # it may be hanging or gone: the grace below covers both
+                pass  # the agent is hung or gone: the grace period below covers both
         deadline = self._node.clock.monotonic() + CANCEL_GRACE_S
         while not self.over and self._work is not None and self.working:
             left = deadline - self._node.clock.monotonic()
@@ -210,18 +208,18 @@ class Owner:
         await self.end(CANCELED, "Canceled by the client.")
 
     async def end(self, state: str, text: str) -> None:
-        """End the task by the sidecar's own word, and stop following its run."""
+        """Ends the task with a status written by the sidecar, and stops following the run."""
         self.relay.say(state, text)
         await self.journal.written()
         self._pursuit.stop_following()
 
     def agent_lost(self, reason: str) -> None:
-        """The agent's process is known to be gone or to hang: give the run up."""
+        """Orphans the run because the agent's process is gone or hung."""
         if self.working:
             self._pursuit.interrupt(lambda endings: endings.orphan(reason))
 
     def check(self, limit_s: float, bytes_max: int) -> None:
-        """A run that shows nothing for too long is set aside for an operator; one that never ends is ended."""
+        """Fails a run whose output exceeds ``bytes_max``; puts one in review that is silent for ``limit_s``."""
         if self.working and self.journal.handoff.output > bytes_max:
             self._node.observer.count("oversized")
             self._asides.start(self.tell_to_stop())
@@ -230,31 +228,31 @@ class Owner:
             self._pursuit.interrupt(lambda endings: endings.review("no_progress"))
 
     def note_stopping(self) -> None:
-        """Record, once, that this sidecar shuts down: if the run is lost with it, that uses no attempt."""
+        """Records once that this sidecar is shutting down, so that losing the run costs no attempt."""
         if self.working and not self.over and not self._stopping:
             self._stopping = True
             self.write([Draft(Kind.ANSWERED, write(STOPPING))])
 
     async def hand_over(self, reason: str, said: Json | None = None) -> None:
-        """Give the handoff up, so that another sidecar may claim it at once; tell the agent's run to stop."""
+        """Orphans the handoff so that another sidecar can claim it at once, and cancels the agent's run."""
         if self.journal.lost.is_set():
             return
         working = self.working
         Endings(self._node, self.journal, self.viewer).orphan(reason, _TO_HAND_OVER, said)
         given_up = await self.journal.written()
         self.journal.abandon()
-        # Where another session was faster, the run may be that one's by now: see _stop_superseded_run.
+        # If another session claimed first, it may have reattached to the run: see _stop_superseded_run.
         if working and given_up and not self.over:
-            with suppress(TimeoutError):  # it may hang; whoever resumes does not wait for it
+            with suppress(TimeoutError):  # the agent may hang, and the next owner does not wait for it
                 async with asyncio.timeout(CANCEL_GRACE_S):
                     await self._pursuit.tell_to_stop()
 
     async def tell_to_stop(self) -> None:
-        """Ask the agent to cancel the run that was followed last."""
+        """Asks the agent to cancel the run that was followed last."""
         await self._pursuit.tell_to_stop()
 
     async def close(self) -> None:
-        """Stop whatever runs for it, without a word to the journal."""
+        """Stops the owner's background tasks without writing to the journal."""
         if self._work is not None:
             self._work.cancel()
             await asyncio.gather(self._work, return_exceptions=True)
@@ -282,21 +280,21 @@ class Owner:
         if self._work is not None:
             await asyncio.wait([self._work])
         if self.journal.handoff.state is State.SUSPENDED and not self.working and not self.journal.lost.is_set():
-            # The stream that was followed ended at a question; this message's turn may have led on from there.
+            # The followed stream ended at a question, but this message may have moved the task on since.
             self.start(Request(Ask.REATTACH))
 
     async def _settle_down(self) -> None:
-        """The last request has led to a question: let its stream end before the next one begins."""
-        while self._work is not None and not self._work.done():  # several messages may wait here: one goes on
+        """Lets the stream that asked a question end before the next request starts."""
+        while self._work is not None and not self._work.done():  # of several waiting messages, one proceeds
             await asyncio.wait([self._work], timeout=ANSWER_ENDS_S)
             self._pursuit.stop_following()
             await asyncio.wait([self._work])
 
     async def _stop_superseded_run(self) -> None:
-        """Another session owns the handoff: this run should not go on, unless the other one took it over.
+        """Cancels the run after ownership is lost, unless the new owner has reattached to it.
 
-        Only what the other one journals can tell. Until it has, the run is left alone: a newer boot may need a
-        while to begin, and then finds the run that it is to go on with.
+        Only the new owner's next binding shows which. The run is left alone until then, because a restarted
+        sidecar may need a while before it reattaches.
         """
         bound = await bound_after(self._node, self.task_id, self.journal.committed)
         if (bound.get("endpoint"), bound.get("task")) != (self._node.endpoint, self.relay.ids.agent_task):

@@ -1,7 +1,7 @@
-"""Which handoffs this session owns, and how it comes to own them.
+"""The table of handoffs that this session owns: dispatches, claims, loads and unloads them.
 
-Nothing may be done for a handoff before its claim is committed (``claiming``). Everything else in the runtime asks
-here for an owner and never claims by itself.
+No work is done for a handoff before its claim is committed (``claiming``). The rest of the runtime gets owners
+from here and never claims directly.
 """
 
 from __future__ import annotations
@@ -41,30 +41,30 @@ class Ownership:
     """The handoffs that this session owns.
 
     Args:
-        node: what this sidecar holds in common.
+        node: the sidecar's shared state.
 
     Attributes:
-        owners: by task id; an idle one is let go after a while and loaded again when needed.
-        outboxes: tell those who are told of these tasks by push.
+        owners: the owners by task id. An idle one is unloaded after a while and reloaded on demand.
+        outboxes: the webhook deliveries of these tasks.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self.owners: dict[str, Owner] = {}
-        self._ever: WeakSet[Owner] = WeakSet()  # one that has lost its handoff may still wait for its successor
+        self._ever: WeakSet[Owner] = WeakSet()  # includes fenced owners that still wait for their successor
         self._one_at_a_time = OneAtATime()
         self.outboxes = Outboxes(node, self.owners, self.own)
 
     # --- new handoffs -----------------------------------------------------------------------------------------
 
     async def dispatch(self, task: str, body: Json, key: KeyRow, call: SendCall) -> bool:
-        """Begin a handoff: journal it, claim it, have its agent called.
+        """Creates and claims a handoff's journal, then starts its run or orphans it for another sidecar.
 
         Returns:
-            False if a journal of that id exists already.
+            False if a journal with that id already exists.
 
         Raises:
-            StoreError: nothing was written; the agent heard nothing.
+            StoreError: the write failed, and the agent was not called.
         """
         node = self._node
         home = await home_of(node, body["context"], call.caller)
@@ -74,7 +74,7 @@ class Ownership:
         fold = advance(TaskFold(), Kind.DISPATCHED, body)
         context, now_ms = body["context"] or "", node.clock.wall_ms()
         reach("accept.before_commit")
-        # The sweep may read the commit before its answer is here: it must not find a handoff without an owner.
+        # A sweep may see the commit before this call does. The lock keeps it from finding the handoff ownerless.
         async with self._one_at_a_time(task):
             handoff = await begin(
                 node,
@@ -89,7 +89,7 @@ class Ownership:
             if not given_up:
                 viewer = Viewer(fold, call.caller, context, node.clock, now_ms)
                 owner = self._install(handoff, handoff.fence, Shown(), viewer)
-                node.hub.channel(task).base = 0  # whoever follows from there has missed nothing
+                node.hub.channel(task).base = 0  # no events precede, so the buffer is complete from 0
                 owner.start(Request(Ask.BEGIN, headers=call.headers))
             else:
                 node.store.let_go(task)
@@ -98,13 +98,13 @@ class Ownership:
     # --- handoffs that exist ----------------------------------------------------------------------------------
 
     async def own(self, task: str, reason: str = "", known: Known | None = None) -> Owner | None:
-        """The owner of a handoff in this session; None if another one has it, or nobody.
+        """Returns this session's owner of a handoff, loading or claiming it if needed; None if it is not owned.
 
         Args:
-            task: public task id.
-            reason: why it should be claimed if nobody living owns it; without one it is not claimed. Whoever
-                claims has to do what is due: a claim for a trifle would keep those away who could run the task.
-            known: its journal as it was read a moment ago.
+            task: the public task id.
+            reason: the reason to claim it if it has no live owner; "" means do not claim. A caller that claims
+                must do the task's due work, because its claim keeps other sidecars from running the task.
+            known: the journal, if it has just been read.
         """
         if self._node.superseded:
             return None
@@ -124,7 +124,7 @@ class Ownership:
             handoff, entries, _ = known
             if not entries and not reason:
                 return None
-            # What this session gave up is nobody's: it is claimed anew, under a fence of its own.
+            # A handoff that this session gave up has no owner and must be claimed again under a new fence.
             given_up = row.released or handoff.state is State.ORPHANED
             mine = handoff.tip.fence.session == self._node.session and self._node.store.holds(task)
             if mine and not given_up:
@@ -135,9 +135,9 @@ class Ownership:
             return await self._claim(known, seen, reason) if reason else None
 
     async def journal(self, task: str, tip: Tip | None = None) -> list[Entry]:
-        """The whole committed journal of a task; nothing is looked for behind a ``tip`` that was just seen."""
+        """Returns a task's whole committed journal. Stops reading at ``tip`` if one is given."""
         entries: list[Entry] = []
-        # Another host sends as much as fits into one message: a short answer is not the end.
+        # A remote host sends only what fits in one message, so a short reply does not mean the end.
         while more := await self._node.store.entries(task, entries[-1].seq if entries else 0, READ_CHUNK):
             entries.extend(more)
             if tip is not None and more[-1].hash == tip.hash:
@@ -145,7 +145,7 @@ class Ownership:
         return entries
 
     def let_go(self) -> None:
-        """Forget owners that have had nothing to do for a while; their handoffs stay owned."""
+        """Unloads owners that have been idle for a while. Their handoffs stay owned."""
         now = self._node.clock.monotonic()
         for task, owner in list(self.owners.items()):
             lost = owner.journal.lost.is_set()
@@ -154,18 +154,18 @@ class Ownership:
                 self._remove(task, owner)
 
     async def yield_claimed(self) -> None:
-        """Give up what another session has claimed: an owner whose agent is silent would not notice by writing."""
+        """Abandons handoffs claimed by another session, which an owner that writes nothing would not notice."""
         for task, owner in list(self.owners.items()):
             row = await self._node.store.handoff_row(task)
             if row is not None and self._node.store.outdone(row, owner.journal.fence):
                 owner.journal.abandon()
 
     async def release_all(self, reason: str) -> None:
-        """Hand every handoff over (drain)."""
+        """Hands over every handoff, for a drain."""
         await asyncio.gather(*(owner.hand_over(reason) for owner in list(self.owners.values())))
 
     async def close(self) -> None:
-        """Stop whatever runs for handoffs that are or were owned, without a word to their journals."""
+        """Stops all work for current and former handoffs without writing to their journals."""
         await self.outboxes.close()
         await asyncio.gather(*(owner.close() for owner in list(self._ever)))
 
@@ -194,24 +194,24 @@ class Ownership:
     def _remove(self, task: str, owner: Owner) -> None:
         if self.owners.get(task) is owner:
             del self.owners[task]
-            # It holds its owner, which holds it: whole tasks would stay until the collector looks.
+            # Break the reference cycle, or the whole task stays in memory until the garbage collector runs.
             owner.journal.on_lost = None
             self._node.hub.release(task)
             self._node.store.let_go(task)
 
-    # --- what comes for an existing task ----------------------------------------------------------------------
+    # --- requests for an existing task ---------------------------------------------------------------------
 
     async def deliver_input(self, handoff: HandoffRow, body: Json, key: KeyRow, headers: Mapping[str, str]) -> int:
-        """Have a later message journalled by whoever owns the task.
+        """Gives a later message to the task's owner, local or remote, to be journalled.
 
         Args:
-            handoff: the task.
-            body: of its ``input`` entry.
-            key: of the message, unless it stands there already.
-            headers: that its client sent.
+            handoff: the task's row.
+            body: the body of the ``input`` entry.
+            key: the message's key, used unless the message is already journalled.
+            headers: the client's request headers.
 
         Returns:
-            The journal position after which its events stand, 0 while it waits for an owner.
+            The journal position after which the message's events follow, or 0 while it waits in the inbox.
         """
         task, waits = handoff.task, handoff.state == State.SUSPENDED
         owner = await self.own(task, "input" if waits and await self.may_run() else "")
@@ -223,7 +223,7 @@ class Ownership:
         return await self.leave(task, "input", {"input": body, "key": asdict(key)})
 
     async def cancel(self, task: str, body: Json) -> bool:
-        """Have a task canceled by whoever owns it; False where that is another session, which was told."""
+        """Cancels a task. Returns False if another session must carry the cancel out."""
         owner = await self.own(task, "cancel")
         if owner is not None and await owner.journal.in_time.do("cancel", owner.cancel(body)):
             return owner.ended
@@ -231,7 +231,7 @@ class Ownership:
         return False
 
     async def answered(self, sent: Sent) -> None:
-        """Record that a response was written out, so that its messageId is free for a new message."""
+        """Records that a response was sent, which frees its messageId for reuse."""
         done = replace(sent.key, answered=True)
         owner = await self.own(sent.task_id)
         if owner is None:
@@ -241,16 +241,16 @@ class Ownership:
             owner.note_answered(sent.message_id, done)
 
     def has(self, row: HandoffRow) -> bool:
-        """Whether this session owned a handoff last and has not given it up."""
+        """Returns whether this session is the handoff's latest owner and has not given it up."""
         return row.owner == self._node.session and not row.released
 
     async def may_run(self) -> bool:
-        """This sidecar should claim what has to be run: it has an agent, or nobody else has."""
+        """Returns whether this sidecar should claim work: it is not draining, and has an agent or no other has."""
         node = self._node
         return not node.draining and (node.link.ready or not await node.others_ready())
 
     async def leave(self, task: str, kind: str, body: Json) -> int:
-        """Leave something for whoever owns a task; the position that it has led to, 0 where it waits."""
+        """Puts an item in a task's inbox. Returns the resulting journal position, or 0 if it is still queued."""
         reach("inbox.before_commit")
         position = await self._node.store.inbox_put(task, kind, write(body))
         reach("inbox.after_commit")

@@ -1,7 +1,7 @@
-"""A Task as it stood at a position of its journal: what receivers of A2A 0.3 are told after each event.
+"""The Task as it was at a given journal position, which A2A 0.3 webhooks receive after each event.
 
-It is folded from the journal, never taken from an owner's fold, which is ahead: whoever posts an event again,
-after a restart or as the next owner, says the same of it. This file must not know who is told.
+It is folded from the journal, never taken from the owner's fold, which runs ahead. A redelivery after a restart or
+takeover therefore sends the same Task.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ READ_BYTES = 1 << 20
 
 
 class Past:
-    """One task's; asked for positions that only grow, it reads each entry once.
+    """Folds one task's journal incrementally. Requested positions must not decrease.
 
     Args:
         store: holds the journal.
-        task: public task id.
+        task: the public task id.
     """
 
     def __init__(self, store: Store, task: str) -> None:
@@ -28,7 +28,7 @@ class Past:
         self._fold, self._seq = TaskFold(), 0
 
     async def task(self, seq: int) -> bytes:
-        """The Task as JSON text after the entry at a position that is committed.
+        """Returns the Task as JSON text, as of the committed position ``seq``.
 
         Raises:
             StoreError: the journal cannot be read.

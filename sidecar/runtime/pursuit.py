@@ -1,10 +1,8 @@
-"""Asking the agent and following what it does, until nothing is left to ask.
+"""The driver loop that sends requests to the agent and follows their streams.
 
-The loop is always the same: a request is recorded, made durable, sent; its events go through the relay; the way it
-ends decides the next request, or that there is none. The end of a stream is not death, and a living run is not run
-twice: before anything is repeated the agent is asked (``_reattach``).
-
-This file must not know what clients want (``owner``) or who may own a handoff (``ownership``).
+Each request is committed to the journal and then sent. Its events go through the relay, and the way it ends
+determines the next request, if any. A stream that ends does not mean that the run died: before any rerun the
+driver asks the agent (``_reattach``), so that a live run is not started twice.
 """
 
 from __future__ import annotations
@@ -50,17 +48,17 @@ class Pursuit:
     """Drives the agent for one handoff.
 
     Args:
-        node: what this sidecar holds in common.
+        node: the sidecar's shared state.
         journal: the handoff's journal, owned by this session.
-        requests: makes the messages that the agent gets.
-        viewer: makes the row that reads use.
-        asides: keeps what runs beside the loop.
+        requests: builds the messages for the agent.
+        viewer: builds the task's view row.
+        asides: holds the background tasks.
 
     Attributes:
-        agent: asked on behalf of the task's client.
-        relay: journals what the agent sends; a new one for each run.
-        progress_at: when the run last showed that it goes on (seconds, monotonic).
-        on_rerun: gets the later messages that a new run has to be given once it is known by name.
+        agent: calls the agent with the client's credentials.
+        relay: journals the agent's events; each run gets a new one.
+        progress_at: the monotonic time of the run's last progress, in seconds.
+        on_rerun: receives the later messages to replay to a new run once its task id is known.
     """
 
     def __init__(
@@ -82,7 +80,7 @@ class Pursuit:
         self._conversation: ConversationCheck | None = None
 
     async def run(self, request: Request | None) -> None:
-        """Carry out a request and all that follow from it."""
+        """Carries out a request and all requests that follow from it."""
         self._interrupt = None
         self._patience.renew()
         try:
@@ -92,21 +90,21 @@ class Pursuit:
             log.exception("task %s: following its agent failed", self._journal.task_id, extra=self._extra())
             self._node.observer.count("owner_failures")
             self._endings.orphan("owner_failed")
-            # Others may try at once; here the same fault would only come again, as fast as it can be made.
+            # Other sidecars may try at once. This one pauses, or it would hit the same fault in a tight loop.
             await asyncio.sleep(FAULT_PAUSE_S)
 
     def interrupt(self, ending: Callable[[Endings], None]) -> None:
-        """Stop following the run and end it in this way."""
+        """Stops following the run, and then applies ``ending``."""
         self._interrupt = lambda: ending(self._endings)
         self.stop_following()
 
     def stop_following(self) -> None:
-        """Close the connection to the run; what the run does is its own affair."""
+        """Closes the connection to the run without cancelling it."""
         if self._agent_run is not None:
             self._asides.start(self._agent_run.close())
 
     async def tell_to_stop(self) -> None:
-        """Ask the agent to cancel the run, if it can be reached."""
+        """Asks the agent to cancel the run. A failure is only logged."""
         try:
             for agent_task in self.relay.at_work:
                 await self.agent.cancel(agent_task)
@@ -115,7 +113,7 @@ class Pursuit:
             log.info(told, self._journal.task_id, error, extra=self._extra())
 
     async def forward(self, request: Request) -> None:
-        """A message for a run that is at work: the agent gets it beside the stream that is being followed."""
+        """Sends a message to the running task, separately from the stream being followed."""
         await self._later.forward(request, self.relay, self._message)
 
     async def _carry_out(self, request: Request) -> Request | None:
@@ -127,7 +125,7 @@ class Pursuit:
         absent = begins and not self._node.link.ready and not await self._patience.agent()
         if absent and await self._endings.elsewhere(self.relay, first=ask is Ask.BEGIN):
             return None
-        # As it is before the binding, which counts as giving.
+        # Read the due messages before the binding is written, because it marks them as delivered.
         due = {at: body for at, body in self._journal.handoff.due.items() if at != request.position}
         recorded = self._requests.recorded(self._journal, ask)
         if ask is Ask.FOLLOW:
@@ -137,7 +135,7 @@ class Pursuit:
             self._journal.write([bound], self._viewer.row)
         if begins:
             await self._open_context(request)
-        # The agent hears of nothing that is not durable.
+        # The agent is called only after the request is committed.
         if not await self._journal.written():
             return None
         self._requests.going(self._journal, request)
@@ -177,7 +175,7 @@ class Pursuit:
             self._endings.release_clients()
 
     def _too_large(self, excess: str) -> None:
-        """Fail the task: asking again, or running it again, would meet the same limit."""
+        """Fails the task, because a retry or rerun would hit the same size limit."""
         self._asides.start(self.tell_to_stop())
         self.relay.say(FAILED, f"The agent's output is above the limit: {excess}")
 
@@ -191,7 +189,7 @@ class Pursuit:
         await self._conversation.before_run(context.views, rerun=request.ask is Ask.RESUME)
 
     async def _unnamed_run_ended(self, end: RunEnd) -> Request | None:
-        """The stream ended before the task did, and it named no task that the agent could be asked about."""
+        """Handles a stream that ended early without naming a task that the agent could be asked about."""
         if end.error is None and await self._node.link.probe() is Probe.REFUSED:
             self._endings.orphan("agent_gone")
             return None
@@ -222,7 +220,7 @@ class Pursuit:
         return self._requests.opening(self._journal, self.relay, again=request.ask is Ask.RESUME)
 
     async def _look_around(self) -> None:
-        """Learn what the agent calls the tasks that messages refer to."""
+        """Looks up the agent's ids for the tasks that the messages refer to."""
         known = await referred(self._node, self._journal.handoff, self._viewer.caller)
         self.relay.ids.others.update(known)
 
@@ -247,11 +245,11 @@ class Pursuit:
                 await self._take(ready, last, turn)
                 if relay.elsewhere:
                     await reader.close()
-                # A run that is followed again repeats its Task: only what is new in it is progress.
+                # A subscription repeats the Task, so only new content counts as progress.
                 if overlap is None or relay.moved > moved:
                     self.progress_at = self._node.clock.monotonic()
                 if relay.over or relay.unsure is not None or relay.replay is not None or relay.next is not None:
-                    if not reader.done:  # the connection is worth keeping: the stream is read to its end
+                    if not reader.done:  # drain the stream, so that the connection can be reused
                         self._asides.start(read_out(agent_run, reader.rest(), self._node.observer))
                     return RunEnd(EndKind.CLEAN)
                 await self._journal.room()
@@ -300,7 +298,7 @@ class Pursuit:
         self._node.task_reads.note(added=relay.stored_added)
 
     def _settled(self) -> bool:
-        """Nothing has to be found out about how the request ended."""
+        """Returns whether the request's outcome is known, so that the agent need not be asked."""
         return self.relay.settled or self._interrupt is not None or self._journal.lost.is_set()
 
     async def _after_settling(self) -> Request | None:
@@ -318,7 +316,7 @@ class Pursuit:
         return None
 
     async def _nothing_heard(self, request: Request, end: RunEnd, due: Mapping[int, Json]) -> Request | None:
-        """The request led to no event at all."""
+        """Handles a request that produced no event."""
         unreachable = end.kind is EndKind.REFUSED
         if unreachable or await self._node.link.probe() is Probe.REFUSED:
             if request.ask is Ask.BEGIN and unreachable and not await self._node.others_ready():
@@ -327,12 +325,12 @@ class Pursuit:
                 text = f"The agent of sidecar {self._node.name} is not reachable: send the message again later."
                 self._endings.not_begun(self.relay, text)
                 return None
-            # What is sent again after a connection that broke may have been heard the first time.
+            # If an earlier try broke its connection, the agent may have received that one.
             unsent = unreachable and not self._broken and request.ask in (Ask.BEGIN, Ask.RESUME)
             self._endings.orphan("agent_gone", said={"unsent": True} if unsent else None)
             return None
         if end.kind is EndKind.BROKEN and request.ask is not Ask.RESUME and self._broken < BROKEN_MAX:
-            # Nobody has answered: the process that had the request may be gone, and another one in its place.
+            # No response: the process that got the request may have been replaced by a new one.
             self._broken += 1
             return request if request.ask is Ask.BEGIN else await self._reattach(due)
         error = self._endings.error(end)
@@ -351,18 +349,21 @@ class Pursuit:
         return None
 
     def _is_first_answer(self, end: RunEnd) -> bool:
-        """The agent's answer to a message that was accepted elsewhere is its client's, as if it had come here."""
+        """Returns whether the failure is the agent's answer to a first message that another sidecar accepted.
+
+        The client then gets it as if this sidecar had accepted the message.
+        """
         answered = end.error is not None or (
             end.kind is not EndKind.BROKEN and self._journal.handoff.attempts <= 1
         )
         return answered and not self.relay.run.shown.begun
 
     async def _reattach(self, due: Mapping[int, Json] | None = None, end: RunEnd | None = None) -> Request | None:
-        """The stream ended but the task did not: ask the agent, and follow the run if it is there.
+        """Asks the agent for a task whose stream ended early, and follows the run if it still exists.
 
         Args:
-            due: where an earlier owner had the run: later messages that it may have died over.
-            end: how the stream ended, if it has just been read here.
+            due: after a takeover, the later messages that the previous owner may not have delivered.
+            end: how the stream ended, if this sidecar has just read it.
         """
         await self._look_around()
         pause, agent_task = PAUSE_FIRST_S, self.relay.ids.agent_task
@@ -419,7 +420,7 @@ class Pursuit:
         return bool(unheard)
 
     async def _again(self) -> Request | None:
-        """The agent has forgotten the run: it begins anew, unless it has begun too often."""
+        """Returns the request to rerun a task that the agent forgot, or dead-letters it if no rerun is allowed."""
         again = self._requests.again(self._journal)
         if again is None:
             await self._endings.dead_letter(self.relay, "run_forgotten")

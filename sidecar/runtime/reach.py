@@ -1,7 +1,7 @@
-"""Where an agent is, as a journal that several hosts read names it.
+"""Agent addresses that are unique across hosts.
 
-The failure this prevents: a host that takes the agent beside it for the one that another host reaches at the same
-loopback address, and asks it for a run that it never had.
+The same loopback address means a different agent on each host. Without a qualifier, a sidecar would ask its own
+agent for another host's run.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from sidecar.options import is_loopback
 
 
 def reached_as(endpoint: str, boot: str) -> str:
-    """An agent's address among hosts: a loopback one says of which network it is.
+    """Returns the endpoint, with the boot id and network namespace appended if it is a loopback address.
 
     Args:
-        endpoint: base URL, "" where there is no agent.
+        endpoint: the agent's base URL, or "" if there is no agent.
         boot: the host's boot id.
     """
     if not is_loopback(urlsplit(endpoint).hostname or ""):
@@ -27,8 +27,8 @@ def reached_as(endpoint: str, boot: str) -> str:
 
 @cache
 def _network() -> int:
-    """This process's network namespace: containers of one host have loopbacks of their own."""
+    """Returns the id of this process's network namespace. Each container has its own loopback."""
     try:
         return Path("/proc/self/ns/net").stat().st_ino
-    except OSError:  # not shown here: the boot id must do
+    except OSError:  # not available: the boot id must suffice
         return 0

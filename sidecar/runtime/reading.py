@@ -1,8 +1,7 @@
-"""Answering reads: from the owner's fold where this sidecar owns the task, else from the journal.
+"""Task reads: from the owner's fold if this sidecar owns the task, otherwise from the journal.
 
-What is read here was committed: an owner's fold runs ahead of its commits, so a snapshot of it waits for the
-position that it shows, and while the store cannot be written shows what is in it instead. A finished Task never
-changes and is kept as it will be sent.
+Reads return only committed state. The owner's fold runs ahead of its commits, so a snapshot waits for its position
+to commit, and falls back to the store during an outage. Finished Tasks are cached in serialized form.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ COMMIT_WAIT_S = 1.0
 AHEAD_S, AHEAD_LOOKS = 0.02, 50
 FINISHED_KEPT_BYTES = 32 << 20
 FINISHED_KEPT_S = 10.0
-"""A finished Task does not change, but it may be purged or erased."""
+"""Cache lifetime of a finished Task. It does not change, but it may be purged or erased."""
 
 FOLDS_KEPT = 64
 FOLDS_KEPT_BYTES = 32 << 20
@@ -47,11 +46,11 @@ class _Followed:
 
 
 class Reading:
-    """GetTask, ListTasks and the snapshot that a subscription begins with.
+    """Serves GetTask, ListTasks and the snapshot that starts a subscription.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: knows which handoffs are owned here.
+        node: the sidecar's shared state.
+        ownership: the handoffs owned here.
     """
 
     def __init__(self, node: Node, ownership: Ownership) -> None:
@@ -63,7 +62,7 @@ class Reading:
         self._folding = OneAtATime()
 
     async def get(self, task: str, caller: Caller, history_length: int | None) -> bytes:
-        """The Task as JSON text; see ``ports.Tasks.get``."""
+        """Returns the Task as JSON text; see ``ports.Tasks.get``."""
         kept = self._finished.get(task)
         if kept is not None and kept[0] == caller and self._node.clock.monotonic() < kept[2]:
             text = kept[1]
@@ -76,7 +75,7 @@ class Reading:
     async def snapshot(
         self, task: str, caller: Caller, *, keep: bool = True, seen: TaskView | None = None
     ) -> tuple[int, bytes, str]:
-        """(seq, Task as JSON text, its state). A finished one is kept if so told; its row is read unless given."""
+        """Returns (seq, Task as JSON text, state). ``keep`` caches a finished Task; ``seen`` saves a row read."""
         owner = self._ownership.owners.get(task)
         if owner is not None and not owner.journal.lost.is_set() and owner.viewer.fold.exists:
             viewer, seq = owner.viewer, owner.journal.handoff.tip.seq
@@ -85,7 +84,7 @@ class Reading:
             text, state = task_json(viewer.fold), viewer.fold.state
             if owner.journal.committed >= seq or await _soon(owner.journal.written(seq)):
                 return seq, text, state
-            # The store cannot be written, or another session owns the task: what was committed is the truth.
+            # The store cannot be written, or another session owns the task: use the committed state.
         view = seen or await self.visible(task, caller)
         if view.finished is not None:
             if keep:
@@ -98,7 +97,7 @@ class Reading:
         return followed.seq, task_json(followed.fold), followed.fold.state
 
     async def _there(self, task: str) -> _Followed:
-        """The fold of a task that somebody has: his row may be ahead of the journal that is read, for a moment."""
+        """Returns the fold of a task that has a row, retrying briefly if the journal lags behind that row."""
         followed = await self._follow(task)
         for _ in range(AHEAD_LOOKS):
             if followed.fold.exists:
@@ -108,7 +107,7 @@ class Reading:
         return followed
 
     async def holder(self, task: str) -> Holder:
-        """Who has a task, as it is known here."""
+        """Returns the task's owner, as far as this sidecar knows."""
         owner = self._ownership.owners.get(task)
         if owner is not None and not owner.journal.lost.is_set():
             return holder_of(owner.journal.handoff)
@@ -120,25 +119,25 @@ class Reading:
         one, several = asyncio.Lock(), asyncio.Semaphore(LISTED_AT_ONCE)
 
         async def listed(view: TaskView) -> Json:
-            # Each that is at work is read from its journal, perhaps at another host. A finished one that did not
-            # come with its row is large: never more than one of those is in memory.
+            # Unfinished tasks are read from their journals, possibly on other hosts. A finished Task that is not
+            # in its row is large, so only one of those is loaded at a time.
             async with one if view.finished is None and view.state in FINAL else several:
                 return await self._listed(view, caller, query)
 
         return ListPage(await asyncio.gather(*map(listed, views)), total, next_after)
 
     async def visible(self, task: str, caller: Caller) -> TaskView:
-        """The row of a task that this caller may see.
+        """Returns the view row of a task that this caller may see.
 
         Raises:
-            A2AFault: there is none; another caller's task does not exist.
+            A2AFault: the task does not exist or belongs to another caller.
         """
         store = self._node.store
         view = await store.once_started(lambda: store.view(task))
         if view is None or (view.tenant, view.principal) != (caller.tenant, caller.principal):
             raise not_found(task)
         if not view.listed and view.state not in FINAL:
-            # The row comes to a voter with the append after its commit, and an owner may have died in between.
+            # A voter gets the row only with the append after its commit, and the owner may have died in between.
             fold = (await self._follow(task)).fold
             if fold.exists:
                 context = parse(task_json(fold)).get("contextId", "")
@@ -158,8 +157,8 @@ class Reading:
         return task
 
     async def _follow(self, task: str) -> _Followed:
-        """The fold of a task that is owned elsewhere, continued from where it was last read."""
-        async with self._folding(task):  # one copy in memory, however many ask at once
+        """Returns the fold of a task that is owned elsewhere, continuing from the cached position."""
+        async with self._folding(task):  # concurrent readers share one fold
             followed = self._folds.pop(task, None) or _Followed(TaskFold(), 0)
             self._folds_bytes -= followed.size
             while more := await self._node.store.entries(task, followed.seq, READ_CHUNK, READ_BYTES):
@@ -195,5 +194,5 @@ async def _soon(written: Coroutine[Any, Any, bool]) -> bool:
 
 
 def not_found(task: str) -> A2AFault:
-    """A task that does not exist, or not for this caller."""
+    """Returns the error for a task that does not exist or belongs to another caller."""
     return A2AFault("TaskNotFound", f"Task {task} was not found", {"taskId": task})

@@ -1,10 +1,8 @@
-"""What clients want with the receivers of their tasks: ``posting.Receivers``.
+"""Push notification configurations (webhook receivers): the implementation of ``posting.Receivers``.
 
-A receiver is a change of the task's journal, written by whoever owns the task; here it is brought to that one, and
-the client is answered once it stands there. This file must not know how anything is posted. The failures it
-prevents: a webhook that was accepted and is forgotten by the next owner, and one that leads into this network.
-
-Those that an agent was given before there was a sidecar stay with it, and are listed and deleted there.
+The task's owner journals each change, and the client is answered after the commit, so webhooks survive a takeover.
+Each URL is checked first, so that it cannot point into the private network. Webhooks that an agent was given
+before the sidecar was installed stay with the agent, and are listed and deleted there.
 """
 
 from __future__ import annotations
@@ -36,12 +34,12 @@ LOOK_S = 0.02
 
 
 class TaskReceivers:
-    """The receivers of all tasks.
+    """Manages the webhook receivers of all tasks.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: knows which handoffs are owned here.
-        reading: knows which tasks a caller may see.
+        node: the sidecar's shared state.
+        ownership: the handoffs owned here.
+        reading: checks which tasks a caller may see.
     """
 
     def __init__(self, node: Node, ownership: Ownership, reading: Reading) -> None:
@@ -62,7 +60,7 @@ class TaskReceivers:
         await self._visible(task, caller)
         found = (await self._known(task, caller, headers)).get(id_)
         if found is None:
-            raise A2AFault("TaskNotFound")  # so the SDK's server says it
+            raise A2AFault("TaskNotFound")  # the same error as the SDK's server
         return self._shown(found, id_, task)
 
     async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
@@ -90,12 +88,12 @@ class TaskReceivers:
                 raise  # the agent may go on posting to it
 
     async def taken_off(self, call: SendCall) -> SendCall:
-        """A message without the receiver that came in its configuration, which is sealed beside it.
+        """Moves the webhook from a message's configuration to ``call.receiver``, encrypted.
 
-        Neither its agent nor its journal sees the client's words, and nobody delivers twice.
+        The agent never sees the webhook, so it does not deliver too, and the journal never holds it in clear text.
 
         Raises:
-            A2AFault: nothing is posted there, or nothing at all.
+            A2AFault: the URL is not allowed, or push notifications are not offered.
         """
         configuration = call.params.get("configuration") or {}
         given, without = config.taken_off(configuration)
@@ -109,14 +107,14 @@ class TaskReceivers:
         return replace(call, receiver=change)
 
     async def set(self, task: str, change: Json, caller: Caller, headers: Mapping[str, str]) -> None:
-        """Have a ``push.setting`` in the task's journal, in place of the agent's own receiver of that id.
+        """Journals a ``push.setting`` and deletes the agent's own receiver with the same id.
 
         Raises:
-            A2AFault: there are too many receivers already.
-            StoreUnavailable: nobody has taken it in yet.
+            A2AFault: the task already has the maximum number of receivers.
+            StoreUnavailable: the owner has not journalled the change yet.
         """
         handoff = await self._bring(task, change)
-        with suppress(AgentError, A2AFault):  # then both post: twice is possible, a gap is not
+        with suppress(AgentError, A2AFault):  # on failure both post: duplicates are allowed, gaps are not
             await self._delete_at_agent(handoff, change["set"]["id"], caller, headers)
 
     async def _delete_at_agent(
@@ -132,7 +130,7 @@ class TaskReceivers:
             await link.delete_receiver(task, id_, headers, tenant=caller.tenant)
 
     async def _bring(self, task: str, change: Json) -> Handoff:
-        """Have a change in the task's journal, whoever owns it."""
+        """Gives a change to the task's owner, local or remote, and waits until it is committed."""
         owner = await self._ownership.own(task)
         if owner is not None:
             self._check(owner.journal.handoff.push, change)
@@ -179,7 +177,7 @@ class TaskReceivers:
     async def _known(self, task: str, caller: Caller, headers: Mapping[str, str]) -> Mapping[str, Receiver | Json]:
         handoff, agents = await self._handoff(task), dict[str, Json]()
         if (endpoint := adopted_from(handoff)) and endpoint == self._node.endpoint:
-            with suppress(AgentError):  # reads are answered whether or not an agent lives
+            with suppress(AgentError):  # reads must work while the agent is down
                 agents = await self._node.link.receivers(task, headers, tenant=caller.tenant)
         return {**agents, **(handoff.push or Outbox()).receivers}
 

@@ -1,8 +1,7 @@
-"""From the agent's events to journal entries: one run of one task.
+"""Conversion of one run's agent events to journal entries.
 
-Every event goes through the same four steps: marks of the durability extension are taken off, ids become public,
-the reconciliation decides what clients still have to see, and the outcome is journalled in one append. This file
-must not know why a run was started or how its connection ended; ``owner`` does.
+For each event the relay strips the durability extension's marks, maps the agent's ids to public ids, reconciles
+the event with what clients have already seen, and journals the result in one append.
 """
 
 from __future__ import annotations
@@ -44,26 +43,26 @@ log = logging.getLogger(__name__)
 
 
 class Relay:
-    """Journals what the agent sends.
+    """Journals the events of one run.
 
     Args:
         journal: the handoff's journal, owned by this session.
-        run: the reconciliation of this run with what was shown.
-        ids: public and agent ids; the agent's are unknown until its first event.
-        viewer: makes the row that reads use.
+        run: reconciles this run with the events already shown.
+        ids: maps public and agent ids; the agent's are unknown until its first event.
+        viewer: builds the task's view row.
         endpoint: the agent's address, for the ``bound`` entry.
-        observer: counts what is dropped.
+        observer: counts dropped events.
 
     Attributes:
-        over: a terminal was journalled.
-        suspended: a question was asked and waits for an input.
-        replay: a recorded input that answers the question which this run just repeated.
-        unsure: body of a ``review`` entry: the run cannot tell whether an effect happened; what it says afterwards
-            does not count.
-        next: the run has ended, and this answer to a later message has not: the task goes on there.
-        elsewhere: the agent has taken the first message for one to this other task.
-        moved: how many entries this run has led to: progress.
-        stored_added: the agent's stored Task has held something that its stream lacked.
+        over: a terminal entry was journalled.
+        suspended: the agent asked a question and waits for input.
+        replay: the recorded input that answers the question that this run has just repeated.
+        unsure: the body of a ``review`` entry, if the run cannot tell whether an effect happened. Its later events
+            are dropped.
+        next: the agent task that is still answering a later message after the run ended; it is followed next.
+        elsewhere: the id of another task, if the agent treated the first message as input to it.
+        moved: the number of entries that this run has produced, as a measure of progress.
+        stored_added: the agent's stored Task held something that its stream lacked.
     """
 
     def __init__(
@@ -88,19 +87,19 @@ class Relay:
 
     @property
     def settled(self) -> bool:
-        """What the request was made for has been heard: nothing has to be found out about how it ends."""
+        """Whether the request has reached an outcome, so that the way its stream ends does not matter."""
         goes_on = self.replay is not None or self.next is not None or bool(self.elsewhere)
         return self.over or self.suspended or self.unsure is not None or goes_on
 
     def expect(self, *, fresh: bool) -> Draft:
-        """A request is about to go to the agent.
+        """Prepares for a request to the agent.
 
         Args:
-            fresh: a new run of the agent, as against a follow-up or a reattachment.
+            fresh: the request starts a new run, as opposed to a follow-up or a reattachment.
 
         Returns:
-            The ``bound`` entry that must be durable before the agent hears of it: attempts are counted before
-            they begin, so that a task which kills its agent at once cannot do so for ever.
+            The ``bound`` entry to commit before the request is sent. Attempts are counted before they start, so
+            that a task that crashes its agent at once cannot do so for ever.
         """
         self.suspended = self._answered = False
         self.replay = None
@@ -115,17 +114,17 @@ class Relay:
         return self._bound(fresh=fresh)
 
     def opens_in(self, name: str, tasks: Mapping[str, str], known: Mapping[str, str]) -> None:
-        """The first message may name a context: what is known of it (``contexts.Context``)."""
+        """Sets the agent's ids for the context that the first message names (see ``contexts.Context``)."""
         self.ids.agent_context, self._context = name, tasks
         self.ids.others.update(known)
 
     def note_forgotten(self, reason: str) -> None:
-        """The agent has not seen the context's earlier turns. That is reported once it has taken the message."""
+        """Notes that the agent lacks the context's earlier turns. This is reported once it accepts the message."""
         self._notices.forget(reason, self.journal.handoff.attempts)
         self._forgotten_unrecorded = True
 
     def take(self, batch: Sequence[Json], stored: Json | None = None) -> None:
-        """Journal a batch of StreamResponse objects of the agent.
+        """Journals a batch of the agent's StreamResponse objects.
 
         Args:
             batch: the events.
@@ -160,12 +159,12 @@ class Relay:
             self._journal([], self.run.close_turn())
 
     def beside(self) -> Aside:
-        """The agent is about to get a message while this run is at work: for ``take_aside``, as it answers."""
+        """Returns an ``Aside`` for a message sent during the run. Pass it to ``take_aside`` with the answer."""
         self._asides.append(aside := Aside(self.ids))
         return aside
 
     def take_aside(self, aside: Aside, batch: Sequence[Json]) -> None:
-        """Journal what the agent says beside the run."""
+        """Journals the agent's answer to a message that was sent during the run."""
         outcomes: list[Outcome] = []
         for event in batch if not self.over else ():
             try:
@@ -180,11 +179,11 @@ class Relay:
 
     @property
     def at_work(self) -> list[str]:
-        """The agent's ids of all tasks that are at work for this one, the one that is followed first."""
+        """The ids of all agent tasks that are working for this task, starting with the followed one."""
         return [each for each in (self.ids.agent_task, *(aside.at_work for aside in self._asides)) if each]
 
     def snapshot(self, task: Json) -> None:
-        """Journal what a Task object of the running agent shows beyond what is known."""
+        """Journals the parts of the agent's Task that clients have not seen yet."""
         if self.over:
             return
         binding: list[Draft] = []
@@ -201,7 +200,7 @@ class Relay:
         self._journal(binding, outcomes, task)
 
     def say(self, state: str, text: str) -> None:
-        """End the task by the sidecar's own word (a cancel, a fault of its run), or have it wait."""
+        """Ends or suspends the task with a status written by the sidecar, such as after a cancel or a fault."""
         if not self.over:
             message = {
                 "messageId": f"{self.journal.task_id}-{self.journal.handoff.tip.seq}",
@@ -213,18 +212,18 @@ class Relay:
             self._journal([], self.run.said_by_sidecar(state, message, reason=text))
 
     def note_input(self, body: Json) -> None:
-        """A later message of the client was journalled."""
+        """Applies a client's later message, just journalled, to the in-memory state."""
         self._answered = self.suspended
         self.run.shown.apply(Kind.INPUT, body)
         self.viewer.fold.add_message(body["message"])
 
     def go_on_elsewhere(self, there: Json) -> None:
-        """The first message was one to another task: whoever waits for its answer is led there."""
+        """Ends the handoff with a redirect to the task that its first message belonged to."""
         self.over = True
         self._write([Draft(Kind.REPLY, write({"elsewhere": there}))])
 
     def answer_error(self, error: Json, kind: Kind = Kind.REPLY) -> None:
-        """End a message that never became a task with an error."""
+        """Answers a message that never became a task with an error."""
         if not self.over:
             self.over = True
             self._write([Draft(kind, write({"error": error}))])
@@ -266,12 +265,12 @@ class Relay:
         # A later message may have been answered with another task, which is still at work when this one ends.
         if self._asides and not self.journal.handoff.cancel_pending and state_of(event) in ENDS_STREAM:
             self.next = next((each for each in self._asides if each.at_work), None)
-        # What a run asks once more behind its question is no answer to the one who has answered that meanwhile.
+        # If the run repeats a question that the client has already answered, that must not end the turn.
         asked = self._answered and state_of(event) == INPUT_REQUIRED
         return on_the_way(event) if asked or self.next is not None else event
 
     def _ended_by_wish(self, event: Json) -> list[Outcome] | None:
-        # A re-run that is canceled on its client's wish leaves what is shown as it is: nothing is superseded.
+        # When the client cancels a rerun, the output already shown stays and nothing is superseded.
         if self.run.fresh or not self.journal.handoff.cancel_pending or state_of(event) != CANCELED:
             return None
         message = (status_of(event) or {}).get("message")
@@ -284,7 +283,7 @@ class Relay:
             self.viewer.context_id = agent_context
 
     def _settle(self, binding: list[Draft]) -> None:
-        # The first event of a request tells which agent task answers it: recorded for whoever reattaches.
+        # A request's first event names the agent's task. Record it, so that a later owner can reattach.
         self._opening = False
         if self.ids.bound() != self._known:
             self._known = self.ids.bound()
@@ -324,7 +323,7 @@ class Relay:
             self._patch(outcomes, stored)
         written = [*self._going_on([*binding, *drafts(outcomes)])]
         if written:
-            # What is shown in the middle of a stream may share a disk write; what somebody waits for may not.
+            # Mid-stream events may wait to share a disk write. Entries that end a turn may not.
             self._write(written, may_wait=not (self.over or self.suspended or self.replay))
 
     def _report_forgotten(self) -> None:
@@ -348,9 +347,10 @@ class Relay:
                 return
 
     def _going_on(self, written: Sequence[Draft]) -> Iterator[Draft]:
-        """What an agent says behind its question, unasked: its run is at work again, and may ask once more.
+        """Yields the drafts, adding a ``bound`` entry where a suspended run resumes without a client's message.
 
-        A binding says so, since an event moves no handoff: a sweep could not tell (``bridge.gist``).
+        Events do not change a handoff's state, so without it a sweep could not tell that the task is running again
+        (``bridge.gist``).
         """
         state = self.journal.handoff.state
         for draft in written:
@@ -362,7 +362,7 @@ class Relay:
 
     def _write(self, written: Sequence[Draft], *, may_wait: bool = False) -> None:
         if self.journal.handoff.state is State.ORPHANED:
-            # Given up a moment ago (a drain): what its run still says belongs to nobody.
+            # The task has just been orphaned, for example by a drain: drop the run's remaining events.
             self._observer.count("events_dropped", len(written), reason="given_up")
             return
         self.moved += len(written)

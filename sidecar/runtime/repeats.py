@@ -1,9 +1,8 @@
-"""Which of a task's later messages is meant: the same one again, or a new one under an id that was used before.
+"""Deduplication of later messages: tells a retry from a new message that reuses a messageId.
 
-A sender looks at what is committed under its message's key before it hands the message over, and whoever owns the
-task may have journalled the same message meanwhile, for another sender. What stands in the journal decides: the
-inputs of one messageId are its generations, in order. The failure this prevents: one message that the agent gets
-twice, because it was sent to two sidecars at once; or one that is lost, because another had its id.
+A sidecar checks the committed keys before it passes a message to the owner, but the owner may meanwhile have
+journalled the same message from another sidecar. The journal therefore decides: the inputs with one messageId are
+that id's generations, in order.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ READ_CHUNK = 2000
 
 
 def placed(inputs: Sequence[Json], message_id: str, key: KeyRow) -> tuple[int, bool]:
-    """The generation of a later message, and whether it stands in the journal already.
+    """Returns the generation of a later message, and whether the journal already holds it.
 
     Args:
-        inputs: bodies of the task's ``input`` entries.
-        message_id: of the message.
-        key: as its sender made it out. What stood there when the sender looked was no repeat of it, so only an
-            equal input of its generation or a later one is the same message.
+        inputs: the bodies of the task's ``input`` entries.
+        message_id: the message's id.
+        key: the key that the sending sidecar computed. It has ruled out earlier generations, so only an equal
+            input of this generation or a later one is the same message.
     """
     digests = [each.get("digest") for each in inputs if each["id"] == message_id]
     for generation in range(key.generation, len(digests)):
@@ -35,7 +34,7 @@ def placed(inputs: Sequence[Json], message_id: str, key: KeyRow) -> tuple[int, b
 
 
 async def position(store: Store, task: str, message_id: str, digest: str) -> int:
-    """The journal position of the newest input of this messageId and content, 0 if it is not there yet."""
+    """Returns the position of the newest input with this messageId and digest, or 0 if there is none yet."""
     after = found = 0
     while entries := await store.entries(task, after, READ_CHUNK):
         after = entries[-1].seq
@@ -48,12 +47,12 @@ async def position(store: Store, task: str, message_id: str, digest: str) -> int
 
 
 async def refused(store: Store, row: KeyRow, message_id: str, *, first: bool) -> bool:
-    """Whether the agent answered a message with an HTTP failure, after which the same message is a new try.
+    """Returns whether the agent answered a message with an HTTP failure, which makes a repeat a new try.
 
     Args:
-        store: has the journal.
+        store: holds the journal.
         row: the message's key.
-        message_id: of the message.
+        message_id: the message's id.
         first: it is the first message of its task.
     """
     after, positions = 0, list[int]()

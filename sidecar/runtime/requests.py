@@ -1,6 +1,6 @@
-"""What the agent is asked for one handoff, and the relay that takes what it answers.
+"""Construction of one handoff's requests to the agent, and of the relay for their events.
 
-Binds ``bridge.a2a.resume`` to what this handoff's journal says; knows nothing of connections.
+Applies ``bridge.a2a.resume`` to the handoff's journal.
 """
 
 from __future__ import annotations
@@ -23,25 +23,25 @@ from sidecar.runtime.views import Viewer
 
 
 class Ask(StrEnum):
-    """What the agent is asked next."""
+    """The kind of the next request to the agent."""
 
     BEGIN = "begin"  # the client's message, for the first time
     RESUME = "resume"  # a new run after another one was lost
-    FOLLOW = "follow"  # a later message, or a recorded one again
-    REATTACH = "reattach"  # nothing: follow the run that is there
+    FOLLOW = "follow"  # a later message, or the replay of a recorded one
+    REATTACH = "reattach"  # no message: follow the existing run
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """The next thing to ask.
+    """The next request to the agent.
 
     Attributes:
-        ask: what.
-        input: body of the ``input`` entry for FOLLOW.
-        headers: of the living caller, if there is one.
-        position: journal position of that entry, 0 for a replay.
-        since: when what is recovered was first seen without an owner (seconds, monotonic); None otherwise.
-        unasked: it replays what the client sent to an earlier run without having been asked.
+        ask: its kind.
+        input: for FOLLOW, the body of the ``input`` entry.
+        headers: the headers of the connected caller, if there is one.
+        position: the journal position of the ``input`` entry, or 0 for a replay.
+        since: for a takeover, the monotonic time at which the task was first seen without an owner.
+        unasked: it replays a message that the client sent to an earlier run unprompted.
     """
 
     ask: Ask
@@ -53,31 +53,31 @@ class Request:
 
 
 def asked_by(relay: Relay, *, waited: bool) -> Ask:
-    """What is asked of the agent for a client's later message.
+    """Returns the kind of request to make for a client's later message.
 
     Args:
-        relay: of the run that is there, or was.
-        waited: the task has waited for this message.
+        relay: the relay of the current or last run.
+        waited: the task was suspended when the message arrived.
     """
     if waited and relay.viewer.fold.state == AUTH_REQUIRED:
-        # It waited for credentials alone, and came with them: its run goes on, or begins anew.
+        # The task needed only the credentials that this message brought: reattach or rerun.
         return Ask.REATTACH if relay.ids.agent_task else Ask.RESUME
     return Ask.FOLLOW
 
 
 class Requests:
-    """Makes what the agent is asked.
+    """Builds the messages for the agent.
 
     Args:
-        node: what this sidecar holds in common.
-        shown: what clients were shown so far.
+        node: the sidecar's shared state.
+        shown: the output that clients have seen so far.
     """
 
     def __init__(self, node: Node, shown: Shown) -> None:
         self._node, self._shown = node, shown
 
     def relay(self, journal: OwnedJournal, viewer: Viewer, *, again: bool = False) -> Relay:
-        """A relay for the run that is there, or (``again``) for a new one from the cut."""
+        """Returns a relay for the existing run or, with ``again``, for a new run from the last checkpoint."""
         handoff = journal.handoff
         bound = handoff.bound or {}
         known = ("", "") if again else (bound.get("task", ""), bound.get("context", ""))
@@ -88,7 +88,7 @@ class Requests:
         return Relay(journal, run, ids, viewer, self._node.endpoint, self._node.observer)
 
     def opening(self, journal: OwnedJournal, relay: Relay, *, again: bool) -> Json:
-        """The message that begins a run: the client's own, or the same again with where to go on."""
+        """Returns the message that starts a run: the client's own or, with ``again``, that plus the progress."""
         request = journal.handoff.dispatched["intent"]["inputs"]
         if not again:
             return _in_tenant(first_message(request, relay.ids, self._attempt(journal)), relay)
@@ -97,23 +97,23 @@ class Requests:
         return _in_tenant(message, relay)
 
     def follow_up(self, entry: Json, journal: OwnedJournal, relay: Relay) -> Json:
-        """A later message, or a recorded one again, for the run that is there."""
+        """Returns the message for the existing run: a later message, or the replay of a recorded one."""
         message = followup_message(entry, relay.ids, self._attempt(journal), self._progress(relay))
         relay.run.answer_sent()
         return _in_tenant(message, relay)
 
     def again(self, journal: OwnedJournal) -> Request | None:
-        """A new run from the cut; None where there may be none, or it has begun too often."""
+        """Returns the request for a rerun, or None if reruns are not allowed or the attempts are used up."""
         handoff, most = journal.handoff, self._node.config.takeover.attempts_max
         return Request(Ask.RESUME) if self._node.may_repeat(handoff) and handoff.charged < most else None
 
     def recorded(self, journal: OwnedJournal, ask: Ask) -> bool:
-        """Whether the binding for a request stands already: it came with the dispatch or the claim. Said once."""
+        """Returns whether the request's binding was committed with the dispatch or claim. Call it only once."""
         ahead = journal.use_binding()
         return journal.handoff.state is State.RUNNING and (ask is Ask.BEGIN or (ask is Ask.RESUME and ahead))
 
     def going(self, journal: OwnedJournal, request: Request) -> None:
-        """A request is about to go out: the first one after a claim is what makes it a takeover."""
+        """Records the takeover metrics if this is the first request after a claim."""
         if journal.claim:
             self._node.observer.count("takeovers", reason=journal.claim)
             journal.claim = ""
@@ -143,6 +143,6 @@ class Requests:
 
 
 def _in_tenant(message: Json, relay: Relay) -> Json:
-    """Parameters for the agent with the tenant, which is part of the task's key and not of what is wanted."""
+    """Adds the tenant to the parameters. It is stored in the task's key, not in the intent."""
     tenant = relay.viewer.caller.tenant
     return {**message, "tenant": tenant} if tenant else message

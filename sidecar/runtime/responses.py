@@ -46,7 +46,7 @@ class TaskResponses:
     """Journals the response headers and the cookies of one task.
 
     Args:
-        node: what this sidecar holds in common.
+        node: the sidecar's shared state.
         journal: the task's journal, owned by this session.
     """
 

@@ -1,8 +1,7 @@
-"""Letting go of finished tasks after their time, a few at once.
+"""Deletion of finished tasks after ``journal.retention_days``, in small batches.
 
-Every sidecar does so for its own store; where several share one, whoever comes first has done it. This file must
-not know what is deleted (``store.retention``) or whether it may be (``bridge.tombstone``). The failure it
-prevents: a store that grows for as long as it is used.
+Every sidecar purges its own store. Sidecars that share a store need no coordination: the first to find a task
+deletes it.
 """
 
 from __future__ import annotations
@@ -21,18 +20,14 @@ AT_ONCE = 100
 
 
 class Retention:
-    """One sidecar's.
-
-    Args:
-        node: what this sidecar holds in common.
-    """
+    """Purges old finished tasks."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._kept_ms = int(node.config.journal.retention_days * DAY_MS)
 
     async def run_forever(self) -> None:
-        """Look now and then, until cancelled."""
+        """Purges periodically until cancelled."""
         while True:
             try:
                 gone = await self.look() if self._kept_ms else 0
@@ -44,12 +39,12 @@ class Retention:
             await asyncio.sleep(min(LOOK_S, max(1.0, self._kept_ms / 10_000)))
 
     async def look(self) -> int:
-        """Delete what is over and old enough; how many tasks."""
+        """Deletes the finished tasks that are old enough, and returns their number."""
         node, gone = self._node, 0
         while tasks := await node.store.over(node.clock.wall_ms() - self._kept_ms, AT_ONCE):
             done = [task for task in tasks if await node.store.purge(task)]
             gone += len(done)
             node.observer.count("purged", len(done))
             if len(done) < len(tasks):
-                break  # somebody is to be told of the others after all: they have their turn later
+                break  # the others still have webhook events to deliver: retry in a later pass
         return gone

@@ -1,6 +1,6 @@
-"""Whether the store can be written, measured by writing to it.
+"""A periodic write probe of the store.
 
-Readiness must be false before a client's message fails, also on an idle sidecar, and true again by itself.
+It turns readiness false before a client's message fails, even on an idle sidecar, and true again after recovery.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ LOOK_FAILING_S = 0.5
 
 
 class StoreWatch:
-    """Tries the store now and then.
+    """Probes the store periodically.
 
     Args:
-        attempt: writes something that changes nothing, and returns once it is durable.
+        attempt: makes a write that changes nothing, and returns once it is durable.
 
     Attributes:
-        problem: why the last attempt failed, "" when it did not.
+        problem: why the last attempt failed, or "" if it succeeded.
     """
 
     def __init__(self, attempt: Callable[[], Awaitable[None]]) -> None:
@@ -32,11 +32,11 @@ class StoreWatch:
         self.problem = ""
 
     def noticed(self, error: StoreError) -> None:
-        """Something could not be written: whoever asks next need not find that out."""
+        """Records a failed write without waiting for the next probe."""
         self.problem = self.problem or f"{error}; it is tried again"
 
     async def run_forever(self) -> None:
-        """Try until cancelled."""
+        """Probes until cancelled."""
         while True:
             try:
                 await self._attempt()

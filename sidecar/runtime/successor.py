@@ -1,6 +1,6 @@
-"""What another session has bound a handoff to since this one lost it.
+"""Lookup of the run that a new owner has bound after this session lost the handoff.
 
-The failure it prevents: a run that is stopped although the new owner goes on with it.
+The old owner uses it to avoid cancelling a run that the new owner has reattached to.
 """
 
 from __future__ import annotations
@@ -18,13 +18,7 @@ LOOK_MOST_S = 2.0
 
 
 async def bound_after(node: Node, task: str, seq: int) -> Json:
-    """Wait for what the new owner binds; {} where it has ended the task.
-
-    Args:
-        node: what this sidecar holds in common.
-        task: public task id.
-        seq: the last position that was committed here.
-    """
+    """Waits for the new owner's ``bound`` entry and returns its body, or {} if the task has ended."""
     pause = LOOK_FIRST_S
     while (bound := await _look(node, task, seq)) is None:
         await asyncio.sleep(pause)

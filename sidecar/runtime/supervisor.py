@@ -1,9 +1,8 @@
-"""Finding orphans and deciding, over and over, what this sidecar should do with each.
+"""The sweep loop that finds orphans and takes them over.
 
-Level-triggered: a sweep looks at all open handoffs and acts on those that nobody living owns; whatever fails is
-met again by the next sweep. It is woken by what matters (an orphan, an agent that came back), and by a slow
-clock that makes every lost wake-up harmless. What to do is decided by ``bridge.recovery``; this file only
-gathers the facts and carries the decision out.
+It is level-triggered: each sweep examines all open handoffs and acts on those without a live owner, and the next
+sweep retries any failure. Events such as a new orphan or a recovered agent trigger a sweep, and a timer covers
+lost wake-ups. ``bridge.recovery`` makes the decisions; this module gathers the facts and carries them out.
 """
 
 from __future__ import annotations
@@ -62,11 +61,11 @@ class Supervisor:
     """Watches all handoffs of the store for this sidecar.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: claims and drives.
+        node: the sidecar's shared state.
+        ownership: claims and drives handoffs.
 
     Attributes:
-        mail: takes in what came for handoffs that are owned here.
+        mail: processes the inbox of handoffs owned here.
     """
 
     def __init__(self, node: Node, ownership: Ownership) -> None:
@@ -77,7 +76,7 @@ class Supervisor:
         self._anew: set[str] = set()
         self._own_at = node.clock.monotonic()
         self._looked_at = float("-inf")
-        # What was left out may be this session's own: it does not wait for the clock.
+        # A dropped job may be for one of this session's own handoffs, so a free slot triggers a full sweep.
         self._errands = Errands(node, self._fence_of, self._look_again, self.look_at_all)
         config = node.config
         self._limits = Limits(
@@ -89,10 +88,10 @@ class Supervisor:
         self._facts = Facts(node, self._limits)
 
     async def run_forever(self) -> None:
-        """Sweep until cancelled."""
+        """Sweeps until cancelled."""
         node = self._node
         while True:
-            # Whatever comes in this moment is met by one sweep, not by one each; a lone kick is met at once.
+            # This short gap merges a burst of kicks into one sweep and barely delays a single kick.
             await asyncio.sleep(SWEEP_GAP_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(SWEEP_S):
@@ -111,16 +110,16 @@ class Supervisor:
                 self._look_again()
 
     def look_at_all(self) -> None:
-        """Look now, also at what this session owns itself: something that it may have waited for has happened."""
+        """Triggers a sweep now that includes this session's own handoffs."""
         self._own_at = float("-inf")
         self._node.kick.set()
 
     def _look_again(self) -> None:
-        """What failed may have been about this session's own handoffs: they do not wait for their next turn."""
+        """Moves up the next sweep of this session's own handoffs, since the failure may have concerned one."""
         self._own_at = min(self._own_at, self._node.clock.monotonic() - SWEEP_OWN_S + SWEEP_AGAIN_S)
 
     def _look_after_owners(self) -> None:
-        """By the clock, not by the kick: it costs something for each owner."""
+        """Checks and unloads local owners, at most once per ``SWEEP_S``: the cost grows with their number."""
         node = self._node
         now = node.clock.monotonic()
         if now - self._looked_at < SWEEP_S:
@@ -134,16 +133,16 @@ class Supervisor:
             owner.check(node.config.agent.progress_limit_s, node.config.journal.task_bytes_max)
 
     async def _claim_anew(self, task: str) -> None:
-        """Until that is settled: some voter lacks what was written, and sweeps pass by what has ended."""
+        """Claims a task again, retried until done: a voter lacks entries, and sweeps skip ended tasks."""
         await self._settle(task, "fenced", LEARN_AFTER_MS)
         self._anew.discard(task)
 
     async def learn(self, task: str) -> None:
-        """Find out how a handoff stands of which this host has missed something."""
+        """Starts a job that settles a handoff for which this host has missed entries."""
         self._errands.run(task, self._settle(task, "behind", LEARN_AFTER_MS))
 
     async def move(self, task: str) -> None:
-        """Name the voters for a handoff that it should have."""
+        """Starts a job that moves a handoff to its new voter set."""
         self._errands.run(task, move(self._ownership, self._node, task))
 
     async def _settle(self, task: str, reason: str, orphaned_ms: int) -> None:
@@ -154,7 +153,7 @@ class Supervisor:
             self.look_at_all()
 
     async def sweep(self) -> None:
-        """Look at every open handoff once. One that fails does not keep the others from being looked at."""
+        """Examines every open handoff once. A failure on one does not block the others."""
         node = self._node
         if node.superseded:
             return
@@ -166,11 +165,11 @@ class Supervisor:
         self._facts.note_agents(ready=node.link.ready or bool(fit))
         mail = set(await node.store.inbox_waiting())
         mailed = mail | self.mail.wished
-        # Without an agent there is nothing to read a journal for, as long as somebody has one.
+        # A sidecar without an agent need not read journals while another sidecar has one.
         stands_by = not (node.link.ready or node.observes) and any(each.session != node.session for each in fit)
         now = node.clock.monotonic()
         orphans: set[str] = set()
-        # What this session itself owns is looked after by its owners; now and then it is looked at all the same.
+        # Local owners look after this session's handoffs, so sweeps include those only now and then.
         mine = now - self._own_at > SWEEP_OWN_S
         self._own_at = now if mine else self._own_at
         but_of = living - {node.session} if mine else living
@@ -182,7 +181,7 @@ class Supervisor:
             orphaned_ms = self._orphans.waited_ms(row, now)
             if stands_by and row.task not in mailed and orphaned_ms < LEFT_TO_OTHERS_MS and self._others_may(row):
                 continue
-            # Who has just given it up comes last, even where its session does not say yet that its agent is gone.
+            # The sidecar that just gave it up ranks last, even if its session still reports a ready agent.
             standbys = sorted(each.name for each in fit if not (row.released and each.session == row.owner))
             self._errands.run(row.task, self._recover(row, standbys, orphaned_ms, mail=row.task in mailed))
         for task in sorted(mail - orphans):
@@ -192,16 +191,16 @@ class Supervisor:
     def _claimable(self, row: HandoffRow, living: set[str]) -> bool:
         owner = self._ownership.owners.get(row.task)
         if owner is not None and not owner.journal.lost.is_set():
-            # Owned here: an owner that has nothing to do although something is due is started again.
+            # Owned here: restart an owner that is idle although work is due.
             return owner.quiet and row.state in (State.CLAIMED, State.RUNNING, State.ORPHANED)
         if row.state not in WORKING and self._ownership.outboxes.busy(row.task):
-            return False  # who is told of it will be tried again
+            return False  # its webhook delivery is running or will retry
         own = self._node.session
-        # What this session was promised and does not own keeps everybody else off for as long as it lives.
+        # A promise to this session blocks all other claimants while it lives, so this session must claim.
         return row.released or own in (row.owner, row.voter.promised.session) or row.owner not in living
 
     def _others_may(self, row: HandoffRow) -> bool:
-        """Nothing of this session's keeps others from an orphan."""
+        """Returns whether others can claim the orphan: this session holds no ownership or promise on it."""
         own = self._node.session
         return row.released if row.owner == own else row.voter.promised.session != own
 
@@ -210,7 +209,7 @@ class Supervisor:
         return owner.journal.fence.n if owner else 0
 
     async def _recover(self, row: HandoffRow, standbys: list[str], orphaned_ms: int, *, mail: bool) -> None:
-        """Take an orphan if it is this sidecar's turn; only then is there somebody who can take in its mail."""
+        """Takes over an orphan if it is this sidecar's turn, and then processes its inbox."""
         if not (mail and await self.mail.cancels(row.task)):
             await self._take(row, standbys, orphaned_ms)
         if mail:
@@ -250,7 +249,7 @@ class Supervisor:
         after = () if as_decided else await self._after(owner, seq)
         news = any(entry.kind is not Kind.CLAIMED for entry in after)
         if news or await self.mail.cancels(row.task):
-            # What was decided on is not what was claimed: the next look decides on what is there now.
+            # The journal changed between the decision and the claim: let the next sweep decide again.
             self._own_at = 0.0
             node.kick.set()
             return
@@ -291,7 +290,7 @@ class Supervisor:
                 pass
 
     def _reason(self, row: HandoffRow) -> str:
-        """What shows that nobody has it, as the journal names it."""
+        """Returns the claim reason for the journal: the evidence that the previous owner is gone."""
         owner = self._sessions.get(row.owner)
         evidence = Evidence.RELEASED if row.released else (owner and owner.evidence) or Evidence.EXPIRED
         return _NAMED.get(evidence, evidence.value)

@@ -1,6 +1,6 @@
-"""The runtime's face towards the fronts: ``ports.Tasks``.
+"""The runtime's interface for the fronts: the implementation of ``ports.Tasks``.
 
-One method per thing that a client can want; each is carried out by the part that knows how.
+Each client operation is one method, which delegates to the responsible part of the runtime.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ REMEMBERED_S = 1.0
 
 
 class RuntimeTasks:
-    """What a front may ask.
+    """The task operations that a front calls.
 
     Args:
-        node: what this sidecar holds in common.
-        ownership: claims handoffs and drives the ones that are owned here.
-        membership: says whether others may have gone on without this sidecar.
-        bypass: says what goes past the journal.
+        node: the sidecar's shared state.
+        ownership: claims and drives handoffs.
+        membership: reports whether the session has lapsed.
+        bypass: decides which requests bypass the journal.
 
     Attributes:
-        receivers: who is told of tasks by push.
-        past: what passes the journal.
+        receivers: the tasks' webhook configurations.
+        past: the same operations for requests that bypass the journal.
     """
 
     def __init__(self, node: Node, ownership: Ownership, membership: Membership, bypass: Bypass) -> None:
@@ -55,12 +55,12 @@ class RuntimeTasks:
 
     @property
     def stale(self) -> bool:
-        """Whether what is read now may be behind."""
+        """Whether reads may be stale because the session has lapsed."""
         return self._membership.lapsed
 
     @property
     def unjournalled(self) -> bool:
-        """Whether requests may go past the journal now."""
+        """Whether requests may bypass the journal now."""
         return self._bypass.open
 
     async def passes(self, task_id: str | None) -> bool:
@@ -68,7 +68,7 @@ class RuntimeTasks:
         return await self._bypass.passes(task_id)
 
     async def send(self, call: SendCall) -> Sent:
-        """Journal a message and see that it runs; while draining, elsewhere."""
+        """Journals a message and starts its work. During a drain, another sidecar runs it."""
         if self._node.draining and not await self._node.others_ready():
             raise A2AFault("Internal", "This sidecar is shutting down: send the message again, to another one.")
         try:
@@ -86,14 +86,14 @@ class RuntimeTasks:
     def tail(
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
     ) -> AsyncIterator[list[Frame]]:
-        """Committed events after a position."""
+        """Yields committed events after a position."""
         return self._node.hub.tail(task_id, after, since=since, past_questions=past_questions)
 
     async def answered(self, sent: Sent) -> None:
-        """The response to this message was written out.
+        """Records that the response to a message was sent.
 
-        Nobody waits for the record of it: all those of one moment are written together, in one commit.
-        Until then this process remembers; if it dies, a repeat of the message attaches to the same answer.
+        No client waits for these records, so they are batched into one commit every ``MOMENT_S``. Until then the
+        key is held in memory. If the process dies first, a repeat of the message attaches to the same answer.
         """
         loop, told = asyncio.get_running_loop(), self._intake.told
         told.add(sent.key)
@@ -104,14 +104,14 @@ class RuntimeTasks:
             loop.call_later(REMEMBERED_S, told.discard, sent.key)
 
     async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
-        """The Task as JSON text."""
+        """Returns the Task as JSON text."""
         return await self._reading.get(task_id, caller, history_length)
 
     async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:
-        """(seq, Task) to subscribe from.
+        """Returns the position and the Task from which a subscription starts.
 
         Raises:
-            A2AFault: unknown, or terminal: there is nothing to subscribe to.
+            A2AFault: the task is unknown or has ended.
         """
         seq, text, state = await self._reading.snapshot(task_id, caller)
         if state in TERMINAL_STATES:
@@ -119,15 +119,15 @@ class RuntimeTasks:
         return seq, text
 
     async def holder(self, task_id: str) -> Holder:
-        """Who has a task."""
+        """Returns the task's owner."""
         return await self._reading.holder(task_id)
 
     async def list(self, query: ListQuery, caller: Caller) -> ListPage:
-        """One page of the caller's tasks."""
+        """Returns one page of the caller's tasks."""
         return await self._node.store.once_started(lambda: self._reading.list(query, caller))
 
     async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:
-        """Cancel, and return the Task as it ended."""
+        """Cancels the task and returns its final Task."""
         view = await self._reading.visible(task_id, caller)
         if view.task_state in TERMINAL_STATES:
             raise A2AFault("TaskNotCancelable", f"Task {task_id} is {view.task_state}", {"taskId": task_id})
@@ -141,7 +141,7 @@ class RuntimeTasks:
         return task
 
     async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
-        """Take in a task that only the agent knows; see ``Adoption.adopt``."""
+        """Adopts a task that only the agent knows; see ``Adoption.adopt``."""
         return await self._node.store.once_started(lambda: self._adoption.adopt(task_id, caller, headers))
 
     async def _in_reach(self, task_id: str) -> None:
@@ -149,7 +149,7 @@ class RuntimeTasks:
         await store.once_started(lambda: store.in_reach(task_id))
 
     async def _ended_elsewhere(self, task_id: str, caller: Caller) -> None:
-        # State and position are one read: a task that ended between two would be waited for in vain.
+        # Read state and position together. A task that ended between two reads would be awaited in vain.
         after, _, state = await self._reading.snapshot(task_id, caller)
         if state in TERMINAL_STATES:
             return

@@ -1,9 +1,8 @@
-"""Tasks of which no journal can be kept now: the agent is asked itself, and its own ids and answers are shown.
+"""Task operations that bypass the journal and go straight to the agent, with the agent's own ids.
 
-It is what a front may ask (``serving.Tasks``) once more, so every binding and version passes a store that cannot
-be written, whatever the agent speaks. Nothing is kept: what begins here lives as long as its agent and its
-client's connection. This file must not know when a request passes (``bypass``). The failure it prevents: an outage
-of the store that becomes one of the agent for those clients whose words the agent does not understand.
+This is a second implementation of ``serving.Tasks``, so bypass works for every client binding and version,
+whichever the agent speaks. Nothing is stored: such a task lasts only as long as its agent and its client's
+connection.
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ _NO_KEY = KeyRow("", 0, "", "", False)
 
 
 class Unjournalled:
-    """Implements ``serving.Tasks`` for what passes the journal.
+    """Implements ``serving.Tasks`` without a journal.
 
     Args:
-        link: the agent.
-        receivers: those of tasks that are journalled: others have none here.
+        link: the connection to the agent.
+        receivers: the webhooks of journalled tasks; unjournalled tasks have none here.
     """
 
     stale = False
@@ -46,15 +45,15 @@ class Unjournalled:
 
     @property
     def past(self) -> Unjournalled:
-        """There is nothing further past it."""
+        """This object itself, since it already bypasses the journal."""
         return self
 
-    async def passes(self, task_id: str | None) -> bool:  # noqa: ARG002 - it has passed
-        """Nothing is left to be passed."""
+    async def passes(self, task_id: str | None) -> bool:  # noqa: ARG002 - part of the interface
+        """Returns False: the request has already bypassed the journal."""
         return False
 
     async def send(self, call: SendCall) -> Sent:
-        """Give a message to the agent as it is; the answer is read by ``tail``."""
+        """Sends a message to the agent unchanged. ``tail`` reads the answer."""
         params = {**call.params, "tenant": call.caller.tenant} if call.caller.tenant else call.params
         name = f"request {next(self._numbers)}"
         self._runs[name] = await self._link.start(params, call.headers, params if call.unary else None)
@@ -63,8 +62,8 @@ class Unjournalled:
     async def tail(
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
     ) -> AsyncIterator[list[Frame]]:
-        """What the agent says, as it says it."""
-        del after, since, past_questions  # there is one answer, and it is all
+        """Yields the agent's events as they arrive."""
+        del after, since, past_questions  # there is only one stream, and it is passed on whole
         agent_run = self._runs.pop(task_id, None)
         subscribed = agent_run is None
         if agent_run is None:
@@ -74,7 +73,7 @@ class Unjournalled:
                 async for batch in batches:
                     events = [settle_event(event) for event in batch]
                     if subscribed and "task" in events[0]:
-                        del events[0]  # the subscription began with it
+                        del events[0]  # the caller already has the Task from ``snapshot``
                     subscribed = False
                     if events:
                         yield [Frame(UNKEPT, write(event), ends_stream(event)) for event in events]
@@ -83,17 +82,17 @@ class Unjournalled:
         _raise_for(agent_run.end)
 
     async def answered(self, sent: Sent) -> None:
-        """Nobody remembers."""
+        """Does nothing, since there is no journal to record it in."""
 
     async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
-        """The agent's Task."""
+        """Returns the agent's Task."""
         task = await self._link.get(task_id, tenant=caller.tenant)
         if task is None:
             raise not_found(task_id)
         return write(with_history(settle_task(task), history_length))
 
     async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:
-        """The same, to subscribe from."""
+        """Returns the agent's Task as the start of a subscription."""
         task = await self._link.get(task_id, tenant=caller.tenant)
         if task is None:
             raise not_found(task_id)
@@ -103,15 +102,15 @@ class Unjournalled:
         return 0, write(task)
 
     async def holder(self, task_id: str) -> Holder:  # noqa: ARG002
-        """Its agent alone: no journal says who."""
+        """Returns ``NOBODY``: a task without a journal has no owner."""
         return NOBODY
 
     async def list(self, query: ListQuery, caller: Caller) -> ListPage:  # noqa: ARG002
-        """Lists are read from journals alone."""
+        """Returns an empty page: only journalled tasks are listed."""
         return ListPage([], 0, None)
 
     async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:
-        """Have the agent end it."""
+        """Asks the agent to cancel the task."""
         task = await self._link.cancel(task_id, headers, tenant=caller.tenant, metadata=params.get("metadata"))
         if task is None:
             await self.get(task_id, caller)
@@ -119,7 +118,7 @@ class Unjournalled:
         return write(settle_task(task))
 
     async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:  # noqa: ARG002
-        """There is no journal to take it into."""
+        """Returns False: no journal can be created now."""
         return False
 
 

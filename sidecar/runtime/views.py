@@ -1,7 +1,7 @@
-"""The row that reads and lists use, made from what was journalled.
+"""The view row of a task, which reads and lists use.
 
-It is a view: ``verify`` makes it again from the journal and compares. A row is written only when something in it
-changed, so a stream of artifact chunks costs none.
+The row is derived from the journal, and ``verify`` rebuilds and compares it. It is written only when it changes,
+so a stream of artifact chunks causes no row writes.
 """
 
 from __future__ import annotations
@@ -21,19 +21,21 @@ from sidecar.records import Caller, Json, TaskView
 _NEWS = TERMINAL | {Kind.DISPATCHED, Kind.INPUT, Kind.EVENT, Kind.SUSPENDED}
 
 FINISHED_BYTES_MAX = 64 << 20
-"""A finished Task that is larger is no part of its row: no message between peers would carry it, nor SQLite store
-any size. Who reads it makes it from its journal."""
+"""Size limit of a finished Task in its row.
+
+A larger one could exceed the limits of peer messages and SQLite, so readers rebuild it from the journal.
+"""
 
 
 def row_of(handoff: Handoff, fold: TaskFold, caller: Caller, context_id: str, at_ms: int) -> TaskView:
-    """The row of a handoff.
+    """Builds the view row of a handoff.
 
     Args:
-        handoff: its state.
+        handoff: the fold of its journal.
         fold: the Task as clients see it.
-        caller: whose task it is.
+        caller: the caller that the task belongs to.
         context_id: the public context id.
-        at_ms: the status time where the status itself carries none.
+        at_ms: the status time to use if the status has no timestamp.
     """
     exists = fold.exists and handoff.terminal not in (Kind.REPLY, Kind.EXPIRED)
     status = fold.status if exists else {}
@@ -44,7 +46,7 @@ def row_of(handoff: Handoff, fold: TaskFold, caller: Caller, context_id: str, at
         handoff.task_id,
         caller.tenant,
         caller.principal,
-        # A reply may name a context of its agent's; its row is of no task, and says what the journal says of it.
+        # A reply is not a task. It may name the agent's context, but its row keeps the dispatched one.
         context_id if exists else handoff.dispatched.get("context") or "",
         str(_at_work(handoff)),
         status.get("state", ""),
@@ -67,7 +69,7 @@ def _moment(status: Json, otherwise: int) -> int:
 
 
 def whose(handoff: Handoff, entries: Sequence[Entry]) -> tuple[Caller, str, TaskFold]:
-    """Whose a journal's task is, its public context id, and the Task as clients see it."""
+    """Returns a journal's caller, its public context id, and the Task as clients see it."""
     key = handoff.dispatched["key"]
     fold = refold(entries)
     context = fold.task().get("contextId") if fold.exists else None
@@ -75,20 +77,20 @@ def whose(handoff: Handoff, entries: Sequence[Entry]) -> tuple[Caller, str, Task
 
 
 def told_at(entries: Sequence[Entry]) -> int:
-    """When a task was heard of last, in milliseconds since 1970 UTC: that its owner changes is no news of it."""
+    """Returns the time of the task's last activity in ms since 1970 UTC. Ownership changes do not count."""
     return next(each.at for each in reversed(entries) if each.kind in _NEWS)
 
 
 class Viewer:
-    """Remembers the last row of one task and makes the next one when it differs.
+    """Tracks one task's view row and builds a new one when it changes.
 
     Args:
-        told_ms: when the status was told that the fold begins with.
+        told_ms: the time of the fold's current status.
 
     Attributes:
-        caller: whose task it is.
-        context_id: the public context id, "" until the agent opened one.
-        fold: the Task as clients see it, ahead of the commit by what was just written.
+        caller: the caller that the task belongs to.
+        context_id: the public context id, "" until the agent has opened one.
+        fold: the Task as clients see it, including uncommitted writes.
     """
 
     def __init__(self, fold: TaskFold, caller: Caller, context_id: str, clock: Clock, told_ms: int) -> None:
@@ -98,7 +100,7 @@ class Viewer:
         self._status, self._told_ms = fold.status, told_ms
 
     def row(self, handoff: Handoff) -> TaskView | None:
-        """The row, or None where it is the one that was made last."""
+        """Returns the new row, or None if it is unchanged."""
         key = (_at_work(handoff), self.context_id, self.fold.exists)
         if self.fold.status is not self._status:
             self._status, self._told_ms = self.fold.status, self._clock.wall_ms()
