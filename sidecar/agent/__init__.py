@@ -1,20 +1,19 @@
-"""The A2A client that drives the agent beside this sidecar.
+"""The A2A client through which the sidecar calls its agent.
 
-    link       HttpAgentLink: ports.AgentLink over JSON-RPC
-    group      GroupLink: ports.AgentLink of a gateway, which has no agent
-    presence   is the agent there, what does its card say
-    run, poll  one request: streamed, or asked for again and again
-    sse        events from bytes
-    wire       connections and bounded answers
-    headers    which headers travel
-    answers    what answers and faults mean
-    card       the configured address, and which interface of the card is called
-    cardsearch  finding and fetching the card
-    endpoint, survey, fallback  the binding, version and path that really answer
-    redirects  the agent's other addresses
-    passthrough  everything that is not A2A
+It finds the agent's card, picks a binding and version, and presents every agent to the runtime as
+``ports.AgentLink``, in A2A 1.0 JSON. Decision 0003 explains why it uses aiohttp.
 
-Decision 0003 tells why it stands on aiohttp.
+    link, group                 ``ports.AgentLink`` for a local agent, and for a gateway, which has none
+    presence                    the agent's readiness and current card
+    card, cardsearch            the configured address; finding, fetching and reading the card
+    endpoint, survey, fallback  the binding, version and path on which the agent really answers
+    binding                     the interface that each A2A binding implements
+    overhttp, overgrpc          its implementations
+    wording, wordings           encoding of requests and answers over HTTP, for 1.0 and 0.3
+    run, poll, streaming        streamed runs, polled runs, and the fallback from one to the other
+    sse, answers                parsing of streams and answers; classification of failures
+    wire, headers, redirects    HTTP connections, header filtering, and the agent's other addresses
+    gate, passthrough           proxying of requests that are not A2A
 """
 
 from sidecar.agent.group import GroupLink, GroupView

@@ -1,9 +1,7 @@
-"""What an agent's bytes mean: JSON-RPC answers, and failures told apart.
+"""Parsing of the agent's answers, and classification of failed requests.
 
-Lives here: unwrapping of JSON-RPC objects into StreamResponse events, and the translation of the HTTP library's
-exceptions into ``RunEnd``. The file must not know connections or tasks. It prevents that something which an
-agent does reaches the runtime as an exception of a library, or that a request that was never sent is mistaken
-for one whose outcome is unknown.
+Unwraps JSON-RPC objects into StreamResponse events and translates the HTTP library's exceptions into ``RunEnd``,
+so that none reaches the runtime. A request that was never sent is kept distinct from one whose outcome is unknown.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from bridge.jsontext import parse
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
-#: Everything that the HTTP library raises for what an agent or a network does.
+#: The exceptions that the HTTP library raises for failures of the agent or the network.
 FAULTS = (
     aiohttp.ClientError,
     HttpProcessingError,
@@ -44,11 +42,11 @@ _INTERNAL = -32603
 
 
 class Unsayable(ValueError):
-    """A request for which the agent's version of A2A has no words."""
+    """A request that the agent's version of A2A cannot express."""
 
 
 def end_of(fault: BaseException) -> RunEnd:
-    """How a request ended that raised this."""
+    """Returns the ``RunEnd`` for a request that raised ``fault``."""
     if isinstance(fault, Unsayable):
         return refused(error_object("InvalidParams", str(fault)))
     detail = _told(fault)
@@ -56,7 +54,7 @@ def end_of(fault: BaseException) -> RunEnd:
         return RunEnd(EndKind.REFUSED, detail)
     if isinstance(fault, aiohttp.ClientResponseError | HttpProcessingError):
         return RunEnd(EndKind.MALFORMED, f"not HTTP: {detail}")
-    if isinstance(fault, ValueError):  # the library can write or read something not, which no repetition mends
+    if isinstance(fault, ValueError):  # the library cannot encode or parse it, so a retry would not help
         return RunEnd(EndKind.MALFORMED, detail)
     return RunEnd(EndKind.BROKEN, detail)
 
@@ -72,13 +70,13 @@ def _told(fault: BaseException) -> str:
 
 
 def excerpt(data: bytes) -> str:
-    """The beginning of some bytes, for people."""
+    """Returns the start of ``data`` as text, for messages."""
     text = data[:_EXCERPT_BYTES].decode("utf-8", "replace")
     return text + "…" if len(data) > _EXCERPT_BYTES else text
 
 
 def decode(payload: bytes) -> Any:
-    """The JSON value of an answer, or the ``RunEnd`` that it deserves."""
+    """Returns the JSON value of an answer, or a MALFORMED ``RunEnd``."""
     try:
         return parse(payload)
     except MalformedJson as fault:
@@ -95,16 +93,16 @@ def _strict_json(payload: bytes) -> str:
 
 
 def refused(error: Json) -> RunEnd:
-    """The end that an agent's error means.
+    """Returns the ``RunEnd`` for an agent's error.
 
     Args:
-        error: of JSON-RPC, whatever travelled.
+        error: a JSON-RPC error object, whichever binding carried it.
     """
     return RunEnd(EndKind.RPC_FAILURE, f"{error.get('code')}: {error.get('message')}", error=error)
 
 
 def result_of(frame: Any) -> Any:
-    """The result of a JSON-RPC answer: any object; or the ``RunEnd`` that the answer deserves."""
+    """Returns the result object of a JSON-RPC answer, or a ``RunEnd`` if it has none."""
     if isinstance(frame, RunEnd):
         return frame
     if isinstance(frame, dict):
@@ -128,7 +126,7 @@ def error_in(frame: Json) -> Json | None:
 
 
 def is_event(result: Json) -> bool:
-    """Whether a result is a StreamResponse: exactly one of its members is there and is an object."""
+    """Returns whether a result is a StreamResponse: exactly one event member is set, and it is an object."""
     if len(result) == 1:
         for kind, body in result.items():
             return kind in _KINDS and type(body) is dict
@@ -154,11 +152,11 @@ def events_of(
 
     Args:
         payloads: the data of each frame.
-        layout: what the agent's interface promises.
-        error_of: returns the JSON-RPC error that a frame stands for, or None.
+        layout: the JSON layout that the agent's interface declares.
+        error_of: returns the JSON-RPC error in a frame, or None.
 
     Returns:
-        The events up to the first error or broken JSON object, and what that one means.
+        The events up to the first error or broken JSON object, and the ``RunEnd`` for that frame, if any.
     """
     events: list[Json] = []
     for payload in payloads:

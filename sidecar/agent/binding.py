@@ -1,9 +1,7 @@
-"""How an agent is asked: what each of A2A's bindings offers the link.
+"""The interface that each A2A binding offers to the agent link.
 
-Above this seam there is one A2A: operations have their 1.0 names, parameters, results and events are 1.0 JSON
-objects, errors are JSON-RPC error objects. Below it each binding, in each version, says the same in its own way.
-The file must not know any of them. It prevents that a run, a poll or a cancel is written once for every way in
-which an agent can be reached.
+Callers see only A2A 1.0: its operation names, its JSON objects, and JSON-RPC error objects. Each binding and
+version translates them, so runs, polling and cancels are written only once.
 """
 
 from __future__ import annotations
@@ -20,40 +18,40 @@ Noticed = Callable[[RunEnd], None]
 class Binding(Protocol):
     """One interface of an agent.
 
-    Nothing that an agent or a network does is raised: it is told as a ``RunEnd``. An agent's refusal is an
-    ``RPC_FAILURE`` whose ``error`` has A2A's number for it (``bridge.a2a.faults.ERRORS``), whatever travelled; a
-    request that the agent cannot have seen is ``REFUSED``.
+    Failures of the agent or the network are returned as a ``RunEnd``, never raised. An agent's error is an
+    ``RPC_FAILURE`` whose ``error`` has the A2A code (``bridge.a2a.faults.ERRORS``), on every binding. A request
+    that cannot have reached the agent is ``REFUSED``.
 
-    Every method takes the operation's name (``bridge.a2a.dialect.OPERATIONS``), its parameters with the agent's
-    own ids and tenant, and the end-to-end headers of the client's call, ``A2A-Extensions`` among them. What the
-    binding needs itself (version, media types, credentials of the sidecar) it adds.
+    The request methods take the operation's name (``bridge.a2a.dialect.OPERATIONS``), its parameters with the
+    agent's own ids and tenant, and the client's end-to-end headers, including ``A2A-Extensions``. The binding adds
+    the version, the media types and the sidecar's credentials.
     """
 
     async def ask(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
-        """One request with one answer, waited for as long as it takes: SendMessage, GetTask, CancelTask.
+        """Sends a unary request, such as SendMessage, GetTask or CancelTask, and waits without a timeout.
 
         Returns:
-            The result: a SendMessageResponse or a Task; or how the request failed.
+            The result (a SendMessageResponse or a Task), or a ``RunEnd`` if the request failed.
         """
         ...
 
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> AgentRun:
-        """One request with a stream of StreamResponse objects: SendStreamingMessage, SubscribeToTask.
+        """Starts a streaming request: SendStreamingMessage or SubscribeToTask.
 
-        The request is under way when this returns, whether anybody reads or not.
+        The request is under way when this returns, even if the run is never read.
 
         Args:
-            operation: see above.
-            params: see above.
-            headers: see above.
-            noticed: told how it ended, once, unless the run was closed from here.
+            operation: the operation's name.
+            params: its parameters.
+            headers: the client's end-to-end headers.
+            noticed: called once with the run's end, unless the sidecar closed the run.
         """
         ...
 
     async def reached(self) -> bool:
-        """Whether the interface takes connections now: an agent's card may come from another port."""
+        """Returns whether the interface accepts connections. The card may have come from another port."""
         ...
 
     async def close(self) -> None:
-        """Give up its connections. Runs should have been closed before."""
+        """Closes the binding's connections. Close its runs first."""
         ...

@@ -25,7 +25,7 @@ _ANYWHERE = "http://sidecar.invalid"
 _URL_CHARACTERS = "%/:?@!$&'()*+,;=[]~"
 _QUERY = re.compile(r"""\?[^\s'"]+""")
 
-#: How an agent can be asked, as (binding, version); of what a card offers the first of these is used.
+#: The supported (binding, version) pairs, in order of preference.
 ASKED: tuple[tuple[str, str], ...] = (
     ("JSONRPC", V10),
     ("HTTP+JSON", V10),
@@ -35,22 +35,22 @@ ASKED: tuple[tuple[str, str], ...] = (
 )
 
 _GRPC_PORT = 443
-"""Where the library looks for an address without a port."""
+"""The gRPC library's default port."""
 
 
 class UnusableCard(ValueError):
-    """The card names nothing that we can speak to; the message says why, for people."""
+    """The card has no interface that the sidecar can use. The message explains why."""
 
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where the operator says that the agent is.
+    """The agent's address as the operator configured it.
 
     Attributes:
-        origin: scheme, host and port to which A2A requests go.
+        origin: the scheme, host and port to which A2A requests go.
         prefix: the path of ``--agent``, "" or "/…" without a trailing slash.
-        card_origin: where the card is; the same as ``origin`` unless ``--agent-endpoint`` names another.
-        query: of ``--agent``; it is sent with requests for the card, and may hold a key.
+        card_origin: the origin of the card; the same as ``origin`` unless ``--agent-endpoint`` names another.
+        query: the query of ``--agent``; it is sent with requests for the card, and may hold a key.
     """
 
     origin: str
@@ -60,10 +60,10 @@ class Address:
 
     @classmethod
     def parse(cls, url: str, endpoint: str = "") -> Address:
-        """Read the configured agent URL.
+        """Parses the configured agent URL.
 
         Args:
-            url: of the agent or of its card.
+            url: the URL of the agent or of its card.
             endpoint: the path or URL of its A2A endpoint, if the operator gave one.
 
         Raises:
@@ -79,7 +79,7 @@ class Address:
         return self.origin + self.prefix + (f"?{digest(self.query)}" if self.query else "")
 
     def card_paths(self) -> list[str]:
-        """Where the card may be, the likeliest first: below the prefix, at the prefix itself, at the origin."""
+        """Returns the card's possible paths, likeliest first: below the prefix, the prefix, below the origin."""
         prefix = self.prefix
         if "/.well-known/" in prefix:
             known = (base_of(prefix) + each for each in (WELL_KNOWN, WELL_KNOWN_OLD))
@@ -91,7 +91,7 @@ class Address:
         return list(dict.fromkeys([*below, *([prefix] if prefix else []), *slashed, WELL_KNOWN, WELL_KNOWN_OLD]))
 
     def beside(self, url: str) -> str:
-        """``host:port`` of another port of the agent, whose address the card has with or without a scheme."""
+        """Returns ``host:port`` from the configured host and the port of ``url``, whose scheme is optional."""
         parts = parts_of(url)
         host = urlsplit(self.origin).hostname or ""
         return f"{f'[{host}]' if ':' in host else host}:{parts.port or _GRPC_PORT}"
@@ -111,7 +111,7 @@ def _origin(url: str) -> str:
 
 
 def base_of(card_path: str) -> str:
-    """The path below which an agent lives, given the path of its card; "" or "/…" without a trailing slash."""
+    """Returns the agent's base path, given the path of its card: "" or "/…" without a trailing slash."""
     path = card_path.rstrip("/")
     if "/.well-known/" in path:
         return path.partition("/.well-known/")[0]
@@ -119,30 +119,30 @@ def base_of(card_path: str) -> str:
 
 
 def target_of(url: str) -> str:
-    """The path and query of a URL, as a request line has them."""
+    """Returns a URL's path and query, encoded for a request line."""
     parts = urlsplit(url)
     return quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), _URL_CHARACTERS)
 
 
 def without_queries(text: str) -> str:
-    """Text for logs and terminals, without the queries of the URLs in it: they may hold keys."""
+    """Removes the queries of the URLs in a text before it is logged or printed, since they may hold keys."""
     return _QUERY.sub("?…", text)
 
 
 def parts_of(url: str) -> SplitResult:
-    """Of an address with or without a scheme."""
+    """Splits an address that may lack a scheme."""
     return urlsplit(url if "//" in url else f"//{url}")
 
 
 @dataclass(frozen=True, slots=True)
 class CardView:
-    """What a card means for us.
+    """The parts of a card that determine how the agent is called.
 
     Attributes:
-        interface: the one that is used, as the card has it.
-        path: its path and query, below the address that the operator configured.
-        tenant: the interface's tenant, "" for none; it belongs into the params of every request.
-        streaming: the agent answers with streams; otherwise it is polled.
+        interface: the chosen interface, as declared in the card.
+        path: its path and query, used with the configured origin.
+        tenant: the interface's tenant, "" for none; it must be in the params of every request.
+        streaming: the agent supports streams; otherwise it is polled.
         durable: the agent declares the durability extension.
         extensions: URIs of all extensions that the agent declares.
     """
@@ -156,16 +156,17 @@ class CardView:
 
 
 def read_card(card: Any, ways: Sequence[tuple[str, str]] = ASKED) -> CardView:
-    """Find the interface of a card by which the agent is asked, and what the agent can do.
+    """Chooses the interface to call and reads the agent's capabilities from its card.
 
-    A card that is accepted is kept and served, at gateways and after restarts too: so it is rewritten once here.
+    An accepted card is stored and served, also by gateways and after restarts, so this checks that it can be
+    rewritten for clients.
 
     Args:
-        card: with standard labels (``bridge.a2a.labels``).
+        card: the card, with standard labels (``bridge.a2a.labels``).
         ways: the (binding, version) pairs that may be used, in order of preference.
 
     Raises:
-        UnusableCard: there is no such interface, this is no card, or it cannot be rewritten for clients.
+        UnusableCard: the value is not a card, has no such interface, or cannot be rewritten for clients.
     """
     if not isinstance(card, dict):
         raise UnusableCard("the agent card is not a JSON object")
@@ -194,7 +195,7 @@ def check_servable(card: Json) -> None:
 
 def _view(card: Json, interface: Interface) -> CardView:
     if interface.binding.upper() == "GRPC":
-        _ = parts_of(interface.url).port  # the only one that is asked at a port of its own
+        _ = parts_of(interface.url).port  # validates the port, which only gRPC takes from the card
     capabilities = card.get("capabilities")
     capabilities = capabilities if isinstance(capabilities, dict) else {}
     declared = [each.get("uri") for each in _list(capabilities, "extensions") if isinstance(each, dict)]

@@ -1,7 +1,7 @@
-"""The way through to the agent for requests that are not A2A, as an ASGI application.
+"""The ASGI proxy to the agent for requests that are not A2A.
 
-This file must not look into what passes. The failure it prevents: a client's departure that leaves the agent's
-connection open, or an agent that breaks off looking like one that finished.
+It does not inspect the traffic. When a client disconnects, the connection to the agent is closed, and a response
+that the agent breaks off never looks complete.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ class ClientLeft(Exception):
 
 
 class Reached(Protocol):
-    """What the gate needs of the agent's side."""
+    """The part of the agent link that the gate uses."""
 
     card: Json | None
 
     async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:
-        """Ask for the extended card."""
+        """Fetches the extended card."""
         ...
 
     async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probe for versions of a binding that the card does not offer."""
+        """Probes for versions of a binding that the card does not offer."""
         ...
 
     async def raw(
@@ -44,15 +44,15 @@ class Reached(Protocol):
         headers: Iterable[tuple[bytes, bytes]],
         body: AsyncIterable[bytes] | bytes | None = None,
     ) -> Passed:
-        """Pass a request on."""
+        """Forwards a request."""
         ...
 
 
 class AgentGate:
-    """The agent as a front sees it: its card, and a way through.
+    """The front's view of the agent: its card, and a proxy to it.
 
     Args:
-        link: the agent.
+        link: the connection to the agent.
     """
 
     def __init__(self, link: Reached) -> None:
@@ -77,7 +77,7 @@ class AgentGate:
         return self._split
 
     def speaks(self, binding: str) -> bool:
-        """Whether the agent understands this binding in version 1.0, by a probe or else by its card."""
+        """Returns whether the agent supports this binding in version 1.0, according to a probe or its card."""
         offered = self.source.speaks or [(each.binding, each.version) for each in interfaces(self.card or {})]
         return (binding, V10) in offered
 
@@ -86,11 +86,11 @@ class AgentGate:
         await self._link.verify(binding, headers)
 
     async def extended(self, headers: Mapping[str, str], tenant: str) -> Json | None:
-        """The extended card, asked for by the interface that the link uses."""
+        """Fetches the extended card over the interface that the link uses."""
         return await self._link.extended_card(headers, tenant=tenant)
 
     async def forward(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass a request through to the agent, untouched, and its answer back; see ``AgentSide``."""
+        """Proxies a request to the agent unchanged and relays its answer; see ``AgentSide``."""
         path = (scope.get("raw_path") or scope["path"].encode()).decode("latin-1")
         query = scope["query_string"].decode("latin-1")
         names = {name for name, _ in scope["headers"]}
@@ -116,7 +116,7 @@ async def _body(receive: Receive) -> AsyncIterator[bytes]:
     while True:
         message = await receive()
         if message["type"] != "http.request":
-            # A body that is cut short must not look whole to the agent: its request breaks off as well.
+            # Abort the request to the agent too, so that a truncated body does not look complete.
             raise ClientLeft
         if message.get("body"):
             yield message["body"]

@@ -1,8 +1,8 @@
-"""A gateway's side towards agents: it has none, but others of its group do.
+"""The agent link of a gateway, which has no agent of its own.
 
-It behaves as an agent that is never there, so the runtime hands every run to a sidecar that has one; what is not
-A2A passes through to such a sidecar. This file must not know where the facts about others come from. The failure
-it prevents: a gateway that needs to be told what its group already knows.
+It behaves like an agent that is always down, so the runtime hands every run to a sidecar that has one. Requests
+that are not A2A are proxied to such a sidecar. The card comes from the group, so a gateway needs no agent
+configuration.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ _ABSENT = "a gateway has no agent of its own"
 
 @dataclass(frozen=True, slots=True)
 class GroupView:
-    """What is known of the group.
+    """A gateway's current view of its group.
 
     Attributes:
-        card: the card of its agents as one of its sidecars last kept it, None while none did.
-        url: of a sidecar that has an agent now, "" where none has.
-        problem: why the group itself is not known, "" where it is.
+        card: the agent card that a sidecar of the group last saved, or None.
+        url: the URL of a sidecar with a ready agent, or "" if there is none.
+        problem: why the group cannot be determined, or "".
     """
 
     card: Json | None
@@ -45,12 +45,12 @@ class GroupView:
 
 
 class GroupLink:
-    """Stands where a sidecar has its agent.
+    """Implements ``ports.AgentLink`` for a gateway.
 
     Args:
-        look: tells what is known of the group now.
-        settings: limits and times of what passes through.
-        on_change: called when there is news.
+        look: returns the current view of the group.
+        settings: limits and timeouts for proxied requests.
+        on_change: called when the card or the URL changes.
     """
 
     endpoint = ""
@@ -68,15 +68,15 @@ class GroupLink:
         self._wires: dict[str, AgentWire] = {}
 
     async def run_forever(self) -> None:
-        """Keep ``card`` and ``reason`` true to life until cancelled."""
+        """Keeps ``card`` and ``reason`` current until cancelled."""
         told = None
         while True:
             try:
                 view = await self._look()
-            except StoreError:  # it is told where the store is watched; what was known of the group stands
+            except StoreError:  # the store watch reports it; keep the last view
                 await asyncio.sleep(LOOK_S)
                 continue
-            # The same object until it changes: fronts tell by identity whether to rewrite it.
+            # Keep the same card object until it changes: fronts compare by identity before rewriting it.
             news = view.url != self._url or view.card != self.card
             if view.card is not None and view.card != self.card:
                 self.card = view.card
@@ -93,7 +93,7 @@ class GroupLink:
             await asyncio.sleep(LOOK_S if self.card is not None and view.url else LOOK_MISSING_S)
 
     async def start(self, params: Json, headers: Mapping[str, str], unary: Json | None = None) -> AgentRun:  # noqa: ARG002
-        """Refused: the agent saw nothing."""
+        """Returns a REFUSED run."""
         return EndedRun(RunEnd(EndKind.REFUSED, _ABSENT))
 
     async def subscribe(
@@ -103,7 +103,7 @@ class GroupLink:
         *,
         tenant: str = "",  # noqa: ARG002
     ) -> AgentRun:
-        """Refused."""
+        """Returns a REFUSED run."""
         return EndedRun(RunEnd(EndKind.REFUSED, _ABSENT))
 
     async def get(
@@ -128,7 +128,7 @@ class GroupLink:
         raise AgentUnavailable(_ABSENT)
 
     async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:  # noqa: ARG002
-        """None: whoever has an agent is asked as its clients ask."""
+        """Returns None, so that the front proxies the request to a sidecar that has an agent."""
         return None
 
     async def receivers(self, agent_task: str, headers: Mapping[str, str], *, tenant: str = "") -> dict[str, Json]:  # noqa: ARG002
@@ -147,11 +147,11 @@ class GroupLink:
         raise AgentUnavailable(_ABSENT)
 
     async def probe(self) -> Probe:
-        """Refused."""
+        """Returns ``Probe.REFUSED``."""
         return Probe.REFUSED
 
     def hung(self) -> None:
-        """There is none that could."""
+        """Does nothing: a gateway has no agent that could hang."""
 
     async def raw(
         self,
@@ -160,13 +160,13 @@ class GroupLink:
         headers: Iterable[tuple[bytes, bytes]],
         body: AsyncIterable[bytes] | bytes | None = None,
     ) -> Passed:
-        """Pass a request that is not A2A to a sidecar of the group that has an agent."""
+        """Proxies a request that is not A2A to a sidecar of the group that has an agent."""
         if not self._url:
             return unavailable(self.reason)
         return await forward(self._wire(), method, path, headers, body)
 
     async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probe a sidecar of the group, which then probes its agent; its corrected card arrives only later."""
+        """Probes a sidecar of the group, which then probes its agent; its corrected card arrives only later."""
         if self._url and self.card is not None and binding:
             for interface in await undeclared(self._wire(), self.card, binding, headers):
                 self.card = offering(self.card, interface, preferred=False)
@@ -177,10 +177,10 @@ class GroupLink:
         return self._wires[self._url]
 
     def gauges(self) -> list[Gauge]:
-        """See ``wire.gauges``: towards sidecars that have an agent."""
+        """Returns the gauges of the connections to other sidecars; see ``wire.gauges``."""
         return gauges(self._wires.values())
 
     async def close(self) -> None:
-        """Close every connection."""
+        """Closes every connection."""
         for wire in self._wires.values():
             await wire.close()

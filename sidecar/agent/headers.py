@@ -1,8 +1,7 @@
-"""Which headers travel to the agent.
+"""Filtering of the HTTP headers that pass between a client and the agent.
 
-Lives here: the rules for a client's headers, for pass-through and for requests of our own. The file must not know
-connections. It prevents that headers of one connection are passed on to another, and that what a client said about
-its request to us (its length, its last event id, its conditions) is taken for something about ours.
+Hop-by-hop headers are dropped. So are headers that describe only the client's own request to the sidecar, such as
+its length, last event id and preconditions.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _HOP_BY_HOP = frozenset(
         "http2-settings",
     }
 )
-#: Said by us about our own request; what a client said about its request to us does not apply.
+#: Request headers that the sidecar sets itself or that apply only to the client's request to the sidecar.
 _OURS = frozenset(
     {
         "host",
@@ -71,20 +70,20 @@ _OF_THE_SERVER = _HOP_BY_HOP | {
 }
 #: Kept only together with the body that they describe.
 _OF_THE_BODY = frozenset({"content-type", "content-encoding"})
-#: Say nothing that the sidecar's own response does not, so they are not worth a journal entry.
+#: Response headers that add nothing to the sidecar's own, so they are not worth a journal entry.
 _USUAL = frozenset({("cache-control", "no-cache"), ("cache-control", "no-store"), ("vary", "Accept-Encoding")})
 
 
 def request_headers(
     given: Mapping[str, str], *, durable: bool, credentials: Mapping[str, str], version: str = V10
 ) -> dict[str, str]:
-    """Headers of a request to an agent.
+    """Builds the headers of a request to the agent.
 
     Args:
-        given: end-to-end headers of the client's call; ``A2A-Extensions`` among them is what it activated.
-        durable: activate the durability extension as well.
-        credentials: the sidecar's own, used where the call brings no ``Authorization``.
-        version: of A2A, in which the request is written.
+        given: the client's end-to-end headers, including the extensions it activated in ``A2A-Extensions``.
+        durable: also activate the durability extension.
+        credentials: the sidecar's own, used if the client sent no ``Authorization``.
+        version: the request's A2A version.
     """
     usable = [(name, value) for name, value in end_to_end(given.items()) if printable(value)]
     sent = {name: value for name, value in usable if name.lower() not in _OURS}
@@ -111,11 +110,11 @@ def request_headers(
 
 
 def response_headers(raw: Iterable[tuple[bytes, bytes]], origin: str, *, with_body: bool = False) -> HeaderPairs:
-    """The headers of an agent's response that its client should see.
+    """Returns the headers of an agent's response that its client should see.
 
     Args:
-        raw: as they came.
-        origin: of the agent; a ``Location`` there becomes a path, which leads to the sidecar.
+        raw: the headers as received.
+        origin: the agent's origin. A ``Location`` under it becomes a path, which leads to the sidecar.
         with_body: the client gets the agent's own body.
     """
     kept = []
@@ -129,7 +128,7 @@ def response_headers(raw: Iterable[tuple[bytes, bytes]], origin: str, *, with_bo
 
 
 def query_for(endpoint: str, given: Mapping[str, str]) -> str:
-    """The query of a request to the agent: the client's, and the endpoint's parameters that it does not name."""
+    """Returns the query for the agent: the client's, plus the endpoint's parameters that the client omits."""
     asked = given.get(QUERY)
     if not asked:
         return endpoint
@@ -139,7 +138,7 @@ def query_for(endpoint: str, given: Mapping[str, str]) -> str:
 
 
 def end_to_end(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Headers without those that concern one connection only (RFC 9110 §7.6.1)."""
+    """Removes the hop-by-hop headers (RFC 9110 §7.6.1)."""
     pairs = list(headers)
     named = {
         each.strip().lower() for name, value in pairs if name.lower() == "connection" for each in value.split(",")
@@ -150,5 +149,5 @@ def end_to_end(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
 
 
 def printable(value: str) -> bool:
-    """Whether a header value holds no control characters, which would begin another header."""
+    """Returns whether a header value is free of control characters, which could inject another header."""
     return not any((char < " " and char != "\t") or char == "\x7f" for char in value)

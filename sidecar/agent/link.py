@@ -1,8 +1,7 @@
-"""The agent beside this sidecar: the adapter behind ``ports.AgentLink``.
+"""The link to the local agent: the implementation of ``ports.AgentLink``.
 
-Lives here: which request each operation becomes, and the translation of failures into the error tree. The file
-must not know handoffs, nor how bytes travel. It prevents that anything above it has to know whether the agent
-streams, whether it is there, or which HTTP library is used.
+Maps each operation to a request and translates failures into the sidecar's errors. Callers need not know whether
+the agent streams or which binding and HTTP library are used.
 """
 
 from __future__ import annotations
@@ -56,19 +55,19 @@ _PAGES_MAX = 20
 
 
 class HttpAgentLink(AgentPresence):
-    """An A2A agent at a URL, asked by the interface of its card that suits best (``card.ASKED``).
+    """An A2A agent at a URL, called over the best interface in its card (``card.ASKED``).
 
-    ``run_forever`` has to run beside it for ``ready`` to stay true to life; everything else works without.
+    ``ready`` stays current only while ``run_forever`` runs. Everything else works without it.
 
     Args:
-        url: of the agent, as the operator configured it; the card is read below it.
-        settings: limits and times.
-        credentials: headers for requests whose call brings no ``Authorization``.
+        url: the agent's configured URL; the card is read below it.
+        settings: limits and timeouts.
+        credentials: headers for requests whose client sent no ``Authorization``.
         on_ready: see ``AgentPresence``.
         on_lost: see ``AgentPresence``.
 
     Raises:
-        ConfigError: the URL is not one.
+        ConfigError: the URL is invalid.
     """
 
     def __init__(
@@ -81,7 +80,7 @@ class HttpAgentLink(AgentPresence):
         on_lost: Callable[[], None] | None = None,
     ) -> None:
         settings = settings or AgentSettings()
-        # Of a gRPC endpoint only the port is used; HTTP requests still go where the card is.
+        # Only the port of a gRPC endpoint is used; HTTP requests still go to the card's origin.
         address = Address.parse(url, "" if settings.binding == "GRPC" else settings.endpoint)
         wire = AgentWire(address, settings, credentials)
         super().__init__(wire, on_ready=on_ready, on_lost=on_lost)
@@ -89,7 +88,7 @@ class HttpAgentLink(AgentPresence):
         self._deadlines = Deadlines(settings.call_timeout_s)
         self._bindings: dict[CardView, Binding] = {}
         self._streams = StreamingSupport()
-        self._grpc: Any = None  # the module, imported for an agent that has nothing else
+        self._grpc: Any = None  # the ``overgrpc`` module, imported on first use
 
     @property
     def streaming(self) -> bool:
@@ -104,11 +103,11 @@ class HttpAgentLink(AgentPresence):
     async def start(
         self, params: Json, headers: Mapping[str, str] | None = None, unary: Json | None = None
     ) -> AgentRun:
-        """Send a message. The request is under way when this returns; its answer comes through the run.
+        """Sends a message. The request is under way when this returns, and the run yields its answer.
 
         Args:
             params: SendMessageRequest (message, configuration, metadata) with the agent's own ids.
-            headers: end-to-end headers of the call, ``A2A-Extensions`` among them.
+            headers: the client's end-to-end headers, including ``A2A-Extensions``.
             unary: the parameters of the client's SendMessage call; None if the client asked for a stream.
         """
         view, given = await self._present(), TaskHeaders.of(headers)
@@ -132,7 +131,7 @@ class HttpAgentLink(AgentPresence):
         """Polls the task that the agent has started for this message, if the agent lists one."""
         message, tenant = params["message"], params.get("tenant") or ""
         if view.interface.version == V03:
-            return None  # it has no list
+            return None  # 0.3 has no ListTasks
         with suppress(AgentError, AttributeError, KeyError, TypeError):  # the list may have any shape
             page = await self._call(LIST, {"tenant": tenant} if tenant else {}, headers, set()) or {}
             for task in page["tasks"]:
@@ -144,7 +143,7 @@ class HttpAgentLink(AgentPresence):
     async def subscribe(
         self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
     ) -> AgentRun:
-        """Follow a run that is still alive, from what its Task shows now."""
+        """Follows a live run, starting with its current Task."""
         view, given = await self._present(), TaskHeaders.of(headers)
         if view is None:
             return self._refused()
@@ -156,12 +155,12 @@ class HttpAgentLink(AgentPresence):
     async def get(
         self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
     ) -> Json | None:
-        """The agent's Task, None where it knows none of that id.
+        """Returns the agent's Task, or None if the agent does not know the id.
 
         Raises:
-            AgentUnavailable: it refuses connections.
+            AgentUnavailable: the agent refuses connections.
             AgentTimeout: no answer within the call timeout.
-            AgentError: any other answer.
+            AgentError: any other failure.
         """
         return await self._call("GetTask", _named(agent_task, tenant), headers, {_NOT_FOUND})
 
@@ -173,12 +172,12 @@ class HttpAgentLink(AgentPresence):
         tenant: str = "",
         metadata: Json | None = None,
     ) -> Json | None:
-        """Ask the agent to stop; None where it knows no such task or cannot cancel it. Raises as ``get``."""
+        """Cancels a task. Returns None if it is unknown or not cancelable. Raises the errors of ``get``."""
         params = _named(agent_task, tenant) | ({"metadata": metadata} if metadata else {})
         return await self._call("CancelTask", params, headers, {_NOT_FOUND, _NOT_CANCELABLE})
 
     async def receivers(self, agent_task: str, headers: Mapping[str, str], *, tenant: str = "") -> dict[str, Json]:
-        """Whom the agent itself tells of a task, by id and without secrets. Raises as ``get``."""
+        """Returns the agent's own webhooks for a task, by id, without secrets. Raises the errors of ``get``."""
         found, params = dict[str, Json](), _named(agent_task, tenant, "taskId")
         for _ in range(_PAGES_MAX):
             page = await self._call(RECEIVERS, params, headers, _NO_RECEIVERS) or {}
@@ -191,19 +190,19 @@ class HttpAgentLink(AgentPresence):
     async def delete_receiver(
         self, agent_task: str, id_: str, headers: Mapping[str, str], *, tenant: str = ""
     ) -> None:
-        """Have the agent tell one of them nothing more. Raises as ``get``."""
+        """Deletes one of the agent's own webhooks. Raises the errors of ``get``."""
         params = {**_named(agent_task, tenant, "taskId"), "id": id_}
-        with suppress(AgentError):  # success is null, {} or no body at all: the list says what came of it
+        with suppress(AgentError):  # success may be null, {} or empty, so check the list instead
             await self._call("DeleteTaskPushNotificationConfig", params, headers, _NO_RECEIVERS)
         if id_ in await self.receivers(agent_task, headers, tenant=tenant):
             raise AgentError(f"the agent still has push notification configuration {id_!r} of task {agent_task}")
 
     async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:
-        """The card that the agent has for whoever sent these headers.
+        """Returns the extended card for the caller that sent these headers.
 
         Raises:
-            RpcError: the agent refuses it.
-            AgentError: it does not answer, or not so.
+            RpcError: the agent refuses the request.
+            AgentError: the agent gives no usable answer.
         """
         view = await self._present()
         if view is None:
@@ -222,10 +221,10 @@ class HttpAgentLink(AgentPresence):
         raise AgentError(f"{CARD}: {answer.kind}: {answer.detail}").with_response(answer.response)
 
     async def probe(self, timeout: float | None = None) -> Probe:  # noqa: ASYNC109
-        """Whether the agent answers HTTP at all, on a connection of its own. Any status proves life.
+        """Checks on a new connection whether the agent answers HTTP at all. Any status counts as alive.
 
         Args:
-            timeout: seconds to wait for the answer; the configured one by default.
+            timeout: seconds to wait for the answer; the configured probe timeout by default.
         """
         path = self.chosen.found.source.path if self.chosen else self._wire.address.card_paths()[0]
         limit = self._settings.probe_timeout_s if timeout is None else timeout
@@ -247,7 +246,7 @@ class HttpAgentLink(AgentPresence):
         headers: Iterable[tuple[bytes, bytes]],
         body: AsyncIterable[bytes] | bytes | None = None,
     ) -> Passed:
-        """Pass any other HTTP request to the agent; see ``passthrough.forward``."""
+        """Proxies any other HTTP request to the agent; see ``passthrough.forward``."""
         return await forward(self._wire, method, self._wire.redirects.shift.apply(path), headers, body)
 
     def gauges(self) -> list[Gauge]:
@@ -255,7 +254,7 @@ class HttpAgentLink(AgentPresence):
         return gauges([self._wire])
 
     async def close(self) -> None:
-        """Close every connection. Runs should have been closed before."""
+        """Closes every connection. Close the runs first."""
         for binding in self._bindings.values():
             await binding.close()
         await self._wire.close()
@@ -272,7 +271,7 @@ class HttpAgentLink(AgentPresence):
         return self._view
 
     async def _binding(self, view: CardView) -> Binding:
-        """How the agent of this card is asked. Runs that began by an earlier card go on as they began."""
+        """Returns the binding for a card. Runs that started under an earlier card keep their binding."""
         chosen = self.chosen
         view = chosen.current(view) if chosen else view
         over_grpc = view.interface.binding.upper() == "GRPC"
@@ -311,7 +310,7 @@ class HttpAgentLink(AgentPresence):
         headers = TaskHeaders.of(headers)
         answer = await self._ask(view, method, params, headers)
         if isinstance(answer, RunEnd) and answer.kind is EndKind.BROKEN:
-            # These operations may be repeated, and a kept connection may just have been closed by the agent.
+            # These operations are safe to retry, and the agent may just have closed a pooled connection.
             answer = await self._ask(view, method, params, headers)
         if not isinstance(answer, RunEnd):
             return answer
@@ -331,7 +330,7 @@ class HttpAgentLink(AgentPresence):
         raise kind(f"{method}: {answer.kind}{status}: {answer.detail}").with_response(answer.response)
 
     async def _ask(self, view: CardView, method: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
-        """An operation on a task whose answer is due within the call timeout.
+        """Calls a unary operation with the call timeout.
 
         Raises:
             AgentTimeout: no answer in time.
@@ -347,12 +346,12 @@ class HttpAgentLink(AgentPresence):
 
 
 def _addressed(view: CardView, params: Json) -> Json:
-    """Parameters with the tenant that the interface of the card wants in every request that names none."""
+    """Adds the interface's tenant to parameters that name none."""
     return {**params, "tenant": view.tenant} if view.tenant and "tenant" not in params else params
 
 
 def _not_waiting(view: CardView, params: Json) -> Json:
-    """Parameters for an agent that is polled for a streaming client: it should name its task at once.
+    """Adds ``returnImmediately``, so that an agent that will be polled names its task at once.
 
     Some 0.3 agents reject any ``configuration`` that their own clients would not send, so none is added.
     """
@@ -362,5 +361,5 @@ def _not_waiting(view: CardView, params: Json) -> Json:
 
 
 def _named(agent_task: str, tenant: str, member: str = "id") -> Json:
-    """Parameters that name a task of the agent."""
+    """Returns the parameters that identify one of the agent's tasks."""
     return {member: agent_task, "tenant": tenant} if tenant else {member: agent_task}

@@ -1,8 +1,8 @@
-"""An agent asked over gRPC: ``binding.Binding`` on a channel of the library.
+"""The gRPC implementation of ``binding.Binding``, imported only for an agent that needs it.
 
-Lives here: requests as protobuf messages, answers as JSON, and how calls end. The file must not know tasks; it is
-imported when a card offers no other way. It prevents that a request which was never sent is mistaken for one whose
-outcome is unknown, and that the library, which tries an address less and less often, misses an agent that is back.
+It checks the connection before each call, so that a request that was never sent is distinct from one whose outcome
+is unknown. The reconnect backoff is short and fixed, because the library's growing default would be slow to notice
+a restarted agent.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ _SERVICE = a2a_pb2.DESCRIPTOR.services_by_name["A2AService"]
 _MISFITS = (json_format.Error, ValueError, TypeError, OverflowError, RecursionError)
 _KEY = re.compile(r"(?!grpc-)[0-9a-z_.-]+(?<!-bin)\Z")
 _TEXT = re.compile(r"[\x20-\x7e]*\Z")
-#: The library's own words: it refuses such an answer, not the agent.
+#: grpcio's message when it rejects an oversized answer. That error does not come from the agent.
 _TOO_LARGE = re.compile(r"(?i)received message larger than max")
 _EMPTY = RunEnd(EndKind.CLEAN, "its stream has no event", empty=True)
-#: Said of HTTP with JSON in it; the library says its own.
+#: Headers of HTTP with JSON that are not sent as metadata; grpcio sets its own.
 _NOT_OURS = frozenset({"accept", "accept-encoding", "content-type", "user-agent"})
-#: What a failure without A2A's own details would be over HTTP.
+#: The HTTP status for a gRPC failure that has no A2A details.
 _HTTP = {
     StatusCode.UNAUTHENTICATED: 401,
     StatusCode.PERMISSION_DENIED: 403,
@@ -58,11 +58,11 @@ _BROKEN = frozenset({StatusCode.UNAVAILABLE, StatusCode.CANCELLED, StatusCode.DE
 
 
 class GrpcBinding:
-    """A2A 1.0 over gRPC; with TLS where the agent's configured address says https.
+    """A2A 1.0 over gRPC, with TLS if the agent's configured address is https.
 
     Args:
-        wire: where the agent is, with limits, times and headers.
-        view: what the card says.
+        wire: supplies the agent's address, limits, timeouts and headers.
+        view: the chosen interface of the card.
     """
 
     def __init__(self, wire: AgentWire, view: CardView) -> None:
@@ -100,7 +100,7 @@ class GrpcBinding:
         return GrpcRun(partial(self._begin, operation, params, headers), self._wire.settings.sizes, noticed)
 
     async def reached(self) -> bool:
-        """See ``Binding``. What fails once there is a connection, the agent may have seen."""
+        """See ``Binding``. Once there is a connection, a failed call may have reached the agent."""
         state = self._channel.get_state(try_to_connect=True)
         with suppress(TimeoutError):
             async with asyncio.timeout(self._wire.settings.connect_timeout_s):
@@ -116,7 +116,7 @@ class GrpcBinding:
         await self._channel.close()
 
     async def _begin(self, operation: str, params: Json, headers: Mapping[str, str]) -> Any:
-        """A call that is under way, or how it failed before it was."""
+        """Starts a call and returns it, or a ``RunEnd`` if it could not be sent."""
         kind = message_factory.GetMessageClass(_SERVICE.methods_by_name[operation].input_type)
         try:
             request = json_format.ParseDict(params, kind(), ignore_unknown_fields=True)
@@ -142,12 +142,12 @@ class GrpcBinding:
 
 
 class GrpcRun(Run):
-    """A call answered with a stream of messages.
+    """A server-streaming call.
 
     Args:
-        opening: begins the call and returns it, or how that failed.
-        sizes: bounds of its messages.
-        noticed: told how it ended.
+        opening: starts the call and returns it, or a ``RunEnd``.
+        sizes: the size limits of its messages.
+        noticed: called with the run's end.
     """
 
     def __init__(self, opening: Callable[[], Awaitable[Any]], sizes: SizeLimits, noticed: Noticed) -> None:
@@ -192,7 +192,7 @@ class GrpcRun(Run):
 
 
 def _trusted() -> bytes | None:
-    """The authorities that are trusted over HTTP, too; None leaves the library its own."""
+    """Returns the CA certificates that HTTP uses too, or None for the library's defaults."""
     file = ssl.get_default_verify_paths().cafile
     return Path(file).read_bytes() if file else None
 
@@ -203,7 +203,7 @@ def _failure(error: grpc.aio.AioRpcError, sizes: SizeLimits) -> RunEnd:
 
 
 def end_of(error: grpc.aio.AioRpcError) -> RunEnd:
-    """How a call ended that raised this."""
+    """Returns the ``RunEnd`` for a call that raised ``error``."""
     code, text = error.code(), error.details() or ""
     detail = f"{code.name}: {text}"
     if code in _BROKEN:
@@ -214,7 +214,7 @@ def end_of(error: grpc.aio.AioRpcError) -> RunEnd:
         status = status_from_call(error)
         details = json_format.MessageToDict(status)["details"] if status is not None else []
     except (*_MISFITS, KeyError, DecodeError):
-        details = []  # text and code alone say enough
+        details = []  # the code and the text are enough
     if refusal := error_of_status(code.name, text, details):
         return RunEnd(EndKind.RPC_FAILURE, detail, error=refusal)
     response = _response(
@@ -224,7 +224,7 @@ def end_of(error: grpc.aio.AioRpcError) -> RunEnd:
 
 
 def _response(status: int, metadata: Any) -> AgentResponse:
-    """A call's text metadata as the headers of an HTTP response."""
+    """Converts a call's text metadata to the headers of an HTTP response."""
     pairs = ((name.encode(), value.encode()) for name, value in metadata or () if _KEY.match(name))
     return AgentResponse(status, response_headers(pairs, ""))
 

@@ -1,8 +1,7 @@
-"""An agent asked over HTTP, in whatever wording: ``binding.Binding`` on the wire.
+"""The HTTP implementation of ``binding.Binding``.
 
-Lives here: sending a request and reading its answer, whole or as a stream. The file must not know operations, nor
-how they are written. It prevents that an answer is read in one way where it is awaited and in another where it is
-streamed.
+It sends a request and reads the answer, whole or as a stream. A ``Wording`` supplies the encoding for the binding
+and version.
 """
 
 from __future__ import annotations
@@ -27,9 +26,9 @@ class HttpBinding:
     """JSON-RPC or HTTP+JSON.
 
     Args:
-        wire: connections to the agent; they are its, not this binding's.
-        view: what the card says.
-        wording: of the binding and version that the card offers.
+        wire: the connections to the agent; this binding does not own them.
+        view: the chosen interface of the card.
+        wording: the encoding for that interface's binding and version.
     """
 
     def __init__(self, wire: AgentWire, view: CardView, wording: Wording) -> None:
@@ -49,7 +48,7 @@ class HttpBinding:
             meaning = others.get(operation, self._wording.result)
             return await understood(meaning, decode(body), len(body))
         finally:
-            response.close()  # a fully read answer has given its connection back already
+            response.close()  # a fully read answer has already released its connection
 
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> StreamRun:
         """See ``Binding``."""
@@ -57,14 +56,14 @@ class HttpBinding:
         return StreamRun(opening, self._wording, self._wire.settings.sizes, noticed)
 
     async def reached(self) -> bool:
-        """See ``Binding``: the card has come by the same way."""
+        """Returns True, since the card was fetched over HTTP too."""
         return True
 
     async def close(self) -> None:
         """See ``Binding``."""
 
     async def _send(self, operation: str, params: Json, headers: Mapping[str, str]) -> aiohttp.ClientResponse:
-        """Returns when the answer's header is there. Raises ``FAULTS``."""
+        """Sends a request and returns when the response headers arrive. Raises ``FAULTS``."""
         request = self._wording.request(operation, params)
         response = await self._wire.send(self._view, request, headers, self._wording.version)
         if isinstance(headers, TaskHeaders):

@@ -1,8 +1,7 @@
-"""What is not A2A passes to the agent untouched.
+"""Proxying of requests that are not A2A, so that the agent's other paths and web pages keep working.
 
-Lives here: one request forwarded, body streamed both ways, end-to-end headers kept as bytes. The file must not
-look into what it forwards, limit its time, or decompress it. It prevents that the sidecar takes something away
-from an agent that was there before (other paths, other extensions, the agent's own web pages).
+Bodies are streamed both ways and end-to-end headers are kept as bytes. Nothing is inspected, decompressed or
+limited in time.
 """
 
 from __future__ import annotations
@@ -28,14 +27,14 @@ _AUTOMATIC = ("User-Agent", "Accept", "Accept-Encoding", "Content-Type")
 
 @dataclass(slots=True)
 class Passed:
-    """An answer that is being passed on.
+    """A proxied response.
 
     Attributes:
-        status: of the agent, or 502 and 504 where there was no answer.
-        headers: end-to-end headers, as the agent wrote them.
-        body: the bytes as they come. Raises AgentError where the agent breaks off: what was passed on is then
-            incomplete, and the connection to the client must not end as if it were whole.
-        origin: of the server that answered.
+        status: the agent's status, or 502, 503 or 504 if there was no answer.
+        headers: the end-to-end headers, as the agent wrote them.
+        body: the bytes as they arrive. Raises AgentError if the agent breaks off; the caller must then abort the
+            client's connection, so that the body does not look complete.
+        origin: the origin of the server that answered.
     """
 
     status: int
@@ -45,7 +44,7 @@ class Passed:
     origin: str = ""
 
     async def close(self) -> None:
-        """Give the connection back; call it in any case, also when the body was not read."""
+        """Releases the connection. Always call it, even if the body was not read."""
         if self._response is not None:
             self._response.close()
 
@@ -57,17 +56,17 @@ async def forward(
     headers: Iterable[tuple[bytes, bytes]],
     body: AsyncIterable[bytes] | bytes | None = None,
 ) -> Passed:
-    """Send any request to the agent.
+    """Sends any HTTP request to the agent.
 
     Args:
-        wire: connections to the agent.
-        method: HTTP method.
-        path: path and query as they came, percent-encoded.
-        headers: of the client; those of its connection are left out.
-        body: bytes, or an iterator of them; None for no body.
+        wire: the connections to the agent.
+        method: the HTTP method.
+        path: the path and query as received, percent-encoded.
+        headers: the client's headers; hop-by-hop headers are dropped.
+        body: bytes, an iterator of bytes, or None for no body.
 
     Returns:
-        The agent's answer, or problem details (RFC 9457) where there is none.
+        The agent's response, or problem details (RFC 9457) if there is none.
     """
     pairs = [(_text(name), _text(value)) for name, value in headers]
     sent = CIMultiDict(pair for pair in end_to_end(pairs) if pair[0].lower() not in {"host", "expect"})
@@ -88,7 +87,7 @@ async def forward(
     pairs = [(_text(name), _text(value)) for name, value in response.raw_headers]
     answered = end_to_end(pair for pair in pairs if printable(pair[1]))
     kept = {name.lower() for name, _ in answered}
-    if response.status in _BODILESS:  # a length would be that of a body which does not come
+    if response.status in _BODILESS:  # no body follows, so drop its length
         kept.discard("content-length")
     raw = [(name, value) for name, value in response.raw_headers if _text(name).lower() in kept]
     return Passed(response.status, raw, _body(response), response, wire.address.origin)
@@ -120,12 +119,12 @@ def _problem(status: int, title: str, detail: str) -> Passed:
 
 
 def unavailable(detail: str) -> Passed:
-    """The answer where there is nobody to pass a request to."""
+    """Returns the 503 response for a request that has no agent to go to."""
     return _problem(503, "Service Unavailable", detail)
 
 
 def _text(raw: bytes) -> str:
-    """Header bytes for the library, which writes UTF-8."""
+    """Decodes header bytes for the HTTP library, which encodes them as UTF-8."""
     try:
         return raw.decode()
     except UnicodeDecodeError:

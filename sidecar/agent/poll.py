@@ -1,11 +1,9 @@
-"""A run of an agent that cannot stream: ask for its Task again and again.
+"""Polling of an agent that cannot stream, presented as an ordinary run.
 
-Lives here: when to ask, when to stop. The file must not compute differences (``bridge.a2a.reconcile`` does):
-each Task that differs from the one before is handed on whole. It prevents that an agent without streams is a
-special case anywhere else.
+Each Task that differs from the previous one is yielded whole; ``bridge.a2a.reconcile`` computes the differences.
 
-An agent that ignores ``returnImmediately`` simply answers late. At AUTH_REQUIRED polling goes on, as a stream
-would stay open: credentials may arrive out of band (§7.6.1).
+An agent that ignores ``returnImmediately`` simply answers late. Polling continues at AUTH_REQUIRED, as a stream
+would stay open, because credentials may arrive out of band (A2A §7.6.1).
 """
 
 from __future__ import annotations
@@ -28,13 +26,13 @@ _GROWTH = 1.5
 
 
 class PollRun(Run):
-    """Follows one task by GetTask.
+    """Follows one task by polling GetTask.
 
     Args:
         first: the request whose answer names the task: SendMessage, or GetTask for a subscription.
-        ask: GetTask for an agent's task id; raises AgentTimeout.
-        interval_s: shortest and longest time between two questions; grows while nothing changes.
-        noticed: told how it ended.
+        ask: calls GetTask for an agent's task id; may raise AgentTimeout.
+        interval_s: the shortest and longest polling interval. The interval grows while nothing changes.
+        noticed: called with the run's end.
     """
 
     def __init__(
@@ -56,7 +54,7 @@ class PollRun(Run):
                 if problem := _problem(event):
                     self._ended = RunEnd(EndKind.MALFORMED, problem)
                     return
-                # Whoever gets the event writes other ids into it: all that is wanted of it is taken before.
+                # The consumer rewrites the event's ids in place, so read everything needed before the yield.
                 ends, text, task = ends_stream(event), write(event), event.get("task", {}).get("id", "")
                 if text == shown:
                     delay = min(delay * _GROWTH, self._longest)
@@ -79,7 +77,7 @@ _UNANSWERED: Json = {}
 
 
 async def _patient(asked: Awaitable[Json | RunEnd]) -> Json | RunEnd:
-    """An agent that is slow to answer is not dead: probes and progress decide that, not this file."""
+    """Treats a timeout as no answer yet. Probes and the progress limit decide whether the agent is dead."""
     try:
         return await asked
     except AgentTimeout:
@@ -87,14 +85,14 @@ async def _patient(asked: Awaitable[Json | RunEnd]) -> Json | RunEnd:
 
 
 def _complete_if_stateless(task: Json) -> None:
-    """A first answer that holds a result but names no state is a finished task."""
+    """Marks a first answer as completed if it holds a result but names no state."""
     status = task.get("status") or {}
     if status.get("state", UNSPECIFIED) == UNSPECIFIED and (task.get("artifacts") or "message" in status):
         task["status"] = {**status, "state": COMPLETED}
 
 
 def _problem(event: Json) -> str:
-    """What is wrong with an answer, "" for nothing."""
+    """Returns why an answer is unusable, or "" if it is usable."""
     if "message" in event:
         return ""
     task = event.get("task")
@@ -104,7 +102,7 @@ def _problem(event: Json) -> str:
 
 
 def _while_polled(end: RunEnd) -> RunEnd:
-    """The agent has seen the run: a refused connection now means that it broke."""
+    """Turns REFUSED into BROKEN, because the agent has already received the run's request."""
     if end.kind is EndKind.REFUSED:
         return RunEnd(EndKind.BROKEN, f"refused while polled: {end.detail}")
     return end

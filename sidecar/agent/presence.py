@@ -1,8 +1,6 @@
-"""Whether the agent is there, measured over and over.
+"""Monitoring of the agent's readiness by rereading its card.
 
-Lives here: reading the agent card, and the loop that keeps ``ready`` true to life. The file must not send
-messages to the agent. It prevents acting on an old idea of the agent: readiness is a level that is measured
-again, not an event that can be missed, and a slow agent is not taken for a lost one.
+Readiness is measured periodically, so no change can be missed. A slow agent does not count as lost.
 """
 
 from __future__ import annotations
@@ -32,21 +30,21 @@ _SILENT = "the agent accepts connections but does not answer"
 
 
 class AgentPresence:
-    """The card of one agent, kept current.
+    """Keeps one agent's card and readiness current.
 
     Args:
-        wire: connections to the agent.
-        on_ready: called when the card was read after the agent was absent, and when the card has changed.
-        on_lost: called when a present agent refuses or breaks connections or is out of reach, or its card became
-            unusable. Not called for one that is slow to answer: that is for probes and progress to judge.
+        wire: the connections to the agent.
+        on_ready: called when the card is read after the agent was absent, and when the card changes.
+        on_lost: called when a ready agent refuses or breaks connections, is unreachable, or serves an unusable
+            card. Not called for a slow agent; probes and the progress limit handle that.
 
     Attributes:
-        card: the last card that was read (see ``Endpoint.card``); it stays when the agent is lost.
-        ready: the card could be read when last tried.
-        reason: why not, for people; "" when ready.
+        card: the last card that was read (see ``Endpoint.card``); it is kept when the agent is lost.
+        ready: the last attempt to read the card succeeded.
+        reason: why the agent is not ready, or "".
         refused_at: when its address last refused a connection, in milliseconds since 1970 UTC; 0 if never.
         fault: the error behind ``reason``, if there was one.
-        chosen: how the agent of that card is called; None before any card.
+        chosen: the endpoint chosen from the card; None before any card was read.
     """
 
     def __init__(
@@ -87,10 +85,10 @@ class AgentPresence:
         return self._view is not None and self._view.durable
 
     async def run_forever(self) -> None:
-        """Keep ``card`` and ``ready`` true to life.
+        """Keeps ``card`` and ``ready`` current.
 
-        An absent agent is tried again after growing, jittered delays; a present one every ``watch_s``, and at
-        once when a request to it was refused or broke.
+        An absent agent is retried with jittered backoff. A ready one is checked every ``watch_s``, and at once
+        after a refused or broken request.
         """
         settings = self._wire.settings
         delay = settings.retry_min_s
@@ -107,11 +105,7 @@ class AgentPresence:
                 delay = min(delay * 2, settings.retry_max_s)
 
     async def refresh(self) -> bool:
-        """Read the card now.
-
-        Returns:
-            ``ready``.
-        """
+        """Reads the card now and returns ``ready``."""
         async with self._reading:
             try:
                 chosen = await self._choose(await self._search.find())
@@ -137,19 +131,19 @@ class AgentPresence:
             return self.ready
 
     async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probe for versions of a binding that the card does not offer; see ``AgentSide``."""
+        """Probes for versions of a binding that the card does not offer; see ``AgentSide``."""
         if self.chosen is not None and self.ready:
             await self.chosen.offer(binding, headers)
 
     def own_headers(self) -> dict[str, str]:
-        """The headers of a probe that no client has caused."""
+        """Returns the headers for a probe that is not made for a client."""
         with suppress(AgentRefuses):
             if authorization := self._search.authorization():
                 return {"authorization": authorization}
         return {}
 
     def noticed(self, end: RunEnd) -> None:
-        """A request ended like this: look after the agent where it may be gone."""
+        """Triggers a new check if a request's end suggests that the agent is gone or its endpoint has changed."""
         if end.kind in _DOUBTFUL:
             self._unreached |= end.kind is EndKind.REFUSED
             self._doubt.set()
@@ -157,12 +151,12 @@ class AgentPresence:
             self.chosen.doubt()
 
     def hung(self) -> None:
-        """It takes connections and answers nothing: it counts as lost until its card can be read again."""
+        """Marks a hung agent as lost until its card can be read again."""
         self._lose(_SILENT)
         self._doubt.set()
 
     async def _reached(self, view: CardView) -> bool:  # noqa: ARG002
-        """Whether the interface that is asked takes connections: looked at where one was refused."""
+        """Returns whether the chosen interface accepts connections. Checked only after a refusal or timeout."""
         return True
 
     async def _choose(self, found: FoundCard) -> Endpoint:
@@ -174,7 +168,7 @@ class AgentPresence:
         return chosen
 
     def _corrected(self) -> None:
-        """A probe has changed the interface in use, or the card."""
+        """Applies a probe's correction of the card or of the chosen interface."""
         if self.chosen is not None:
             news, self._view = self.chosen.card != self.card, self.chosen.view
             self.card = self.chosen.card
@@ -197,7 +191,7 @@ class AgentPresence:
             self.refused_at = time.time_ns() // 1_000_000
         if self.chosen is not None:
             self.chosen.restarted()
-        if kind != self._told:  # not at every attempt
+        if kind != self._told:  # log once per kind of failure
             self._told = kind
             log.warning(
                 "no agent at %s: %s; new messages are handed to others of the group or refused until it answers",

@@ -1,8 +1,7 @@
-"""A streamed request to the agent.
+"""A streaming request to the agent, and the base class that it shares with polled runs.
 
-Lives here: reading one answer to the end, whatever the agent makes of it, and giving its connection back. The
-file must not know what events mean. It prevents leaked connections (case 75): the request belongs to a task of
-its own that a run can always end, whether it is still connecting, streaming, or was never read at all.
+Each request runs in its own asyncio task, which ``close`` can always cancel. No connection leaks, whether the
+request is still connecting, is streaming, or was never read.
 """
 
 from __future__ import annotations
@@ -28,15 +27,15 @@ T = TypeVar("T")
 
 
 class Closed(Exception):
-    """The run was closed by us while it waited. Stays inside the agent side."""
+    """The sidecar closed the run while it was waiting. Never raised outside this package."""
 
 
 class Run:
-    """What streamed and polled runs share: one pending wait that ``close`` can end, and how it all ended.
+    """Base of streamed and polled runs: one pending operation that ``close`` can cancel, and the run's end.
 
     Args:
-        first: the request; it is sent at once, not when somebody reads.
-        noticed: told the end, once, unless we closed the run ourselves.
+        first: the request; it is sent at once, not at the first read.
+        noticed: called once with the run's end, unless the sidecar closed the run.
     """
 
     def __init__(self, first: Coroutine[Any, Any, Any], noticed: Noticed) -> None:
@@ -48,14 +47,14 @@ class Run:
         self._ended = RunEnd(EndKind.CLOSED)
 
     def batches(self) -> AsyncIterator[list[Json]]:
-        """StreamResponse objects in order of arrival; all that one read brought is one batch.
+        """Yields StreamResponse objects in order of arrival, one batch per read.
 
-        Afterwards ``end`` is set. Never raises for anything that the agent does. Iterate once.
+        ``end`` is set afterwards. Nothing that the agent does causes an exception. Iterate only once.
         """
         return self._iterate()
 
     async def close(self) -> None:
-        """End the request and give up its connection. May be called at any time and repeatedly."""
+        """Ends the request and releases its connection. May be called at any time and repeatedly."""
         self._abandon()
         if not self._pending.done():
             await asyncio.wait({self._pending})
@@ -79,11 +78,11 @@ class Run:
             self._abandon()
 
     def _receive(self) -> AsyncGenerator[list[Json]]:
-        """Batches until the agent's part is over, then ``_ended`` is set. Raises ``Closed``."""
+        """Yields batches until the agent's answer ends, and then sets ``_ended``. Raises ``Closed``."""
         raise NotImplementedError
 
     async def _wait(self, pending: asyncio.Task[T]) -> T:
-        """Wait for what ``close`` may cancel. Raises ``Closed`` where it did."""
+        """Awaits an operation that ``close`` may cancel. Raises ``Closed`` if it did."""
         await asyncio.wait({pending})
         if self._closed or pending.cancelled():
             raise Closed
@@ -105,7 +104,7 @@ class Run:
         self._settle(self._pending)
 
     def _settle(self, pending: asyncio.Task[Any]) -> None:
-        """Whatever a request of a closed run still brings is closed, and no exception goes unread."""
+        """Closes a response that arrives after the run was closed, and retrieves any exception."""
         if pending.done() and not pending.cancelled() and pending.exception() is None and self._closed:
             result = pending.result()
             if isinstance(result, aiohttp.ClientResponse):
@@ -113,32 +112,32 @@ class Run:
 
 
 class EndedRun:
-    """A run that never began.
+    """A run that never started.
 
     Args:
-        end: why not.
+        end: the reason.
     """
 
     def __init__(self, end: RunEnd) -> None:
         self.end: RunEnd | None = end
 
     async def batches(self) -> AsyncIterator[list[Json]]:
-        """Nothing."""
+        """Yields nothing."""
         return
         yield []
 
     async def close(self) -> None:
-        """Nothing to close."""
+        """Does nothing."""
 
 
 class StreamRun(Run):
     """A request answered with a stream of events.
 
     Args:
-        opening: sends the request and returns the answer's header.
-        wording: of its answers.
-        sizes: limits of one event.
-        noticed: told how it ended.
+        opening: sends the request and returns when the response headers arrive.
+        wording: decodes the answer.
+        sizes: the size limits of one event.
+        noticed: called with the run's end.
     """
 
     def __init__(
@@ -219,10 +218,10 @@ class StreamRun(Run):
 
 
 def _arrived(content: aiohttp.StreamReader) -> bytes:
-    """What had arrived before a stream broke and nobody had read yet.
+    """Returns the unread bytes that arrived before a stream broke.
 
-    The library refuses to hand it out once the connection is gone; without it a slow reader would lose events
-    that the agent did send, checkpoints among them. A test breaks if this stops working.
+    aiohttp withholds them once the connection is gone, so a slow reader would lose events that the agent did send,
+    including checkpoints. This uses a private attribute; a test fails if it stops working.
     """
     content._exception = None  # noqa: SLF001
     try:

@@ -1,12 +1,8 @@
-"""Server-sent events from bytes: an incremental parser that cannot be made to grow or to be slow.
+"""Incremental parsing of server-sent events, in linear time and bounded memory.
 
-Lives here: finding events in chunks that end anywhere, by the WHATWG rules (LF, CR and CRLF, comments, a byte
-order mark, fields that are split over several lines). The file must not know what the data is: JSON is the
-caller's.
-
-It prevents three faults that streams of other systems had: a line end split over two chunks counted twice (case
-61), a comment taken for an event (58), and an endless line that is kept, or searched again with each chunk, until
-the process dies (64). Every byte is looked at once; what is kept is at most one unfinished event below the limit.
+It follows the WHATWG rules (LF, CR and CRLF, comments, a byte order mark, multi-line data) for chunks that may end
+anywhere, even inside a CRLF. The data is not interpreted. An unfinished line is not searched again with each
+chunk, and at most one unfinished event, below the size limit, is buffered.
 """
 
 from __future__ import annotations
@@ -49,7 +45,7 @@ class SseParser:
         self._fresh = True
 
     def feed(self, chunk: bytes) -> list[bytes]:
-        """Take the next bytes.
+        """Takes the next chunk of the stream.
 
         Returns:
             The data of each event that became complete, its lines joined by LF; never empty or blank data.
@@ -76,9 +72,9 @@ class SseParser:
         return events
 
     def finish(self) -> bytes:
-        """The data of an event that the end of the stream cut off before its blank line, b"" if there is none.
+        """Returns the data of a last event that lacks its closing blank line, or b"" if there is none.
 
-        The rules say to drop it. Agents that forget the last blank line exist, so the caller may try it.
+        The standard says to drop it, but some agents omit the last blank line, so the caller may try it.
         """
         line = b"".join(self._pending)
         if self._fresh:
@@ -96,7 +92,7 @@ class SseParser:
                 self._overflows()
 
     def _overflows(self) -> bool:
-        """Whether the event that is being read has passed its own limit; if so it is dropped."""
+        """Returns whether the current event exceeds its size limit, and drops it if so."""
         excess = self._sizes.excess(self._pending_bytes + self._data_bytes, chain(self._data, self._pending))
         if not excess:
             return False
@@ -107,10 +103,10 @@ class SseParser:
         return True
 
     def _lines(self, block: bytes) -> list[bytes]:
-        """Whole lines: collect data fields, close an event at each blank line, ignore everything else."""
+        """Parses complete lines: collects data fields, ends an event at each blank line, ignores the rest."""
         events: list[bytes] = []
         data = self._data
-        for line in block.splitlines():  # bytes: only LF, CR and CRLF, as the rules want
+        for line in block.splitlines():  # for bytes, only LF, CR and CRLF, as the standard requires
             if line.startswith(b"data:"):
                 data.append(line[6:] if line[5:6] == b" " else line[5:])
                 self._data_bytes += len(line)

@@ -1,12 +1,8 @@
-"""Connections to the agent and requests on them.
+"""HTTP connections to the agent, requests on them, and size-limited reading of answers.
 
-Lives here: the HTTP sessions, requests on them and their bounded answers. The file must not know what is asked,
-runs or the runtime. It prevents what proxies are known for: default time limits that cut long
-work (case 74), pools that fill up with abandoned connections (75), stale kept-alive connections, and hop-by-hop
-headers passed on.
-
-There is no read timeout: an agent may be silent for hours, leases and progress decide. A peer whose host is
-gone is found by TCP keep-alives, which the kernel answers even for a stopped process.
+There is no read timeout, because an agent may be silent for hours; leases and the progress limit handle that. TCP
+keep-alives detect a dead host, and the kernel answers them even for a stopped process. By default the pool has no
+size limit, and idle connections are dropped before the agent is likely to close them.
 """
 
 from __future__ import annotations
@@ -42,29 +38,29 @@ _FAILURE_BODY_BYTES = 256 << 10
 _WRAPPED = frozenset({*REFUSALS, 500})
 """Statuses whose body, if it is not JSON, reaches the client as the message of an A2A error."""
 _REST_STATUSES = frozenset({400, 404, 409, 415, 422, 500, 501, 502})
-"""Those with which HTTP+JSON encodes A2A's own errors."""
+"""The statuses with which HTTP+JSON encodes A2A's own errors."""
 _FAILURE_WAIT_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class AgentSettings:
-    """Limits and times of the agent side.
+    """Limits and timeouts for calls to the agent.
 
     Attributes:
-        connect_timeout_s: to get a connection; longer hides a dead host, shorter fails a busy one.
-        call_timeout_s: for the answer to GetTask and CancelTask.
-        card_timeout_s: for the answer to a request for the card.
-        probe_timeout_s: for any answer to a probe.
+        connect_timeout_s: timeout for connecting. A longer one hides a dead host; a shorter one fails a busy host.
+        call_timeout_s: timeout for GetTask and CancelTask.
+        card_timeout_s: timeout for fetching the card.
+        probe_timeout_s: timeout for a probe.
         event_bytes_max, answer_bytes_max: see ``SizeLimits``.
-        connections_max: of the pool, 0 for no limit. Each running stream needs one.
-        keepalive_s: how long an idle connection is kept. Above the agent's own limit (5 s is common), requests
-            meet connections that are being closed; near 0 each request connects anew.
-        retry_min_s, retry_max_s: delay between attempts to read the card of an absent agent.
-        watch_s: how often the card of a present agent is read again.
-        poll_min_s, poll_max_s: interval of GetTask for agents that cannot stream.
+        connections_max: the pool size, 0 for no limit. Each running stream needs one connection.
+        keepalive_s: how long an idle connection is kept. Above the agent's own limit (5 s is common), requests hit
+            connections that are closing; near 0, every request reconnects.
+        retry_min_s, retry_max_s: the delay between attempts to read the card of an absent agent.
+        watch_s: the interval at which a ready agent's card is reread.
+        poll_min_s, poll_max_s: the GetTask interval for agents that cannot stream.
         authorization_file: holds an ``Authorization`` value for a card that needs one; "" for none.
-        public_url: the sidecar's, which the agent may name as its own address.
-        binding, version, endpoint: the operator's overrides of what the card says; "" for none.
+        public_url: the sidecar's URL, which the agent may name as its own address.
+        binding, version, endpoint: the operator's overrides of the card; "" for none.
     """
 
     connect_timeout_s: float = 2.0
@@ -88,7 +84,7 @@ class AgentSettings:
 
     @classmethod
     def of(cls, config: Config) -> AgentSettings:
-        """The settings that a configuration asks for."""
+        """Builds the settings from the sidecar's configuration."""
         agent = config.agent
         return cls(
             connect_timeout_s=agent.connect_timeout_s,
@@ -110,30 +106,30 @@ class AgentSettings:
 
 
 class Pool(aiohttp.TCPConnector):
-    """Connections that are kept and used again, and how many there are."""
+    """A connection pool that reports its size."""
 
     @property
     def in_use(self) -> int:
-        """Those with a request or an answer on them, or being made for one."""
+        """The number of connections that are serving a request or being opened for one."""
         return len(self._acquired)
 
     @property
     def idle(self) -> int:
-        """Those that wait for the next request."""
+        """The number of connections that are waiting for a request."""
         return sum(map(len, self._conns.values()))
 
 
 class AgentWire:
-    """HTTP towards one agent.
+    """The HTTP client for one agent.
 
     Args:
-        address: where the agent is.
-        settings: limits and times.
-        credentials: headers of the sidecar's own, used where a call does not bring its own ``Authorization``.
+        address: the agent's address.
+        settings: limits and timeouts.
+        credentials: the sidecar's own headers, used if a client sent no ``Authorization``.
 
     Attributes:
-        pool: its connections, None before the first.
-        redirects: what is known of the agent's other addresses.
+        pool: the connection pool; None until first used.
+        redirects: the agent's other known addresses.
     """
 
     def __init__(
@@ -161,22 +157,22 @@ class AgentWire:
         return self._session
 
     def fresh_session(self) -> aiohttp.ClientSession:
-        """A session that shares no connection with anything; the caller closes it."""
+        """Returns a session that shares no connections. The caller closes it."""
         return _session(aiohttp.TCPConnector(force_close=True, **self._addressed()), self.settings)
 
     def _addressed(self) -> dict[str, Any]:
-        """How every session finds the agent: what one has learned of its name, all know."""
+        """Returns the connector options. All sessions share one resolver and its remembered addresses."""
         self._names = self._names or RememberingResolver()
         return {"ttl_dns_cache": 1, "resolver": self._names, "socket_factory": _socket}
 
     def url(self, path: str) -> URL:
-        """A path and query of the agent, byte for byte."""
+        """Returns the agent's URL for a path and query, without re-encoding them."""
         return URL(self.address.origin + path, encoded=True)
 
     async def send(
         self, view: CardView, request: Request, headers: Mapping[str, str], version: str
     ) -> aiohttp.ClientResponse:
-        """Send a request to the interface of a card; returns with the answer's header. Raises ``FAULTS``."""
+        """Sends a request to a card's interface and returns at the response headers. Raises ``FAULTS``."""
         for verb in request.verbs[:-1]:
             response = await self._send(verb, view, request, headers, version)
             if response.status != _NOT_ALLOWED:
@@ -209,11 +205,11 @@ class AgentWire:
             target, hops = following, hops + 1
 
     def headers(self, view: CardView, given: Mapping[str, str], version: str) -> dict[str, str]:
-        """Those of a request, made from the end-to-end headers of a client's call."""
+        """Builds a request's headers from the client's end-to-end headers."""
         return request_headers(given, durable=view.durable, credentials=self._credentials, version=version)
 
     async def close(self) -> None:
-        """Close every connection."""
+        """Closes every connection."""
         if self._session is not None:
             await self._session.close()
             self._session = self.pool = None
@@ -223,7 +219,7 @@ class AgentWire:
 
 
 def gauges(wires: Collection[AgentWire]) -> list[Gauge]:
-    """What is watched of the connections of these wires, and of those that are added later."""
+    """Returns connection gauges for these wires, including wires added to the collection later."""
 
     def pools() -> list[Pool]:
         return [wire.pool for wire in wires if wire.pool is not None]
@@ -240,12 +236,12 @@ def gauges(wires: Collection[AgentWire]) -> list[Gauge]:
 
 
 async def read_body(response: aiohttp.ClientResponse, limit: int, refusal: Refusal) -> bytes | RunEnd:
-    """An answer that is one JSON document, unread, or what is wrong with it.
+    """Returns the unparsed body of a unary answer, or a ``RunEnd`` if it is unusable.
 
     Args:
-        response: to be read.
-        limit: bytes.
-        refusal: of an answer whose status says that it is a failure.
+        response: the response to read.
+        limit: the maximum size in bytes.
+        refusal: extracts the A2A error from a response with a failure status.
     """
     if not 200 <= response.status < 300:
         return await failure_of(response, refusal)
@@ -264,9 +260,9 @@ async def read_body(response: aiohttp.ClientResponse, limit: int, refusal: Refus
 
 
 async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunEnd:
-    """What an answer with a status other than 200 says.
+    """Returns the ``RunEnd`` for a response whose status is not 2xx.
 
-    An error of A2A in its body counts as such: HTTP+JSON always has one, and some servers of JSON-RPC do.
+    An A2A error in the body is used if there is one: HTTP+JSON always sends one, and some JSON-RPC servers do.
     """
     body, status, whole = bytearray(), response.status, False
     try:
@@ -275,13 +271,13 @@ async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunE
                 body += chunk
         whole = len(body) <= _FAILURE_BODY_BYTES
     except FAULTS:
-        pass  # the status alone says enough
+        pass  # the status is enough
     value: Any = decode(bytes(body)) if body.lstrip()[:1] == b"{" else None
     found = None if value is None else refusal(status, value)
     challenge = ", ".join(response.headers.getall("WWW-Authenticate", ()))
     relayed = None
-    if status in range(300, 600) and status != 304:  # the others have no body, or claim a success without a result
-        # An A2A error is written anew, with the client's request id and in its version. Others pass unchanged.
+    if status in range(300, 600) and status != 304:  # others have no body, or claim success without a result
+        # An A2A error is re-encoded with the client's request id and version. Other bodies pass unchanged.
         over_rpc = found is not None and "jsonrpc" in value
         over_rest = found is not None and found.over_rest and status in _REST_STATUSES
         wrapped = status in _WRAPPED and value is None
@@ -295,7 +291,7 @@ async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunE
 
 
 def encoding_problem(response: aiohttp.ClientResponse) -> RunEnd | None:
-    """A compressed answer, which nobody asked for and whose size cannot be bounded while it is read."""
+    """Rejects a compressed answer: it was not requested, and its size cannot be bounded during the read."""
     encoding = response.headers.get("Content-Encoding", "identity").lower()
     return (
         None
@@ -318,7 +314,7 @@ def _session(connector: aiohttp.TCPConnector, settings: AgentSettings) -> aiohtt
 
 
 def _socket(address: Any) -> socket.socket:
-    """A socket that notices within seconds when the other host is gone while a stream is silent."""
+    """Creates a socket whose TCP keep-alives detect a dead host within seconds, even on a silent stream."""
     family, kind, protocol, _, _ = address
     made = socket.socket(family, kind, protocol)
     made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

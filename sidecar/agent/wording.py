@@ -1,7 +1,6 @@
-"""How requests are written over HTTP, and what the answers mean: one wording for each binding and version.
+"""Encoding of A2A requests and decoding of answers over HTTP, with one ``Wording`` per binding and version.
 
-Data in, data out. The file must not know connections. It prevents that the difference between two ways to write
-the same request spreads into the code that sends them.
+This module does no I/O, so the code that sends requests is the same for all of them.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
 CARD = "GetExtendedAgentCard"
-"""Answered with a card, which is nothing that a task could be told by."""
+"""The operation whose answer is a card rather than a Task or Message."""
 
 RECEIVERS = "ListTaskPushNotificationConfigs"
 LIST = "ListTasks"
@@ -34,12 +33,12 @@ Meant = TypeVar("Meant")
 
 
 class Request(NamedTuple):
-    """A request as it travels.
+    """An encoded request.
 
     Attributes:
-        verbs: HTTP methods, each for servers that do not know the one before it.
-        path: below the path of the interface; "" for the interface itself.
-        body: JSON text, None for none.
+        verbs: the HTTP methods to try in order; the next is used if the server does not allow one.
+        path: the path below the interface's path; "" for the interface itself.
+        body: JSON text, or None.
     """
 
     verbs: tuple[str, ...]
@@ -48,51 +47,51 @@ class Request(NamedTuple):
 
 
 class Wording(Protocol):
-    """One binding in one version.
+    """The encoding of one binding in one version.
 
     Attributes:
-        version: of A2A, as the agent is told.
+        version: the A2A version that is sent to the agent.
     """
 
     @property
     def version(self) -> str: ...  # noqa: D102
 
     def request(self, operation: str, params: Json) -> Request:
-        """An operation of A2A 1.0 as this binding has it."""
+        """Encodes an A2A 1.0 operation for this binding."""
         ...
 
     def result(self, value: Any) -> Json | RunEnd:
-        """What a whole answer means: a Task or ``{"message": …}`` in 1.0 JSON, or the end that it deserves.
+        """Decodes a unary answer to a Task or ``{"message": …}`` in 1.0 JSON, or to a ``RunEnd``.
 
         Args:
-            value: the answer's JSON value, or what ``decode`` says of an answer that is none.
+            value: the result of ``decode``: a JSON value, or a ``RunEnd`` if the answer is not JSON.
         """
         ...
 
     def card(self, value: Any) -> Json | RunEnd:
-        """What the answer to a request for a card means: the card as the agent wrote it, or an end."""
+        """Returns the card in an answer, as the agent wrote it, or a ``RunEnd``."""
         ...
 
     def receivers(self, value: Any) -> Json | RunEnd:
-        """What a list of receivers means: an object with ``configs`` as the agent wrote them, or an end."""
+        """Returns a webhook list as an object with the agent's ``configs`` unchanged, or a ``RunEnd``."""
         ...
 
     def refusal(self, status: int, value: Any) -> RunEnd | None:
-        """What an answer means whose HTTP status says that it is a failure; None where A2A says nothing in it."""
+        """Returns the A2A error in an answer with a failure status, or None if it holds none."""
         ...
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        """What a chunk of a stream means: events in 1.0 JSON, and the end where something else follows them."""
+        """Decodes a stream's frames to events in 1.0 JSON, plus a ``RunEnd`` if an error follows them."""
         ...
 
 
 async def understood(meaning: Callable[[Given], Meant], given: Given, size: int) -> Meant:
-    """Calls a wording's method on an answer of so many bytes, in a thread if it is large."""
+    """Calls a wording's method on an answer of ``size`` bytes, in a thread if the answer is large."""
     return meaning(given) if size <= LARGE_BYTES else await asyncio.to_thread(meaning, given)
 
 
 def path_of(template: str, params: Json) -> str:
-    """An operation's path over HTTP+JSON, with the page that is asked for."""
+    """Returns an operation's HTTP+JSON path, with the page token if there is one."""
     path = template.format_map({name: quote(str(params.get(name)), safe="") for name in ("id", "taskId")})
     paged = "{taskId}" in template and "pageToken" in params
     return f"{path}?pageToken={quote(params['pageToken'], safe='')}" if paged else path
@@ -108,29 +107,29 @@ class JsonRpc:
         self._ids = itertools.count(1)
 
     def request(self, operation: str, params: Json) -> Request:
-        """A POST to the interface itself."""
+        """Encodes a POST to the interface's own path."""
         body = write({"jsonrpc": "2.0", "id": next(self._ids), "method": operation, "params": params})
         return Request(("POST",), "", body)
 
     def result(self, value: Any) -> Json | RunEnd:
-        """The result member, or the answer itself if it has no envelope."""
+        """Decodes the ``result`` member, or the answer itself if it has no envelope."""
         bare = isinstance(value, dict) and not value.keys() & {"result", "error"}
         found = value if bare else self.card(value)
         return found if isinstance(found, RunEnd) else task_or_message(found, self.layout)
 
     def card(self, value: Any) -> Json | RunEnd:
-        """The result member."""
+        """Returns the ``result`` member."""
         found: Json | RunEnd = result_of(value)
         return found
 
     def receivers(self, value: Any) -> Json | RunEnd:
-        """The result member, which in 0.3 is the list alone."""
+        """Returns the ``result`` member, wrapping the bare list that 0.3 sends."""
         if isinstance(value, dict) and isinstance(value.get("result"), list):
             return {"configs": value["result"]}
         return self.card(value)
 
     def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
-        """Some servers give their errors a status other than 200."""
+        """Returns the error in the body. Some servers send JSON-RPC errors with a status other than 200."""
         if not isinstance(value, dict):
             return None
         # Without the envelope it may be a proxy's or a framework's own error, which keeps its own code.
@@ -138,7 +137,7 @@ class JsonRpc:
         return refused(error) if isinstance(error, dict) else None
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        """Result members, each a StreamResponse."""
+        """Decodes the ``result`` member of each frame as a StreamResponse."""
         return events_of(payloads, self.layout)
 
 
@@ -149,14 +148,14 @@ class HttpJson:
     layout = Layout.V10
 
     def request(self, operation: str, params: Json) -> Request:
-        """The operation's own path, below that of the tenant. All that is asked by GET stands in there."""
+        """Encodes the operation's path, below the tenant's. GET and DELETE carry all parameters in the URL."""
         row = OPERATIONS[operation]
         tenant = f"/{quote(params['tenant'], safe='')}" if params.get("tenant") else ""
         path = path_of(row.path, params)
         return Request(row.verbs, tenant + path, None if {"GET", "DELETE"} & {*row.verbs} else write(params))
 
     def result(self, value: Any) -> Json | RunEnd:
-        """The answer itself."""
+        """Decodes the body as a Task, a Message or an error."""
         found = self.card(value)
         if isinstance(found, RunEnd):
             return found
@@ -164,7 +163,7 @@ class HttpJson:
         return task_or_message(found, self.layout) if error is None else refused(error)
 
     def card(self, value: Any) -> Json | RunEnd:
-        """The answer itself."""
+        """Returns the body, which must be a JSON object."""
         if isinstance(value, RunEnd):
             return value
         if not isinstance(value, dict):
@@ -172,16 +171,16 @@ class HttpJson:
         return value
 
     def receivers(self, value: Any) -> Json | RunEnd:
-        """The answer itself."""
+        """Returns the body, which must be a JSON object."""
         return self.card(value)
 
     def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
-        """A ``google.rpc.Status``."""
+        """Decodes the body as a ``google.rpc.Status``."""
         error = error_of_body(value)
         return replace(refused(error), over_rest=True) if error is not None else None
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        """StreamResponse objects, and a Status where the stream failed."""
+        """Decodes each frame as a StreamResponse, or as a Status if the stream failed."""
         return events_of(payloads, self.layout, self._error_in)
 
     def _error_in(self, value: Json) -> Json | None:

@@ -1,8 +1,7 @@
-"""Which wording an interface of a card takes, and those of A2A 0.3.
+"""Selection of the ``Wording`` for a card's interface, and the wordings of A2A 0.3.
 
-Requests are converted by ``sidecar.legacy`` and answers by ``bridge.a2a.lenient``;
- here stands where they are found in what travels.
-The file must not know connections. It prevents that an agent which speaks nothing newer is worse off.
+``sidecar.legacy`` converts the requests and ``bridge.a2a.lenient`` the answers. This module supplies the envelopes
+and paths.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
 
 
 async def wording_of(interface: Interface) -> Wording:
-    """The wording of one of ``card.ASKED``."""
+    """Returns the wording for an HTTP interface listed in ``card.ASKED``."""
     over_rpc = interface.binding.upper() == "JSONRPC"
     if interface.version != V03:
         return JsonRpc() if over_rpc else HttpJson()
@@ -52,7 +51,7 @@ class LegacyJsonRpc(JsonRpc):
         self._agents = agents
 
     def request(self, operation: str, params: Json) -> Request:
-        """A POST to the interface itself."""
+        """Encodes a POST to the interface's own path."""
         asked = _said(self._agents.for_rpc, operation, params)
         return Request(("POST",), "", write({"jsonrpc": "2.0", "id": next(self._ids), **asked}))
 
@@ -71,7 +70,7 @@ class LegacyHttpJson(HttpJson):
         self._agents = agents
 
     def request(self, operation: str, params: Json) -> Request:
-        """The paths of 1.0 below another one; there are no tenants."""
+        """Encodes a request with the paths of 0.3, which have a prefix and no tenant."""
         row = _ROWS.get(operation)
         if row is None:
             raise Unsayable(f"The agent has HTTP+JSON of A2A 0.3 alone, which has no {operation}")
@@ -80,7 +79,7 @@ class LegacyHttpJson(HttpJson):
         return Request(row.verbs, path, body)
 
     def refusal(self, status: int, value: Any) -> RunEnd | None:
-        """A text and a status, or a Status as in 1.0."""
+        """Decodes an error from its message and HTTP status, or from a Status as in 1.0."""
         error = names.error_of_answer(status, value)
         return replace(refused(error), over_rest=True) if error is not None else None
 

@@ -1,4 +1,8 @@
-"""The A2A server towards clients: JSON-RPC and HTTP+JSON with streams, one set of operations behind both."""
+"""The A2A server that clients connect to in place of the agent.
+
+JSON-RPC, HTTP+JSON and gRPC, in A2A 1.0 and 0.3, share one set of operations that call the runtime. The front also
+serves the agent's card with rewritten addresses, and proxies all other requests to the agent.
+"""
 
 from sidecar.front.agentside import AgentSide
 from sidecar.front.app import Front

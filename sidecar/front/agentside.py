@@ -1,7 +1,4 @@
-"""What a front needs of the agent beside its sidecar.
-
-A protocol, as in ``ports``: nothing here does anything.
-"""
+"""The protocol through which a front uses the local agent."""
 
 from __future__ import annotations
 
@@ -14,11 +11,11 @@ from sidecar.records import Json
 
 
 class AgentSide(Protocol):
-    """The agent.
+    """The front's view of the agent.
 
     Attributes:
-        card: its card, the same object until it changes; None while it was never seen.
-        source: where the card was found and who may read it; ``card`` is a new object when it changes.
+        card: the agent's card, the same object until it changes; None if it was never seen.
+        source: where the card was found and whether it is private; ``card`` is a new object when this changes.
     """
 
     @property
@@ -28,30 +25,30 @@ class AgentSide(Protocol):
     def source(self) -> CardSource: ...  # noqa: D102
 
     def speaks(self, binding: str) -> bool:
-        """Whether a request of A2A 1.0 over this binding is understood where it is passed on as it came."""
+        """Returns whether the agent understands an A2A 1.0 request that is proxied unchanged over this binding."""
         ...
 
     async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probe the agent, and add to ``card`` the versions of a binding that it has but does not declare.
+        """Probes the agent, and adds to ``card`` the versions of a binding that it has but does not declare.
 
         Args:
-            binding: that a client uses; "" to add nothing, and only correct a card whose own labels are wrong.
-            headers: of the client's call, for the probes.
+            binding: the client's binding; "" to add nothing and only correct a card whose labels are wrong.
+            headers: the client's headers, used for the probes.
         """
         ...
 
     async def forward(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass a request through to the agent, untouched, and its answer back, whether its client waits or not.
+        """Proxies a request to the agent unchanged and relays its answer, even if the client has left.
 
         The message that starts the response names, under ``agent_origin``, the server that answered.
         """
         ...
 
     async def extended(self, headers: Mapping[str, str], tenant: str) -> Json | None:
-        """Its extended card, asked for in words that it understands; None where there is no agent to be asked.
+        """Fetches the extended card in the agent's own binding and version. Returns None if there is no agent.
 
         Args:
-            headers: of the call: the agent decides by them who may see it.
-            tenant: that the call names.
+            headers: the client's headers, which the agent uses to authorize the request.
+            tenant: the tenant that the request names.
         """
         ...

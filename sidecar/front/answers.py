@@ -1,8 +1,7 @@
-"""From operations to responses, whatever the binding: at once, after a while, or as a stream.
+"""HTTP responses to operations, for any binding: immediate, blocking or streamed.
 
-Which operation is answered how is decided here, by the table of operations; what they do is not, and how it is
-written is the binding's (``Wording``). The failure it prevents: a client whose connection says how a task ends.
-Only a response ends with it.
+The table of operations determines the kind of response, and the binding's ``Wording`` its encoding. A client's
+disconnect ends only its response, never its task.
 """
 
 from __future__ import annotations
@@ -30,22 +29,22 @@ DRAINED = RpcError(
 
 STALE = (b"dhp-stale", b"?1")
 UNJOURNALLED = (b"dhp-unjournalled", b"?1")
-"""Booleans as RFC 9651 writes them."""
+"""The header values are RFC 9651 booleans."""
 
 Retold = Callable[[bytes], Awaitable[bytes]]
 
 
 class Wording(NamedTuple):
-    """How a binding writes the answers to one request.
+    """The encoding of one request's answers in its binding.
 
     Attributes:
-        before: what precedes a result, or an event of a stream.
-        after: what follows it.
+        before: the bytes before a result or a stream event.
+        after: the bytes after it.
         media: the content type of a result.
-        failure: writes an error.
-        nothing: the result of an operation that has none.
-        retold: makes another version's text of a result or an event; None where it is 1.0's.
-        framed: an error is a frame of the stream even where it is the first.
+        failure: encodes an error.
+        nothing: the result of an operation that returns nothing.
+        retold: converts a result or event to another A2A version; None for 1.0.
+        framed: an error is sent as a stream frame, even if it is the first.
     """
 
     before: bytes
@@ -58,13 +57,13 @@ class Wording(NamedTuple):
 
 
 class Answers:
-    """Responses to requests that were understood.
+    """Writes the responses to parsed requests.
 
     Args:
-        operations: what there is to ask for.
-        attendance: of the front: its responses that take time.
+        operations: the A2A operations.
+        attendance: tracks the front's long-running responses.
         settings: limits and intervals.
-        observer: counts and times.
+        observer: records metrics.
     """
 
     def __init__(
@@ -76,10 +75,10 @@ class Answers:
         self._observer = observer
 
     async def give(self, operation: Operation, call: Call, wording: Wording, receive: Receive, send: Send) -> None:
-        """Answer a request.
+        """Runs an operation and writes its response.
 
         Raises:
-            Exception: before the response has begun; ``refuse`` answers it.
+            Exception: only before the response has started; pass it to ``refuse``.
         """
         asked = await self._operations.whose(operation, call.params)
         unary = asked.unary.get(operation.name)
@@ -93,7 +92,7 @@ class Answers:
             await self._block(asked, operation, call, wording, receive, send)
 
     async def refuse(self, error: Exception, wording: Wording, send: Send) -> None:
-        """Answer with an error."""
+        """Writes an error response."""
         failure = self._failure(error, wording)
         await respond(send, *failure.response())
 
@@ -164,7 +163,7 @@ class Answers:
         self._observer.count("front.answers", outcome=outcome.value)
 
     def _age(self, asked: Operations) -> Headers:
-        """Read before the answer: what is fresh then was fresh when it was asked for."""
+        """Returns the header that marks an answer as stale or unjournalled, as of this call."""
         if not asked.kept:
             return [UNJOURNALLED]
         if not asked.stale:
@@ -178,10 +177,10 @@ class Answers:
 
 
 async def _retold(retold: Retold, batch: list[Frame]) -> list[Frame]:
-    """Events as the binding tells them."""
+    """Converts events to the client's A2A version."""
     return [each._replace(event=await retold(each.event)) for each in batch]
 
 
 async def _told(wording: Wording, value: bytes) -> bytes:
-    """A result as the binding tells it."""
+    """Converts a result to the client's A2A version."""
     return value if wording.retold is None else await wording.retold(value)

@@ -1,9 +1,8 @@
 """The ASGI application that clients reach instead of the agent.
 
-Four kinds of path: the agent's JSON-RPC endpoint, its card, its HTTP+JSON operations, and what is not A2A, which
-passes through to it. Which is which is read from the agent's card. This file must not know what an operation
-does. The failures it prevents: an address that works at the agent and not at the sidecar, and one that leads past
-the journal.
+It routes four kinds of path, as the agent's card defines them: the JSON-RPC endpoint, the card, the HTTP+JSON
+operations, and everything else, which is proxied. Every address that works at the agent must work here, and no
+spelling of an A2A path may bypass the journal.
 """
 
 from __future__ import annotations
@@ -29,16 +28,16 @@ from sidecar.serving import Tasks
 
 
 class Front:
-    """The A2A server towards clients.
+    """The A2A server for clients.
 
     Args:
         tasks: the runtime.
-        agent: the agent's card, and the way through to it.
+        agent: the agent's card, and the proxy to it.
         settings: see ``FrontSettings``.
-        observer: counts and times.
+        observer: records metrics.
 
     Attributes:
-        grpc: the port of the third binding, which has to be run beside this application.
+        grpc: the gRPC port, which the caller must run alongside this application.
     """
 
     def __init__(self, tasks: Tasks, agent: AgentSide, settings: FrontSettings, observer: Observer) -> None:
@@ -58,24 +57,24 @@ class Front:
 
     @property
     def problem(self) -> str | None:
-        """Why nothing can be asked here, or only by an older card, for readiness; None where all is well."""
+        """For readiness: why the front cannot serve, or serves only an older card. None if all is well."""
         return self._desk.problem or self.grpc.problem
 
     @property
     def open_responses(self) -> int:
-        """Streams and waiting answers at this moment."""
+        """The number of open streams and blocking responses."""
         return len(self._attendance)
 
     def drain(self) -> None:
-        """End every open stream and waiting answer; what they were about goes on."""
+        """Ends every open stream and blocking response. Their tasks continue."""
         self._attendance.drain()
 
     async def close(self) -> None:
-        """Wait until what clients began has been handed to the runtime."""
+        """Waits for the runtime calls that clients have started."""
         await self._operations.close()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """ASGI."""
+        """Handles one ASGI connection."""
         if scope["type"] == "http":
             await self._http(scope, receive, send)
         elif scope["type"] == "lifespan":
@@ -90,7 +89,7 @@ class Front:
             await problem(send, 503, "The agent is not known yet", self.problem or "", headers)
             return
         path = scope["path"]
-        if not path.startswith("/"):  # "*", which means a server as a whole
+        if not path.startswith("/"):  # "*", which addresses the server as a whole
             await problem(send, 400, "Bad request target", "a request names a path")
             return
         query, method = scope["query_string"], scope["method"]
@@ -111,7 +110,7 @@ class Front:
             await self._passage.forward(places, scope, receive, send, call=call)
 
     async def _serve(self, places: Places, scope: Scope, receive: Receive, plain: Send) -> None:
-        """Answer a request that is A2A by its method and path."""
+        """Answers a request whose method and path are A2A."""
         path, method, send = scope["path"], scope["method"], plain
         for_card = method in ("GET", "HEAD") and path in places.card
         if header(scope, b"origin") is not None:

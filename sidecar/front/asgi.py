@@ -1,7 +1,6 @@
-"""Raw ASGI: reading a bounded body and writing an answer.
+"""Raw ASGI helpers: reading a size-limited body and writing a response.
 
-A front spends most of its time here, so there is no framework between the server and it. This file must not know
-A2A. The failure it prevents: a body that fills the memory.
+This is the front's hot path, so it uses no web framework.
 """
 
 from __future__ import annotations
@@ -54,21 +53,21 @@ class ClientGone(Exception):
 
 
 def header(scope: Scope, name: bytes) -> str | None:
-    """The value of a header, those of repeated ones joined; None where there is none."""
+    """Returns a header's value, with repeated headers joined, or None if it is absent."""
     found = [value for key, value in scope["headers"] if key == name]
     return b", ".join(found).decode("latin-1") if found else None
 
 
 def has_body(scope: Scope) -> bool:
-    """Whether the request comes with a body, however long (RFC 9112 §6)."""
+    """Returns whether the request has a body, of any length (RFC 9112 §6)."""
     return any(name in (b"content-length", b"transfer-encoding") for name, _ in scope["headers"])
 
 
 def end_to_end(scope: Scope) -> dict[str, str]:
-    """The headers of a request that are meant for whoever answers it at last: credentials, traces, extensions.
+    """Returns the request headers meant for the agent, such as credentials, traces and extensions.
 
-    Left out: what belongs to the connection or to the body, and what the agent's client sets itself. Values are
-    read as UTF-8, as which they will be written again; where they are none, as Latin-1.
+    Omits headers that describe the connection or the body, and those that the agent link sets itself. Values are
+    decoded as UTF-8, the encoding in which they are sent on, with Latin-1 as the fallback.
     """
     found: dict[str, str] = {}
     named = (header(scope, b"connection") or "").lower()
@@ -89,11 +88,11 @@ def _text(value: bytes) -> str:
 
 
 async def read_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes | bytearray:
-    """The whole body.
+    """Reads the whole body.
 
     Raises:
-        BodyTooLarge: by its Content-Length or by what arrived.
-        ClientGone: the client left in the middle.
+        BodyTooLarge: the Content-Length or the bytes received exceed ``bytes_max``.
+        ClientGone: the client disconnected before the end.
     """
     declared = header(scope, b"content-length")
     if declared is not None and declared.isdigit() and int(declared) > bytes_max:
@@ -117,13 +116,13 @@ async def read_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes | b
 
 
 async def respond(send: Send, status: int, body: bytes, headers: Iterable[tuple[bytes, bytes]] = (JSON,)) -> None:
-    """A whole answer at once."""
+    """Sends a complete response."""
     length = (b"content-length", b"%d" % len(body))
     await send({"type": "http.response.start", "status": status, "headers": [*headers, length]})
     await send({"type": "http.response.body", "body": body})
 
 
 async def problem(send: Send, status: int, title: str, detail: str, headers: Headers | None = None) -> None:
-    """An answer in RFC 9457 form, for requests that are not A2A operations."""
+    """Sends RFC 9457 problem details, for requests that are not A2A operations."""
     body = orjson.dumps({"type": "about:blank", "title": title, "status": status, "detail": detail})
     await respond(send, status, body, [(b"content-type", b"application/problem+json"), *(headers or [])])

@@ -1,8 +1,7 @@
-"""Responses that take time: silence is filled, departures are noticed, a closing front ends them all.
+"""Supervision of long-running responses: keep-alives, disconnect detection and draining.
 
-A response is produced by a task of its own; beside it only the clock and the client's connection are watched, so
-a busy stream pays nothing for either. This file must not know what the response is. The failures it prevents: a
-client that takes silence for death, and a producer that goes on for a client that has left.
+Each response is written by its own asyncio task. A timer and the connection are watched separately, so a busy
+stream pays nothing for either. The writer is cancelled when its client disconnects.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ class Outcome(Enum):
 
 
 class Attendance:
-    """All responses of a front that take time."""
+    """The open long-running responses of a front."""
 
     def __init__(self) -> None:
         self._open: set[asyncio.Future[None]] = set()
@@ -34,7 +33,7 @@ class Attendance:
         return len(self._open)
 
     def drain(self) -> None:
-        """End every open response at once, and every later one before it begins."""
+        """Ends every open response at once, and every later one before it starts."""
         self._draining = True
         for each in tuple(self._open):
             each.cancel()
@@ -42,15 +41,15 @@ class Attendance:
     async def attend(
         self, work: Coroutine[Any, Any, None], receive: Receive, pulse: Callable[[], Awaitable[float]]
     ) -> Outcome:
-        """Do the work of one response while watching its client.
+        """Runs the writer of one response while watching its client.
 
         Args:
             work: writes the response; cancelled when the client leaves or the front drains.
-            receive: of the request, whose body has been read.
-            pulse: writes a keep-alive if one is due; returns the seconds until the next one may be.
+            receive: the request's ASGI receive; the body must have been read.
+            pulse: writes a keep-alive if one is due, and returns the seconds until the next check.
 
         Raises:
-            Exception: what ``work`` raised.
+            Exception: any exception from ``work``.
         """
         if self._draining:
             work.close()
@@ -77,12 +76,12 @@ class Attendance:
 async def while_there(
     answer: Callable[[Receive], Coroutine[Any, Any, None]], scope: Scope, receive: Receive
 ) -> None:
-    """Answer a request until its client leaves, and no longer.
+    """Runs ``answer``, and cancels it if the client disconnects.
 
     Args:
-        answer: writes the response; reads the body as it comes, if there is one.
-        scope: of the request.
-        receive: of the request, of which nothing has been read.
+        answer: writes the response, and reads the request body if there is one.
+        scope: the request's ASGI scope.
+        receive: the request's ASGI receive, not yet read.
     """
     read = asyncio.Event()
 
@@ -108,13 +107,13 @@ async def while_there(
 
 
 async def departure(receive: Receive) -> None:
-    """Return when the client has left. The request's body must have been read."""
+    """Waits until the client disconnects. The request's body must have been read."""
     while (await receive())["type"] != "http.disconnect":
         pass
 
 
 async def end(*tasks: asyncio.Future[Any]) -> None:
-    """Cancel what still runs and wait until it has let go of what it held."""
+    """Cancels the unfinished tasks and waits for their cleanup."""
     pending = [each for each in tasks if not each.done()]
     for each in pending:
         each.cancel()

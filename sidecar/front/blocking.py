@@ -1,9 +1,8 @@
-"""One JSON value as the answer, kept alive with white space while it is being found.
+"""A blocking JSON response that is kept alive with leading white space.
 
-JSON may begin with white space, and a client that reads some does not time out: so a blocking send outlives a
-takeover without the client's noticing. This file must not know what the value is. The failures it prevents: a
-stock client that gives up after five silent seconds on work that is going on, and an error that is taken for a
-result because the status 200 was written before anybody knew of it.
+Stock clients time out after five silent seconds. JSON allows leading white space, so sending spaces lets a
+blocking call outlast long work or a takeover. The first space commits the status 200; ``fail`` makes sure that a
+later error is not mistaken for a result.
 """
 
 from __future__ import annotations
@@ -20,10 +19,10 @@ class BlockingAnswer:
     """One JSON response.
 
     Args:
-        send: of the request.
-        keep_alive_s: silence after which the response begins, and between two spaces.
+        send: the request's ASGI send.
+        keep_alive_s: the silence before the first space, and between spaces.
         media: the content type of the value; errors are ``application/json``.
-        headers: further response headers; read when the response begins.
+        headers: further response headers; read when the response starts.
     """
 
     __slots__ = (
@@ -56,7 +55,7 @@ class BlockingAnswer:
         self._started = self._ended = False
 
     async def pulse(self) -> float:
-        """Write a space if one is due; returns when to look again."""
+        """Writes a space if one is due, and returns the seconds until the next check."""
         if self._writing.locked():
             return self._keep_alive_s
         due_s = self._written_at + self._keep_alive_s - self._loop.time()
@@ -75,7 +74,7 @@ class BlockingAnswer:
         return self._keep_alive_s
 
     async def finish(self, body: bytes) -> None:
-        """Write the value and end the response."""
+        """Writes the value and ends the response."""
         async with self._writing:
             self._ended = True
             if self._started:
@@ -84,13 +83,13 @@ class BlockingAnswer:
                 await respond(self._send, 200, body, (self._media, *self._headers))
 
     async def fail(self, failure: Failure) -> bool:
-        """Write an error and end the response.
+        """Writes an error and ends the response.
 
-        Where the response has begun with another status than the error's, the body is left unfinished: no client
-        can take it for a result, and those who look find the error in it (decision 0005).
+        If the status 200 has been sent and the body alone does not mark an error, the response is left unfinished.
+        No client can then take it for a result, and the error is still readable in it (decision 0005).
 
         Returns:
-            Whether the client was told in a way that it understands.
+            Whether the client received a well-formed error.
         """
         async with self._writing:
             self._ended = True

@@ -1,9 +1,8 @@
-"""The way past the journal: a request goes to the agent as it came, and its answer says so.
+"""Proxying of A2A requests straight to the agent while the journal is bypassed.
 
-What the agent would not understand as it came (its client speaks another version, or gRPC) passes as well, in
-other words: see ``Operations.whose``. Looked at only while the journal cannot be written and the operator lets
-messages through all the same. This file must not know when that is. The failures it prevents: a request that is
-taken for another one than the agent will take it for, and an answer that looks journalled and is not.
+This applies only while the journal cannot be written and the operator allows a bypass. The response is marked as
+unjournalled. A request that the agent would not understand unchanged, because of its version or binding, is
+translated instead: see ``Operations.whose``.
 """
 
 from __future__ import annotations
@@ -21,23 +20,23 @@ from sidecar.serving import Tasks
 
 
 class BypassGate:
-    """Lets requests through.
+    """Proxies the requests that bypass the journal.
 
     Args:
-        tasks: says which ones.
-        agent: says what it understands.
-        passage: the way through.
-        bytes_max: of a request.
+        tasks: decides which requests bypass it.
+        agent: reports the bindings that the agent supports.
+        passage: the proxy.
+        bytes_max: the size limit of a request.
     """
 
     def __init__(self, tasks: Tasks, agent: AgentSide, passage: Passage, bytes_max: int) -> None:
         self._tasks, self._agent, self._passage, self._bytes_max = tasks, agent, passage, bytes_max
 
     async def take(self, places: Places, scope: Scope, receive: Receive, send: Send) -> Receive | None:
-        """Answer a request by the agent's own word, if it is one that passes.
+        """Proxies a request to the agent if it bypasses the journal.
 
         Returns:
-            What the request is to be read from by whoever answers it instead; None where it was answered.
+            None if the request was handled; otherwise an ASGI receive that replays its body for the normal path.
         """
         try:
             body = bytes(await read_body(scope, receive, self._bytes_max))
@@ -54,7 +53,7 @@ class BypassGate:
         return None
 
     def _named(self, places: Places, scope: Scope, body: bytes) -> tuple[str | None] | None:
-        """The task that a request is about (None: a new one); None where it is about no single one, or wrong."""
+        """Returns ``(task id,)``, or ``(None,)`` for a new task; None if the request cannot be proxied."""
         try:
             found = jsontext.parse(body) if body else {}
             if type(found) is not dict or places.legacy_rest.find(scope["method"], scope["path"]):

@@ -1,7 +1,6 @@
-"""What an HTTP request says besides its parameters: version, extensions, headers, cursor.
+"""The service parameters of an HTTP request: version, extensions, headers and stream cursor.
 
-Both HTTP bindings say these in the same places (§3.2.6). This file must not know envelopes. The failure it
-prevents: a header that counts on one binding and not on the other.
+Both HTTP bindings carry them in the same places (A2A §3.2.6), so they share this code.
 """
 
 from __future__ import annotations
@@ -26,12 +25,12 @@ _URL_CHARACTERS = "%!$'()*+,/:;=?@[]"
 _VERSION = frozenset({"a2a-version"})
 _PARAMETERS = _VERSION | {"historylength", "pagesize", "pagetoken", "tenant"}
 
-#: Without authentication everybody is the same caller, but for the tenant.
+#: Without authentication, callers differ only by tenant.
 ANYBODY = Caller()
 
 
 def check_version(scope: Scope, version: str = V10) -> None:
-    """Refuse what does not say that it is of this version of A2A.
+    """Checks that the request declares this version of A2A.
 
     Raises:
         A2AFault: VersionNotSupported.
@@ -45,18 +44,18 @@ def names_version(scope: Scope) -> bool:
 
 
 def caller_of(params: Json, tenant: str) -> Caller:
-    """Who asks.
+    """Returns the caller of a request.
 
     Args:
-        params: of the request, settled; what its path says of the tenant is among them.
-        tenant: of requests that name none, as the agent's card says it (``CardDesk.tenant``).
+        params: the request's normalized parameters, including a tenant from its path.
+        tenant: the card's default for requests that name none (``CardDesk.tenant``).
     """
     named = params.get("tenant") or tenant
     return Caller(named) if named else ANYBODY
 
 
 def call_of(scope: Scope, params: Json, operation: Operation, size: int, caller: Caller) -> Call:
-    """The request as an operation sees it; ``size`` is that of its body in bytes."""
+    """Builds the ``Call`` for a request whose body has ``size`` bytes."""
     if operation.name == "ListTasks":
         return Call(params, caller)
     return Call(
@@ -70,7 +69,7 @@ def call_of(scope: Scope, params: Json, operation: Operation, size: int, caller:
 
 
 def headers_for_agent(scope: Scope) -> dict[str, str]:
-    """The end-to-end headers of a request, and among them its query without A2A's own parameters."""
+    """Returns a request's end-to-end headers, plus its query without A2A's own parameters."""
     headers = end_to_end(scope)
     headers.pop(QUERY, None)
     if query := scope.get("query_string"):
@@ -85,27 +84,27 @@ def headers_for_agent(scope: Scope) -> dict[str, str]:
 
 
 def query_of(scope: Scope) -> list[tuple[str, str]]:
-    """Names and values in the URL's query, empty ones too."""
+    """Returns the names and values in the URL's query, including empty values."""
     query: bytes = scope.get("query_string", b"")
     return parse_qsl(query.decode("latin-1"), keep_blank_values=True) if query else []
 
 
 def echoed(call: Call) -> Headers:
-    """The activation of our extension, confirmed (§3.2.6)."""
+    """Returns the header that confirms the durability extension, if the client activated it (§3.2.6)."""
     if extension.URI in call.extensions:
         return [(b"a2a-extensions", extension.URI.encode())]
     return []
 
 
 def keep_alive(call: Call, usual_s: float) -> tuple[float, Headers]:
-    """The silence after which this client wants a keep-alive, and what confirms it.
+    """Returns the client's keep-alive interval, and the header that confirms it.
 
-    A client says so with a preference (RFC 7240): ``Prefer: dhp-keep-alive=15``, in whole seconds; 0 is never. One
-    that is not written like this does not count, as the RFC has it.
+    A client sets it with a preference (RFC 7240): ``Prefer: dhp-keep-alive=15``, in whole seconds; 0 means never.
+    A malformed preference is ignored, as the RFC requires.
 
     Args:
-        call: of the client.
-        usual_s: for those that say nothing.
+        call: the client's request.
+        usual_s: the default interval.
     """
     wishes = call.headers.get("prefer")
     found = _KEEP_ALIVE.search(wishes) if wishes else None
@@ -121,6 +120,6 @@ def _version_in_query(scope: Scope) -> str | None:
 
 
 def _extensions(scope: Scope) -> tuple[str, ...]:
-    """URIs in ``A2A-Extensions``, which 0.3 writes with an ``X-`` before it, each once."""
+    """Returns the distinct URIs in ``A2A-Extensions`` and in its 0.3 form, ``X-A2A-Extensions``."""
     found = [header(scope, b"a2a-extensions"), header(scope, b"x-a2a-extensions")]
     return tuple(dict.fromkeys(uri for text in found if text for each in text.split(",") if (uri := each.strip())))

@@ -1,8 +1,6 @@
-"""Serving the agent's card, rewritten, and remembering it while the agent is away.
+"""Serving of the agent's card, with its addresses rewritten so that clients cannot bypass the sidecar.
 
-The last card that was seen says where the endpoints are: reads must go on while no agent lives. This file
-must not know how cards are fetched. The failure it prevents: a client that finds a way round the sidecar in a
-card.
+The last card seen is kept while the agent is down. It defines the endpoints, and reads must work without an agent.
 """
 
 from __future__ import annotations
@@ -56,11 +54,11 @@ class Served(NamedTuple):
 
     @classmethod
     def of(cls, text: bytes) -> Served:
-        """Tag a text by its hash."""
+        """Wraps a text with an entity tag made from its hash."""
         return cls(text, b'"%b"' % sha256(text).hexdigest()[:32].encode())
 
     async def send(self, scope: Scope, send: Send, headers: Headers) -> None:
-        """Answer a request with it, or with 304 where a GET or HEAD names its tag."""
+        """Sends the card, or 304 if a GET or HEAD already has its tag."""
         headers, asked = [*headers, (b"etag", self.etag)], header(scope, b"if-none-match")
         if asked is not None and scope["method"] in ("GET", "HEAD") and _matches(asked, self.etag.decode()):
             bodiless = [pair for pair in headers if pair[0].lower() != b"content-type"]
@@ -71,14 +69,14 @@ class Served(NamedTuple):
 
 
 class CardDesk:
-    """The newest card that was seen, as clients get it.
+    """Holds the agent's newest card and serves it to clients.
 
     Args:
-        agent: where the card comes from.
-        settings: addresses, ages, and what becomes of signatures.
+        agent: the source of the card.
+        settings: addresses, cache age and signature policy.
 
     Attributes:
-        text: the card as clients get it, as JSON.
+        text: the rewritten card, as JSON.
     """
 
     def __init__(self, agent: AgentSide, settings: FrontSettings) -> None:
@@ -100,7 +98,7 @@ class CardDesk:
 
     @property
     def problem(self) -> str | None:
-        """Why nothing can be asked, or only by an older card; None where all is well."""
+        """Why the front cannot serve, or serves only an older card. None if all is well."""
         places = self.places
         if self._unusable:
             return self._unusable
@@ -110,7 +108,7 @@ class CardDesk:
 
     @property
     def places(self) -> Places | None:
-        """Where A2A is, by the newest card that can be used; None before there was any."""
+        """The A2A paths of the newest usable card; None before any card was seen."""
         card = self._agent.card
         if card is not self._seen and card is not None:
             self._seen = card
@@ -125,7 +123,7 @@ class CardDesk:
 
     @property
     def legacy(self) -> frozenset[str]:
-        """Bindings by which A2A 0.3 is served."""
+        """The bindings over which A2A 0.3 is served."""
         return places.legacy if (places := self.places) else frozenset()
 
     @property
@@ -139,11 +137,11 @@ class CardDesk:
         return "url" in (self._agent.card or {}) or not self._agent.speaks("JSONRPC")
 
     async def verify(self, binding: str, scope: Scope) -> None:
-        """Find out whether the agent takes a request that its card does not offer; see ``AgentSide.verify``."""
+        """Checks whether the agent accepts a binding that its card does not offer; see ``AgentSide.verify``."""
         await self._agent.verify(binding, headers_for_agent(scope))
 
     def tenant(self, binding: str, path: str = "") -> str:
-        """Of requests that name none, by where they come in."""
+        """Returns the default tenant for requests on this binding and path."""
         return places.tenant(binding, path) if (places := self.places) else ""
 
     @property
@@ -154,13 +152,13 @@ class CardDesk:
         return any((each.binding, each.version) in rules.GRPC for each in offered)
 
     def serves_grpc(self, served: bool) -> None:
-        """Have the card lead to the gRPC port, or not."""
+        """Sets whether the card advertises the gRPC port."""
         address = self._public_grpc if served else ""
         if address != self._grpc:
             self._grpc, self._seen = address, None
 
     def depends_on(self, scope: Scope) -> bool:
-        """Whether the agent may answer this request for a card with anything but the one that is known."""
+        """Returns whether the agent might answer this card request with something other than the cached card."""
         source, query = self._agent.source, scope["query_string"].decode("latin-1")
         if source.private or (query and sorted(digested(query)) != sorted(source.query)):
             return True
@@ -168,12 +166,12 @@ class CardDesk:
         return personal and bool(query or not source.query)
 
     def stands_in(self, scope: Scope) -> bool:
-        """Whether the known card may answer this request while the agent is away."""
+        """Returns whether the cached card may answer this request while the agent is down."""
         source, query = self._agent.source, scope["query_string"].decode("latin-1")
         return not (source.private or source.names_another(query) or digest(query) in self._neighbours)
 
     def cache_control(self, scope: Scope) -> bytes:
-        """For a card: the agent's own directives, else the default age, in shared caches only if it is public."""
+        """Returns the card's Cache-Control: the agent's own, or the default age with ``public`` or ``private``."""
         source = self._agent.source
         scope_of_cache = "private" if source.private or self.depends_on(scope) else "public"
         return (source.cache_control or f"{scope_of_cache}, max-age={self._max_age_s}").encode(
@@ -181,7 +179,7 @@ class CardDesk:
         )
 
     async def serve(self, scope: Scope, send: Send) -> None:
-        """Answer GET or HEAD with the known card (§8.6)."""
+        """Answers GET or HEAD with the cached card (§8.6)."""
         base = self._base(scope)
         served = self._served.get(base) or Served.of(self.rewritten(self._card, scope))
         if len(self._served) < NAMES_KEPT:
@@ -190,12 +188,12 @@ class CardDesk:
         await served.send(scope, send, headers)
 
     def readdresser(self, scope: Scope, origin: str) -> addresses.Readdresser:
-        """Replaces the agent's address for this client; ``origin`` is that of the server which answered."""
+        """Returns the address rewriter for this client. ``origin`` is that of the server that answered."""
         own = [origin, self._agent_url, *addresses.http_urls(self._card)]
         return addresses.Readdresser(self._base(scope), own)
 
     def passed(self, scope: Scope, origin: str, card: Json) -> Json:
-        """A card in a response that passes through, as the client gets it: this agent's, or a neighbour's."""
+        """Rewrites a card in a proxied response, which may be this agent's or another's on the same server."""
         readdresser, places, urls = self.readdresser(scope, origin), self._places, addresses.http_urls(card)
         at_own_path = places is not None and scope["path"] in places.card
         query = scope["query_string"].decode("latin-1")
@@ -216,15 +214,15 @@ class CardDesk:
         return self._for_client(rest | known, scope, origin)
 
     async def extended(self, scope: Scope, receive: Receive, body: bytes) -> tuple[AgentResponse, Any]:
-        """GetExtendedAgentCard: the agent decides who may see it. One that is away is waited for, for a while.
+        """Proxies GetExtendedAgentCard, so that the agent authorizes it. Waits briefly if the agent is down.
 
         Returns:
-            The agent's answer, and its JSON value (None where it is none).
+            The agent's response, and its JSON value (None if it is not JSON).
 
         Raises:
-            AgentError: the answer is too large, or does not come to its end in time.
+            AgentError: the response is too large or does not finish in time.
             RpcError: the agent answers with an HTTP failure that is not an A2A error.
-            ClientGone: nobody waits for it any more.
+            ClientGone: the client has disconnected.
         """
         if self._places is not None:
             scope = self._places.at_agent(scope)
@@ -233,8 +231,9 @@ class CardDesk:
     async def version_is_optional(self, scope: Scope, receive: Receive) -> bool:
         """Returns whether the agent answers a JSON-RPC method of 1.0 that comes without ``A2A-Version``.
 
-        The specification has it refused, but many agents ignore the header and their clients do not send it. The
-        agent is asked for a task that does not exist, with this request's headers; a yes is kept with the card.
+        The specification requires a refusal, but many agents ignore the header and their clients do not send it.
+        The probe asks for a nonexistent task with this request's headers. A positive result is cached until the
+        card changes.
         """
         if not self._version_optional and self._places is not None:
             probe = {"jsonrpc": "2.0", "id": 1, "method": "GetTask", "params": {"id": str(uuid4())}}
@@ -251,7 +250,7 @@ class CardDesk:
         return self._version_optional
 
     async def admitted(self, scope: Scope, receive: Receive) -> bytes:
-        """The card, for a caller that the agent would show it to. Raises as ``extended``."""
+        """Returns the card if the agent would show it to this caller. Raises the errors of ``extended``."""
         source = self._agent.source
         if source.private:
             asked = {**scope, "method": "GET", "path": source.path, "raw_path": source.path.encode()}
@@ -261,10 +260,10 @@ class CardDesk:
         return self.text
 
     async def translated(self, scope: Scope, binding: str, tenant: str) -> bytes | None:
-        """The extended card of an agent that would not understand a request of 1.0 by this binding, else None.
+        """Fetches the extended card through the link if the agent lacks 1.0 on this binding; else returns None.
 
         Raises:
-            SidecarError: the agent refuses, or is not there.
+            SidecarError: the agent refuses or is down.
         """
         if self._agent.speaks(binding):
             return None
@@ -272,7 +271,7 @@ class CardDesk:
         return None if card is None else self.rewritten(card, scope)
 
     def rewritten(self, card: Json, scope: Scope) -> bytes:
-        """A card of this agent, such as the extended one, as the client of a request gets it."""
+        """Rewrites a card of this agent, such as the extended one, for a request's client."""
         card = normalise(card, self._public_url) if interfaces(card) else card
         return jsontext.write(self._for_client(card, scope, self._agent_url))
 
@@ -284,7 +283,7 @@ class CardDesk:
         return self._signatures.on(card, rules.rewrite(card, base, grpc, agent_url))
 
     def _base(self, scope: Scope) -> str:
-        """The public URL for the client of a request."""
+        """Returns the public URL for a request's client."""
         host = header(scope, b"host") if self._follows_host else None
         return addresses.as_called(self._public_url, host) if host else self._public_url
 
@@ -307,14 +306,14 @@ class CardDesk:
 
 
 def _matches(asked: str, etag: str) -> bool:
-    """Whether ``If-None-Match`` names this representation (RFC 9110 §13.1.2, weak comparison)."""
+    """Returns whether ``If-None-Match`` matches this entity tag (RFC 9110 §13.1.2, weak comparison)."""
     return any(each.strip().removeprefix("W/") in ("*", etag) for each in asked.split(","))
 
 
 async def _ask(
     agent: AgentSide, scope: Scope, receive: Receive, body: bytes, absent_s: float
 ) -> tuple[AgentResponse, Any]:
-    """A request through ``forward``, its answer collected while its client waits for it, and within bounds."""
+    """Proxies a request and collects the response, within size and time limits, unless the client leaves."""
     status, headers = 0, list[tuple[str, str]]()
     answer = bytearray()
 
@@ -340,7 +339,7 @@ async def _ask(
             answer.clear()
             await agent.forward(asked, request, collect)
 
-    method = "GET" if scope["method"] == "HEAD" else scope["method"]  # whether there is one is seen by the card
+    method = "GET" if scope["method"] == "HEAD" else scope["method"]  # HEAD needs the body too, to find the card
     asked = {
         **scope,
         "method": method,
@@ -361,10 +360,10 @@ async def _ask(
 
 
 def _understood(answer: AgentResponse) -> tuple[AgentResponse, Any]:
-    """An answer with its JSON value.
+    """Returns a response together with its JSON value.
 
     Raises:
-        RpcError: it is a refusal of the credentials, or an HTTP failure of the agent without an error object.
+        RpcError: the agent refused the credentials, or sent an HTTP failure without an error object.
     """
     body = answer.body or b""
     try:

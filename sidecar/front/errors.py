@@ -1,7 +1,6 @@
-"""What a client is told when something went wrong: one form for every exception, which bindings dress.
+"""Conversion of exceptions to one client-facing error form, which each binding then encodes.
 
-This file must not know bindings. The failures it prevents: a fault that reads differently on two of them, and
-one that tells a client what only the log should say.
+An error therefore reads the same on every binding. The details of unexpected exceptions go only to the log.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ RETRY = (b"retry-after", b"1")
 
 
 class Failure(NamedTuple):
-    """An error as a binding writes it.
+    """An error encoded for a binding.
 
     Attributes:
-        status: of HTTP.
+        status: the HTTP status.
         body: JSON text.
-        headers: further ones.
-        complete: the body alone says that it is an error, and may follow a status that says otherwise.
-        agent: the agent's own HTTP failure. Its headers, and its body if it has one, are the response where none
-            has begun yet.
+        headers: further response headers.
+        complete: the body alone marks an error, so it may follow a success status.
+        agent: the agent's own HTTP failure. Its headers, and its body if it has one, are used if the response has
+            not started yet.
     """
 
     status: int
@@ -41,7 +40,7 @@ class Failure(NamedTuple):
     agent: AgentResponse | None = None
 
     def response(self, more: Iterable[tuple[bytes, bytes]] = ()) -> tuple[int, bytes, Headers]:
-        """Status, body and headers of a response that is nothing but this error."""
+        """Returns the status, body and headers of a response that consists of this error."""
         if self.agent is None:
             return self.status, self.body, [JSON, *((RETRY,) if self.status == 503 else ()), *self.headers, *more]
         headers = merged([*self.headers, *more], encoded(self.agent.headers))
@@ -51,16 +50,15 @@ class Failure(NamedTuple):
 
 
 def response_of(error: Exception) -> AgentResponse | None:
-    """The agent's HTTP failure behind an error, if there is one."""
+    """Returns the agent's HTTP failure behind an error, if there is one."""
     return error.response if isinstance(error, SidecarError) else None
 
 
 def error_of(error: Exception) -> Json:
-    """A fault as the ``error`` member of JSON-RPC, from which other forms are made.
+    """Converts an exception to a JSON-RPC ``error`` object, from which the other bindings' forms are derived.
 
-    What an agent or the runtime says in A2A's words (RpcError) is passed on as it is. Other faults of ours are
-    internal errors that name their code and whether trying again may help; anything unforeseen is logged and not
-    shown.
+    A2A errors (``A2AFault``, ``RpcError``) pass unchanged. Other sidecar errors become internal errors that carry
+    their code and whether a retry may help. Unexpected exceptions are logged and their details withheld.
     """
     if isinstance(error, A2AFault):
         return error.error_object()
@@ -78,16 +76,17 @@ def error_of(error: Exception) -> Json:
 
 
 def refusal(error: Json) -> tuple[int, Headers]:
-    """HTTP status and headers of an agent's word that it does not take the credentials; (0, []) if it is none."""
+    """Returns the HTTP status and headers if the error is an agent's refusal of credentials, else (0, [])."""
     status, challenge = refusal_of(error)
     return status, [(b"www-authenticate", challenge.encode("latin-1", "replace"))] if challenge else []
 
 
 def is_answer(error: Exception) -> bool:
-    """Whether an error is how the message ended, so that the same messageId would be a new message.
+    """Returns whether an error is the message's final answer, so that its messageId may be reused.
 
-    What the agent said is. A failure on our side leaves the outcome unknown: the client is to ask again with the
-    same messageId, and attaches. An internal error without details may be either, so it is taken for ours.
+    An error from the agent is final. After a sidecar failure the outcome is unknown, and a retry with the same
+    messageId must attach to the original. An internal error without details could be either, so it counts as the
+    sidecar's.
     """
     return isinstance(error, RpcError) and (
         error.number != -32603 or error.data is not None or bool(error.response)
@@ -95,12 +94,12 @@ def is_answer(error: Exception) -> bool:
 
 
 def unusable(status: int) -> A2AFault:
-    """What is told where an agent was asked for its extended card and answered with something else."""
+    """Returns the error for an agent that answered GetExtendedAgentCard without a card."""
     return A2AFault(
         "InvalidAgentResponse", f"The agent answered GetExtendedAgentCard with HTTP {status} and no card"
     )
 
 
 def too_large(bytes_max: int) -> A2AFault:
-    """What is told to a request that is above the limit; the HTTP status is 413 on every binding."""
+    """Returns the error for a request above the size limit. The HTTP status is 413 on every binding."""
     return A2AFault("InvalidRequest", f"Payload too large: a request may have {bytes_max} bytes")

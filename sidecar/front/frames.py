@@ -1,6 +1,6 @@
-"""What a front has to know of a journalled event before it passes it on: read off its bytes where that is enough.
+"""Inspection of journalled events before the front sends them.
 
-The failure it prevents: every streamed event parsed once more, for a question whose answer is nearly always no.
+The checks look at the raw bytes first, so that most streamed events are never parsed again.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _AUTH_REQUIRED = AUTH_REQUIRED.encode()
 
 
 def is_message(event: bytes) -> bool:
-    """Whether a StreamResponse is a lone Message, without parsing it in the ordinary case."""
+    """Returns whether a StreamResponse is a Message, usually without parsing it."""
     if event.startswith(_MESSAGE):
         return True
     return not event.startswith(_NO_MESSAGE) and kind_of(jsontext.parse(event)) == "message"
@@ -33,17 +33,17 @@ def joined(messages: list[bytes]) -> bytes:
 
 
 def task_of(event: bytes, task_id: str) -> str:
-    """The task that an event is about: another one where the agent has answered a message within that."""
+    """Returns the id of the event's task, which differs if the agent answered within another task."""
     return task_id if task_id.encode() in event else task_id_of(jsontext.parse(event)) or task_id
 
 
 def interrupts(event: bytes) -> bool:
-    """Whether a blocking send returns at this event although a stream stays open."""
+    """Returns whether a blocking send returns at this event, although a stream would stay open."""
     return _AUTH_REQUIRED in event and state_of(jsontext.parse(event)) in INTERRUPTED
 
 
 def trimmed(frame: Frame, length: int) -> Frame:
-    """A frame whose Task, if it is one, has no more history than the client asked for."""
+    """Trims the history of a Task frame to ``length`` messages. Other frames are returned unchanged."""
     if not frame.event.startswith(TASK):
         return frame
     event = jsontext.parse(frame.event)

@@ -1,8 +1,7 @@
-"""The JSON-RPC 2.0 envelope: what stands around parameters and results (§9).
+"""The JSON-RPC 2.0 envelope around parameters and results (A2A §9).
 
-Text in, text out; the id travels as text, so that it comes back exactly as it was. This file must not know what a
-method does. Its answers to what is no proper request equal those of the SDK's server, so that a client cannot
-tell a sidecar from its agent by its errors.
+The request id is kept as JSON text, so that it is returned unchanged. Errors for malformed requests match those of
+the SDK's server, so that a client sees no difference between the sidecar and its agent.
 """
 
 from __future__ import annotations
@@ -25,12 +24,12 @@ NO_ID = b"null"
 
 
 class Request(NamedTuple):
-    """A proper request.
+    """A valid JSON-RPC request.
 
     Attributes:
-        id: as JSON text; ``null`` where there was none (such a request is answered all the same).
-        method: name of the operation.
-        params: ``{}`` where there were none; not yet known to be an object.
+        id: the id as JSON text; ``null`` if there was none (such a request is still answered).
+        method: the operation's name.
+        params: the parameters, ``{}`` if there were none; not yet checked to be an object.
     """
 
     id: bytes
@@ -39,11 +38,11 @@ class Request(NamedTuple):
 
 
 class NotARequest(Exception):
-    """What came is no JSON-RPC request.
+    """The body is not a JSON-RPC request.
 
     Attributes:
-        id: as JSON text, as far as one could be read.
-        fault: what the client is told.
+        id: the id as JSON text, if one could be read.
+        fault: the error for the client.
     """
 
     def __init__(self, fault: A2AFault, id_text: bytes = NO_ID) -> None:
@@ -53,10 +52,10 @@ class NotARequest(Exception):
 
 
 def parse(body: bytes | bytearray) -> Request:
-    """Read one request.
+    """Parses one request.
 
     Raises:
-        NotARequest: no JSON (-32700), a batch, no object, or no JSON-RPC 2.0 (-32600).
+        NotARequest: the body is not JSON (-32700), or is a batch, not an object or not JSON-RPC 2.0 (-32600).
     """
     try:
         value = jsontext.parse_request(body)
@@ -77,18 +76,18 @@ def parse(body: bytes | bytearray) -> Request:
 
 
 def wording(id_text: bytes) -> Wording:
-    """How answers to a request with this id are written; results are spliced in as they stand."""
+    """Returns the encoding of answers to a request with this id. Results are spliced in unparsed."""
     before = b'{"jsonrpc":"2.0","id":%b,"result":' % id_text
     return Wording(before, b"}", JSON, partial(failed, id_text), b"null")
 
 
 def failed(id_text: bytes, error: Exception, worded: Callable[[Json], Json] = lambda told: told) -> Failure:
-    """An error's response: its status is 200, unless the agent's own was another.
+    """Encodes an error response. Its status is 200 unless the agent's own was different.
 
     Args:
-        id_text: of the request.
-        error: what went wrong.
-        worded: makes another version's ``error`` member of 1.0's.
+        id_text: the request's id.
+        error: the exception.
+        worded: converts the 1.0 ``error`` member to another version.
     """
     told = error_of(error)
     status, headers = refusal(told)
@@ -99,7 +98,7 @@ def failed(id_text: bytes, error: Exception, worded: Callable[[Json], Json] = la
 
 
 def failure(id_text: bytes, error: Exception) -> bytes:
-    """A response with an error."""
+    """Returns the body of an error response."""
     return _response(id_text, error_of(error))
 
 
@@ -112,7 +111,7 @@ def _invalid(what: str) -> A2AFault:
 
 
 def _id_text(value: Any) -> bytes | None:
-    """An id as text; None where it is of a type that no id may have."""
+    """Returns an id as JSON text, or None if its type is not allowed."""
     kind = type(value)
     if kind is str:
         return orjson.dumps(value)

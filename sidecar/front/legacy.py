@@ -1,8 +1,7 @@
-"""A2A 0.3 towards clients: its requests as operations, and answers in its words.
+"""Support for A2A 0.3 clients over JSON-RPC and HTTP+JSON.
 
-Operations, answers and the journal are those of 1.0; only what comes in and what goes out is converted, by
-``sidecar.legacy``. This file must not know how an operation is answered. The failure it prevents: a client of 0.3
-that is answered by other rules than one of 1.0.
+``sidecar.legacy`` converts requests and answers at the boundary. Operations and the journal use 1.0, so the same
+rules apply to clients of both versions.
 """
 
 from __future__ import annotations
@@ -27,10 +26,10 @@ from sidecar.records import Json
 
 
 async def params_of_rpc(body: bytes | bytearray) -> Json:
-    """The parameters of a JSON-RPC request, in 1.0.
+    """Converts a 0.3 JSON-RPC request to 1.0 parameters.
 
     Raises:
-        RpcError, A2AFault: it is refused, as the SDK's server does it.
+        RpcError, A2AFault: the request is invalid; the errors match the SDK server's.
     """
     await legacy.prepare()
     from sidecar.legacy import requests  # noqa: PLC0415 - the SDK
@@ -44,14 +43,14 @@ async def params_of_rpc(body: bytes | bytearray) -> Json:
 
 
 def rpc_wording(id_text: bytes, operation: Operation) -> Wording:
-    """How answers to a JSON-RPC request with this id are written."""
+    """Returns the encoding of answers to a 0.3 JSON-RPC request with this id."""
     failure = partial(jsonrpc.failed, id_text, worded=names.error_of)
     worded = jsonrpc.wording(id_text)
     return worded._replace(failure=failure, retold=partial(_for_rpc, operation.name), framed=True)
 
 
 class LegacyRest(Rest):
-    """HTTP+JSON of A2A 0.3: other paths and members, the same errors."""
+    """HTTP+JSON in A2A 0.3, which has other paths and members but the same errors."""
 
     version = V03
 
@@ -69,7 +68,7 @@ class LegacyRest(Rest):
             return requests.of_receiver(bytes(body), match.variables["taskId"])
         params = settle_request(operation.name, params_of_query(operation.name, query_of(scope)))
         if not params.get("historyLength"):
-            params.pop("historyLength", None)  # none at all and 0 are the same in 0.3: everything
+            params.pop("historyLength", None)  # in 0.3, both 0 and absent mean the whole history
         return with_path(params, match.variables)
 
 

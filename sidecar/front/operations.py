@@ -1,9 +1,7 @@
-"""The operations of A2A over ``ports.Tasks``, without any transport.
+"""The A2A operations over ``ports.Tasks``, shared by all bindings.
 
-Parameters go in as JSON objects, results come out as JSON text or as journal frames; JSON-RPC and HTTP+JSON wrap
-them, gRPC can wrap the same ones. This file must not know sockets, envelopes or status codes. The
-failures it prevents: two bindings that answer differently, and a client's departure that reaches the work:
-whatever changes a task runs in a task of its own, which no connection owns.
+Parameters are JSON objects, and results are JSON text or journal frames. Every operation that changes a task runs
+in its own asyncio task, so a client's disconnect cannot cancel it.
 """
 
 from __future__ import annotations
@@ -37,14 +35,14 @@ class Call:
     """One request of a client.
 
     Attributes:
-        params: of the operation, an object.
-        caller: who asks.
-        headers: end-to-end headers.
-        extensions: URIs that the client activated.
-        last_event_id: where a stream broke off, as the client says it.
-        size: bytes of the request's body.
-        protocol: version of A2A that the client speaks.
-        response_headers: for its response; those of the agent's response join them when they are known.
+        params: the operation's parameters.
+        caller: the caller's identity.
+        headers: the end-to-end headers.
+        extensions: the extension URIs that the client activated.
+        last_event_id: the client's ``Last-Event-ID``, from which a stream resumes.
+        size: the size of the request's body in bytes.
+        protocol: the client's A2A version.
+        response_headers: the headers for the response; the agent's are added when they are known.
     """
 
     params: Json
@@ -58,13 +56,13 @@ class Call:
 
 
 class Operations:
-    """Everything that a client may ask of a task.
+    """The task operations that a client can call.
 
     Args:
         tasks: the runtime.
 
     Attributes:
-        kept: what is asked for is journalled.
+        kept: the operations are journalled; False for those that bypass the journal.
     """
 
     def __init__(self, tasks: Tasks, *, kept: bool = True) -> None:
@@ -82,16 +80,16 @@ class Operations:
 
     @property
     def stale(self) -> bool:
-        """Whether what is read now may be behind."""
+        """Whether reads may be stale now."""
         return self._tasks.stale
 
     @property
     def unjournalled(self) -> bool:
-        """Whether requests may go past the journal now."""
+        """Whether requests may bypass the journal now."""
         return self._tasks.unjournalled
 
     async def whose(self, operation: Operation, params: Json) -> Operations:
-        """Who answers: while the journal cannot be written, the agent itself may have to.
+        """Returns the operations that handle a request: these, or unjournalled ones if it bypasses the journal.
 
         Raises:
             StoreError: the journals cannot be read either.
@@ -105,7 +103,7 @@ class Operations:
         return Operations(self._tasks.past, kept=False)
 
     async def journalled(self, task_id: str, caller: Caller) -> bool:
-        """Whether a journal has this task. Unlike ``get``, it does not adopt a task from the agent."""
+        """Returns whether the task has a journal. Unlike ``get``, it does not adopt a task from the agent."""
         try:
             await self._tasks.get(task_id, caller, 0)
         except A2AFault as fault:
@@ -115,14 +113,14 @@ class Operations:
         return True
 
     async def get(self, call: Call) -> bytes:
-        """GetTask (§3.1.3): Task."""
+        """Handles GetTask (§3.1.3) and returns the Task."""
         task_id = check.required(call.params, "id")
         length = check.history_length(call.params)
         task = await self._known(task_id, call, lambda: self._tasks.get(task_id, call.caller, length))
         return await self._teller(task_id, call).task(task)
 
     async def page(self, call: Call) -> bytes:
-        """ListTasks (§3.1.4): ListTasksResponse."""
+        """Handles ListTasks (§3.1.4) and returns a ListTasksResponse."""
         query = list_query(call.params)
         page = await self._tasks.list(query, call.caller)
         return jsontext.write(
@@ -135,18 +133,18 @@ class Operations:
         )
 
     async def cancel(self, call: Call) -> bytes:
-        """CancelTask (§3.1.5): Task."""
+        """Handles CancelTask (§3.1.5) and returns the Task."""
         task_id = check.required(call.params, "id")
         cancel = partial(self._tasks.cancel, task_id, call.caller, call.params, call.headers)
         return await self._teller(task_id, call).task(await self._detached(self._known(task_id, call, cancel)))
 
     async def put_receiver(self, call: Call) -> bytes:
-        """CreateTaskPushNotificationConfig (§3.1.7): TaskPushNotificationConfig."""
+        """Handles CreateTaskPushNotificationConfig (§3.1.7) and returns the configuration."""
         put = partial(self._tasks.receivers.put, protocol=call.protocol)
         return jsontext.write(await self._detached(self._of_receivers(put, call.params, call)))
 
     async def get_receiver(self, call: Call) -> bytes:
-        """GetTaskPushNotificationConfig (§3.1.8): TaskPushNotificationConfig. A client of 0.3 may mean any."""
+        """Handles GetTaskPushNotificationConfig (§3.1.8). A 0.3 client that gives no id gets the first one."""
         if call.protocol == V03 and not call.params.get("id"):
             page = await self._of_receivers(self._tasks.receivers.page, {**call.params, "pageSize": 1}, call)
             if page.get("configs"):
@@ -154,7 +152,7 @@ class Operations:
         return jsontext.write(await self._of_receivers(self._tasks.receivers.get, call.params, call))
 
     async def page_receivers(self, call: Call) -> bytes:
-        """ListTaskPushNotificationConfigs (§3.1.9): ListTaskPushNotificationConfigsResponse."""
+        """Handles ListTaskPushNotificationConfigs (§3.1.9) and returns one page."""
         params = dict(call.params)
         if token := check.optional(params, "pageToken"):
             params["pageToken"] = id_of(token)
@@ -164,12 +162,12 @@ class Operations:
         return jsontext.write(page)
 
     async def delete_receiver(self, call: Call) -> bytes:
-        """DeleteTaskPushNotificationConfig (§3.1.10): nothing."""
+        """Handles DeleteTaskPushNotificationConfig (§3.1.10) and returns an empty result."""
         await self._detached(self._of_receivers(self._tasks.receivers.delete, call.params, call))
         return b""
 
     async def send(self, call: Call, *, unary: bool = False) -> Sent:
-        """Accept a message, for ``follow``, or (``unary``) for ``conclude``."""
+        """Accepts a message. Pass the result to ``follow``, or to ``conclude`` if ``unary``."""
         check.check_send(call.params)
         accepted = SendCall(
             call.params, call.caller, call.extensions, call.headers, call.size, call.protocol, unary=unary
@@ -179,7 +177,7 @@ class Operations:
         return await self._detached(self._known(task_id, call, send) if task_id else send())
 
     async def follow(self, sent: Sent, call: Call) -> AsyncGenerator[list[Frame], None]:
-        """What a message leads to (§3.1.2), until the stream ends."""
+        """Yields the events that follow a message (§3.1.2), until its stream ends."""
         length = check.history_length(check.section(call.params, "configuration"))
         teller = self._teller(sent.task_id, call)
         async with AsyncExitStack() as stack:
@@ -191,9 +189,9 @@ class Operations:
                 yield frames if length is None else [trimmed(frame, length) for frame in frames]
 
     async def conclude(self, sent: Sent, call: Call) -> bytes:
-        """What a message leads to (§3.2.2): SendMessageResponse, when the task is terminal or interrupted.
+        """Returns a message's SendMessageResponse once the task is terminal or interrupted (§3.2.2).
 
-        With ``returnImmediately`` after the first event.
+        With ``returnImmediately``, it returns after the first event.
         """
         configuration = check.section(call.params, "configuration")
         immediately = check.flag(configuration, "returnImmediately")
@@ -205,11 +203,10 @@ class Operations:
         return TASK + await self._teller(task_id, call).task(task) + b"}"
 
     async def subscribe(self, call: Call) -> AsyncGenerator[list[Frame], None]:
-        """SubscribeToTask (§3.1.6): the Task, then what follows up to its end; or what follows ``Last-Event-ID``.
+        """Handles SubscribeToTask (§3.1.6): yields the Task and then its events, until the task ends.
 
-        A question does not end it: who subscribes waits for the answer as well (decision 0004).
-
-        A cursor that is no position of this task's journal is answered as if there were none.
+        With ``Last-Event-ID``, it yields only the events after that position; an invalid position is ignored. A
+        question does not end the subscription (decision 0004).
         """
         task_id = check.required(call.params, "id")
         seq, task = await self._known(task_id, call, partial(self._tasks.snapshot, task_id, call.caller))
@@ -223,11 +220,11 @@ class Operations:
                 yield await teller.frames(batch)
 
     def answered(self, sent: Sent) -> None:
-        """The response was written out in full. The client does not wait for this to be recorded."""
+        """Records in the background that the response was sent in full."""
         self._start(self._tasks.answered(sent))
 
     async def close(self) -> None:
-        """Wait for what was begun."""
+        """Waits for all background operations."""
         while self._running:
             await asyncio.wait(tuple(self._running))
 
@@ -235,7 +232,7 @@ class Operations:
         return Teller(self._tasks, task_id, call.extensions)
 
     async def _known(self, task_id: str, call: Call, ask: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Ask for something of a task; one that no journal knows may be its agent's, from before the sidecar."""
+        """Calls ``ask``. If the task has no journal, tries to adopt it from the agent and calls again."""
         try:
             return await ask()
         except A2AFault as fault:
@@ -249,7 +246,7 @@ class Operations:
         return await self._known(params.get("taskId", ""), call, partial(ask, params, call.caller, call.headers))
 
     async def _wait(self, sent: Sent, call: Call, *, immediately: bool) -> tuple[bytes | None, str]:
-        """Until the answer is due: the event if it is a Message, None if it is the Task; and which task it is."""
+        """Waits until a blocking send can return. Returns the Message (None for a Task) and the task's id."""
         messages: list[bytes] = []
         with suppress(TimeoutError):
             async with AsyncExitStack() as stack, asyncio.timeout(None) as silence:
@@ -268,7 +265,7 @@ class Operations:
         return joined(messages) if messages else None, sent.task_id
 
     async def _detached(self, work: Coroutine[Any, Any, T]) -> T:
-        """Wait for work that goes on if the waiting is cancelled."""
+        """Awaits work that continues even if the caller is cancelled."""
         return await asyncio.shield(self._start(work))
 
     def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
@@ -280,11 +277,11 @@ class Operations:
     def _finished(self, task: asyncio.Task[Any]) -> None:
         self._running.discard(task)
         if not task.cancelled():
-            task.exception()  # retrieved: whoever still waited was told
+            task.exception()  # marks it as retrieved; any waiting caller got it
 
 
 def list_query(params: Json) -> ListQuery:
-    """ListTasksRequest (§3.1.4), checked.
+    """Validates a ListTasksRequest (§3.1.4) and returns its query.
 
     Raises:
         A2AFault: InvalidParams.
@@ -302,14 +299,14 @@ def list_query(params: Json) -> ListQuery:
 
 
 def _position(text: str | None) -> int | None:
-    """A journal position from ``Last-Event-ID``; None where it is not one."""
+    """Parses ``Last-Event-ID`` as a journal position. Returns None if it is not one."""
     if text is None or not text.isascii() or not text.isdecimal() or len(text) > 18:
         return None
     return int(text)
 
 
 def _closing(stack: AsyncExitStack, frames: AsyncIterator[list[Frame]]) -> AsyncIterator[list[Frame]]:
-    """Have a tail closed as soon as its reader is done with it, not when memory is collected."""
+    """Closes a tail when ``stack`` exits, instead of leaving it to the garbage collector."""
     close = getattr(frames, "aclose", None)
     if close is not None:
         stack.push_async_callback(close)

@@ -1,9 +1,7 @@
-"""What the agent lets web pages of other origins do: said by the sidecar as the agent says it.
+"""CORS: the sidecar mirrors the agent's policy for browser clients.
 
-A browser asks before it sends (a preflight, which the agent itself answers) and looks afterwards if the answer may
-be read. Answers are the sidecar's: what they say of an origin it asks the agent for, once. So there is nothing
-to set here, and nothing is permitted that the agent does not permit. The failure this prevents: a client in a web
-page that finds nobody any more from the day on which a sidecar stands before its agent.
+Preflights are answered by the agent. For its own responses, the sidecar probes the agent for the origin's CORS
+headers and caches them. It therefore needs no CORS settings, and allows only what the agent allows.
 """
 
 from __future__ import annotations
@@ -20,10 +18,10 @@ from sidecar.front.asgi import Headers, Message, Scope, Send, header, problem, r
 
 RETRY = (b"retry-after", b"1")
 KEPT_S = 60.0
-"""For how long what an agent said of an origin is taken for true."""
+"""How long the agent's CORS headers for an origin are cached."""
 ASKED_S = 2.0
 HANGS_S = 5.0
-"""An agent that did not answer in time is not asked again for so long, or every request of a page would wait."""
+"""Pause in probing after the agent timed out. Without it, every browser request would wait for a probe."""
 ORIGINS_MAX = 256
 _ALLOWS = b"access-control-"
 _METHOD, _HEADERS = b"access-control-request-method", b"access-control-request-headers"
@@ -34,7 +32,7 @@ _AWAY = (502, 503, 504)
 
 @dataclass(slots=True)
 class _Said:
-    """An answer of the agent: its status, and what stands in it about other origins."""
+    """The status and CORS headers of an agent's response, with their expiry time."""
 
     status: int
     headers: Headers
@@ -42,11 +40,11 @@ class _Said:
 
 
 class Origins:
-    """What the agent has said of each origin.
+    """A cache of the agent's CORS headers per origin.
 
     Args:
-        agent: the agent.
-        clock: a monotonic one's seconds.
+        agent: the agent to probe.
+        clock: returns monotonic seconds.
     """
 
     def __init__(self, agent: AgentSide, clock: Callable[[], float] = time.monotonic) -> None:
@@ -55,25 +53,25 @@ class Origins:
         self._asks_from = float("-inf")
 
     async def preflight(self, scope: Scope, send: Send) -> None:
-        """Answer a browser that asks what it may send; as the agent did last where that is away now."""
-        # Nothing else of it counts; a body that its headers promise would be waited for.
+        """Answers a preflight as the agent does, using its last answer if the agent is down."""
+        # Forward only the CORS headers. Others could announce a body, and the agent would wait for it.
         asked = [each for each in scope["headers"] if each[0] in (b"origin", _METHOD, _HEADERS)]
         said = await self._ask({**scope, "headers": asked}, (scope["path"], *map(str, asked)))
         if said.status in _AWAY:
             await problem(send, 503, "The agent is away", "it says what web pages may do here", [RETRY])
-        elif said.status == HTTPStatus.NO_CONTENT:  # which has no length
+        elif said.status == HTTPStatus.NO_CONTENT:  # a 204 has no Content-Length
             await send({"type": "http.response.start", "status": said.status, "headers": said.headers})
             await send({"type": "http.response.body", "body": b""})
         else:
             await respond(send, said.status, b"", said.headers)
 
     async def telling(self, scope: Scope, send: Send, place: str, *, card: bool = False) -> Send:
-        """A way to answer a request from a web page, on which the browser is told whether the page may read it.
+        """Wraps ``send`` so that the response carries the agent's CORS headers for the request's origin.
 
         Args:
-            scope: of the request, with the agent's own path.
-            send: of the request.
-            place: the path of the card, or of the interface; an agent may have other rules for each.
+            scope: the request's ASGI scope, with the agent's own path.
+            send: the request's ASGI send.
+            place: the path of the card or of the interface; an agent may have different rules for each.
             card: the request is for the card.
         """
         origin = (b"origin", (header(scope, b"origin") or "").encode("latin-1"))
@@ -81,8 +79,8 @@ class Origins:
         if card:
             probes = [{**asking, "method": "GET", "path": place, "raw_path": place.encode()}]
         else:
-            # OPTIONS is sure to do nothing. Middleware marks its response like any other; rules that are set
-            # route by route show only in a preflight.
+            # OPTIONS has no side effects. Middleware adds CORS headers to any response, but per-route rules show
+            # only in a preflight.
             probes = [asking, {**asking, "headers": [origin, (_METHOD, scope["method"].encode())]}]
         headers: Headers = []
         for number, probe in enumerate(probes):
@@ -132,7 +130,7 @@ class Origins:
 
 
 def is_preflight(scope: Scope) -> bool:
-    """Whether a browser asks what it may send (Fetch standard, CORS-preflight request)."""
+    """Returns whether the request is a CORS preflight, as the Fetch standard defines it."""
     return bool(scope["method"] == "OPTIONS" and header(scope, _METHOD) is not None)
 
 

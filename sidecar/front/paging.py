@@ -1,7 +1,6 @@
-"""Page tokens: a cursor as text that clients pass back and do not look into.
+"""Page tokens: list cursors encoded as opaque, URL-safe text.
 
-The failure it prevents: a token with something secret or something guessable in it. It holds a position in the
-caller's own list, nothing else; whose list it is is decided by who asks.
+A token holds only a position and grants no access. The caller's identity determines which list it applies to.
 """
 
 from __future__ import annotations
@@ -12,21 +11,21 @@ from bridge.a2a.faults import A2AFault
 
 
 def token_of(cursor: tuple[int, str]) -> str:
-    """The token for ``(status_at, task_id)``: URL-safe."""
+    """Encodes the cursor ``(status_at, task_id)`` as a token."""
     at, task_id = cursor
     return urlsafe_b64encode(f"{at} {task_id}".encode()).decode().rstrip("=")
 
 
 def token_of_id(id_: str) -> str:
-    """The token for what follows an id: URL-safe."""
+    """Encodes the position after an id as a token."""
     return urlsafe_b64encode(id_.encode()).decode().rstrip("=")
 
 
 def id_of(token: str) -> str:
-    """The id in a token.
+    """Decodes the id in a token.
 
     Raises:
-        A2AFault: InvalidParams, where it is no token of ours.
+        A2AFault: InvalidParams, if the token is malformed.
     """
     try:
         id_ = urlsafe_b64decode(token.encode("ascii") + b"=" * (-len(token) % 4)).decode()
@@ -38,10 +37,10 @@ def id_of(token: str) -> str:
 
 
 def cursor_of(token: str) -> tuple[int, str]:
-    """The cursor in a token.
+    """Decodes the cursor in a token.
 
     Raises:
-        A2AFault: InvalidParams, where it is no token of ours.
+        A2AFault: InvalidParams, if the token is malformed.
     """
     try:
         text = urlsafe_b64decode(token.encode("ascii") + b"=" * (-len(token) % 4)).decode()

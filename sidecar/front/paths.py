@@ -1,7 +1,7 @@
-"""One path, many spellings: the plain one, by which servers may understand all of them.
+"""Normalization of URL paths.
 
-This file must not know which paths mean anything. The failure it prevents: ``//rpc`` or ``/x/..%2Frpc``, which is
-no endpoint here and is one at an agent (or a proxy before it) that tidies paths up: past the journal.
+An agent, or a proxy in front of it, may treat ``//rpc`` or ``/x/..%2Frpc`` as its A2A endpoint. The sidecar must
+recognize such spellings, or they would bypass the journal.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ _SLASH_IN_SEGMENT = re.compile("%2f|%5c", re.IGNORECASE)
 
 
 def plain(path: str) -> str | None:
-    """A path without escapes, empty segments, dots, parameters and trailing slash ("": root).
+    """Removes a path's escapes, empty and dot segments, parameters and trailing slash. The root becomes "".
 
     Returns:
-        None where escapes are nested so deeply that nobody can mean it.
+        The normalized path, or None if its escapes are nested more than ``DECODED_MAX`` deep.
     """
     for _ in range(DECODED_MAX):
         if "%" not in path or (decoded := unquote(path)) == path:
@@ -38,14 +38,14 @@ def plain(path: str) -> str | None:
 
 
 def spellings(path: str) -> Iterator[str]:
-    """What a path in a card may be written as by the clients that read it, itself first."""
+    """Yields the forms in which clients may send a card's path: unchanged, and then normalized."""
     yield path
     if (found := plain(path)) is not None and found != path:
         yield found
 
 
 def readings(path: str, raw: str) -> Iterator[str | None]:
-    """How else a request's path may be read: tidied up; by servers to which an escaped slash is a character."""
+    """Yields how servers may read a path: normalized, and also with escaped slashes as ordinary characters."""
     yield plain(path)
     if _SLASH_IN_SEGMENT.search(raw):
         yield plain(_SLASH_IN_SEGMENT.sub("_", raw))

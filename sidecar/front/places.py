@@ -1,7 +1,6 @@
-"""Which paths of the front are A2A, as the agent's card says it.
+"""The set of the front's paths that are A2A, derived from the agent's card.
 
-This file must not know how a card is fetched or served. The failure it prevents: a request that is A2A to the
-agent and not to the sidecar, and so goes past the journal.
+Every request that the agent treats as A2A must be recognized here, or it would bypass the journal.
 """
 
 from __future__ import annotations
@@ -21,18 +20,18 @@ EARLIER_MAX = 64
 
 
 class Places:
-    """Which paths are A2A: those of the card, and those of earlier ones, which clients may still know.
+    """The A2A paths of the current card and of earlier cards, which clients may still use.
 
     Args:
-        card: the agent's own.
-        rewritten: the card that clients see; its paths stand below the public URL.
-        prefix: path of the public URL. Proxies in front may keep it or take it away: both are understood.
-        earlier: those of the card before it.
+        card: the agent's own card.
+        rewritten: the card that clients see; its paths are below the public URL.
+        prefix: the path of the public URL. Requests are accepted with or without it, since a proxy may strip it.
+        earlier: the paths of the previous card.
         found_at: the path at which the agent serves its card.
 
     Attributes:
-        usable: the card itself has an endpoint that is served.
-        legacy: bindings by which A2A 0.3 is served as well as 1.0.
+        usable: the current card has an endpoint that the sidecar serves.
+        legacy: the bindings over which A2A 0.3 is served as well as 1.0.
         own_prefix: the public prefix, if the agent does not know it.
     """
 
@@ -73,7 +72,7 @@ class Places:
         self.own_prefix = "" if any(path.startswith(prefix + "/") for path in own) else prefix
 
     def tenant(self, binding: str, path: str) -> str:
-        """Of requests that name none: that of the interface at which they come in."""
+        """Returns the default tenant of the interface that serves this binding and path."""
         offered = {place: tenant for (each, place), tenant in self._tenants.items() if each == binding}
         here = [
             place for place in offered if any(f"{path}/".startswith(f"{base}{place}/") for base in self._bases)
@@ -81,12 +80,12 @@ class Places:
         return offered[max(here, key=len)] if here else next(iter(offered.values()), "")
 
     def base_of(self, path: str) -> str:
-        """The path of the interface that a path is, or is below; the path itself where there is none."""
+        """Returns the path of the interface that contains ``path``, or ``path`` itself if there is none."""
         places = (base + place for place in (*self.rpc_paths, *self.rest_paths) for base in self._bases)
         return max((each for each in places if f"{path}/".startswith(f"{each}/")), key=len, default=path)
 
     def names_another(self, path: str, query: str) -> bool:
-        """Whether a query selects another agent at this path: it contradicts that of every interface there."""
+        """Returns whether a query selects another agent: it contradicts that of every interface at this path."""
         here = self.base_of(path)
         offered = [each for place, each in self._queries if any(base + place == here for base in self._bases)]
         asked = parse_qsl(query, keep_blank_values=True)
@@ -97,14 +96,14 @@ class Places:
         return bool(offered) and all(contradicts(parse_qsl(each, keep_blank_values=True)) for each in offered)
 
     def serves(self, url: str) -> bool:
-        """Whether a URL's path and query are those of an interface that is served."""
+        """Returns whether a URL's path and query belong to an interface that is served."""
         parts = urlsplit(url)
         path = unquote(parts.path).rstrip("/")
         rest = {base + place for place in self.rest_paths for base in self._bases}
         return (path in self.rpc or path in rest) and not self.names_another(path, parts.query)
 
     def means(self, method: str, path: str) -> bool:
-        """Whether a request is an A2A operation, or may be one."""
+        """Returns whether a request's method and path may be an A2A operation or a card request."""
         return bool(
             (method == "POST" and path in self.rpc)
             or (method in ("GET", "HEAD") and path in self.card)
@@ -113,7 +112,7 @@ class Places:
         )
 
     def undeclared(self, path: str) -> str:
-        """The binding that a POST to this path uses if the card does not offer it at that address, else ""."""
+        """Returns the binding of a POST to this path if the card does not offer it at that address, else ""."""
         if path in self.rpc:
             return ""
         place = path.rstrip("/")
@@ -127,7 +126,7 @@ class Places:
         return "HTTP+JSON" if root in self.rpc and not self.rest.find("POST", path) else ""
 
     def knows(self, path: str) -> bool:
-        """Whether a path is one of A2A's."""
+        """Returns whether a path is an A2A path, for any method."""
         return bool(
             path in self.rpc
             or path in self.card
@@ -137,7 +136,7 @@ class Places:
         )
 
     def disguised(self, scope: Scope) -> bool:
-        """Whether a request that is no operation is one when its path is read as some servers read it."""
+        """Returns whether a request that is not A2A here would be A2A on a server that normalizes its path."""
         raw = (scope.get("raw_path") or b"").decode("latin-1")
         method, cards = scope["method"], () if scope["path"] in self.card else self.card
         return any(
@@ -145,7 +144,7 @@ class Places:
         )
 
     def at_agent(self, scope: Scope) -> Scope:
-        """A request as the agent knows it: a prefix that is ours alone is taken away."""
+        """Returns the request with the sidecar's own prefix removed from its path."""
         ours, path = self.own_prefix, scope["path"]
         if not ours or not path.startswith(ours + "/"):
             return scope

@@ -1,8 +1,7 @@
-"""HTTP+JSON: methods and paths to operations (§11).
+"""The HTTP+JSON binding: maps methods and paths to operations (A2A §11).
 
-Bodies and queries become the parameters that JSON-RPC would carry, results stand alone, errors are
-``google.rpc.Status`` objects with the HTTP status of the table of errors, all as the SDK's server does it. This
-file must not know how an operation is answered. The failure it prevents: a binding with rules of its own.
+Bodies and queries are converted to the parameters that JSON-RPC would carry. Results have no envelope, and errors
+are ``google.rpc.Status`` objects with the HTTP status from the error table, as in the SDK's server.
 """
 
 from __future__ import annotations
@@ -32,9 +31,9 @@ A2A_JSON = (b"content-type", b"application/a2a+json")
 
 
 def failure(error: Exception, status: int | None = None) -> Failure:
-    """An error as a Status, with the table's HTTP status unless another is given.
+    """Encodes an error as a Status, with the error table's HTTP status unless another is given.
 
-    What cannot be known or kept at the moment is 503: whoever stands between may try another sidecar.
+    A retryable store error is 503, so that a proxy may try another sidecar.
     """
     if status is None and isinstance(error, StoreError) and error.retryable:
         status = 503
@@ -55,13 +54,13 @@ class Rest:
     """The HTTP+JSON binding.
 
     Args:
-        answers: to requests that were understood.
+        answers: writes the responses.
         settings: limits.
-        observer: counts and times.
-        desk: for GetExtendedAgentCard.
+        observer: records metrics.
+        desk: serves GetExtendedAgentCard.
 
     Attributes:
-        version: of A2A, which requests have to name.
+        version: the A2A version that requests must declare.
     """
 
     version = V10
@@ -73,7 +72,7 @@ class Rest:
         self._desk = desk
 
     async def __call__(self, match: Match, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request, whose operation was found by its method and path."""
+        """Answers one request, whose method and path have been matched to an operation."""
         operation = match.operation
         self._observer.count("front.requests", method=operation.name)
         try:
@@ -99,12 +98,12 @@ class Rest:
         except Exception as error:  # noqa: BLE001 - a client is always answered
             await self._answers.refuse(error, wording, send)
 
-    def _wording(self, operation: Operation) -> Wording:  # noqa: ARG002 - an older version has one for each
-        """How answers are written."""
+    def _wording(self, operation: Operation) -> Wording:  # noqa: ARG002 - used by the 0.3 subclass
+        """Returns the encoding of the answers."""
         return WORDING
 
     async def _params(self, match: Match, scope: Scope, body: bytes | bytearray) -> Json:
-        """The parameters of a request, in 1.0."""
+        """Returns a request's parameters in A2A 1.0."""
         return with_path(_params(match.operation, scope, body), match.variables)
 
     async def _extended(self, match: Match, scope: Scope, receive: Receive, send: Send) -> None:
@@ -124,11 +123,11 @@ class Rest:
 
 
 def _params(operation: Operation, scope: Scope, body: bytes | bytearray) -> Json:
-    """The parameters in a body, or in the query of a request that has none.
+    """Returns the parameters from a POST's body, or from the query of any other request.
 
     Raises:
-        A2AFault: JsonParse or InvalidRequest. What is no JSON of the right shape is not yet a request here, while
-            JSON-RPC has its parameters inside one: the SDK's servers tell the two apart like this.
+        A2AFault: JsonParse or InvalidRequest. As in the SDK's servers, a body of the wrong shape is InvalidRequest
+            here, whereas JSON-RPC reports InvalidParams.
     """
     try:
         if scope["method"] != "POST":

@@ -1,8 +1,4 @@
-"""JSON-RPC over HTTP: requests to operations.
-
-This file must not know how an operation is answered. The failure it prevents: a request that is no proper one
-and gets no proper answer.
-"""
+"""The JSON-RPC binding over HTTP: maps requests to operations and answers malformed ones with errors."""
 
 from __future__ import annotations
 
@@ -33,10 +29,10 @@ class JsonRpc:
     """The JSON-RPC endpoint.
 
     Args:
-        answers: to requests that were understood.
+        answers: writes the responses.
         settings: limits.
-        observer: counts and times.
-        desk: for GetExtendedAgentCard.
+        observer: records metrics.
+        desk: serves GetExtendedAgentCard.
         fasta2a: answers the requests of that library's client.
     """
 
@@ -50,10 +46,10 @@ class JsonRpc:
         self._fasta2a = fasta2a
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> bytes | None:
-        """Answer one POST.
+        """Answers one POST.
 
         Returns:
-            The request's body if it is not an operation that is served here: then it is the agent's to answer.
+            The request's body if it is not an operation that is served here; the caller then proxies it.
         """
         try:
             body = await read_body(scope, receive, self._bytes_max)
@@ -123,7 +119,7 @@ class JsonRpc:
 
 
 def _is_foreign(scope: Scope, body: bytes | bytearray) -> bool:
-    """Whether a body that is no JSON-RPC request may mean something to the agent: a form, a batch, other JSON."""
+    """Returns whether a body that is not a JSON-RPC request may be for the agent: a form, batch or other JSON."""
     try:
         value = jsontext.parse_request(body)
     except MalformedJson:

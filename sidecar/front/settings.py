@@ -1,4 +1,4 @@
-"""What an operator may choose about the front."""
+"""The front's settings."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ class FrontSettings:
     """Limits and intervals of the client-facing side.
 
     Attributes:
-        public_url: where clients reach this sidecar; all URLs in the card stand below it.
-        keep_alive_s: silence after which a stream or a waiting answer shows that it lives. Stock clients give up
-            after 5 s: half of it leaves room for a lost packet; less costs traffic.
+        public_url: the URL at which clients reach this sidecar; all URLs in the card are below it.
+        keep_alive_s: the silence after which a stream or blocking response sends a keep-alive. Stock clients time
+            out after 5 s; about half of that allows for a lost packet, and less costs traffic.
         request_bytes_max: larger requests are refused unread.
-        card_max_age_s: how long clients may use a card without asking again.
-        absent_s: how long a request for an extended card waits for an agent that is away.
-        grpc_host, grpc_port: where gRPC clients are listened for; port 0 is off.
-        public_grpc: ``host:port`` at which gRPC clients reach this sidecar, as the card says it.
-        signatures: what becomes of those of the agent's card.
-        agent_url: where the sidecar reaches its agent; "" at a gateway.
+        card_max_age_s: how long clients may cache the card.
+        absent_s: how long a request for the extended card waits for an agent that is down.
+        grpc_host, grpc_port: the gRPC listen address; port 0 disables gRPC.
+        public_grpc: the ``host:port`` that the card advertises to gRPC clients.
+        signatures: the policy for the signatures of the agent's card.
+        agent_url: the URL at which the sidecar reaches its agent; "" at a gateway.
         follows_host: no public URL was configured, so a card keeps the loopback name that its client used.
     """
 
@@ -41,7 +41,7 @@ class FrontSettings:
 
     @classmethod
     def of(cls, config: Config, signatures: Signatures, *, follows_host: bool = False) -> Self:
-        """Those that the configuration says."""
+        """Builds the settings from the sidecar's configuration."""
         return cls(
             public_url=config.public_url,
             keep_alive_s=config.front.keep_alive_s,

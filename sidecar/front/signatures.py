@@ -1,8 +1,7 @@
-"""What becomes of the signatures of an agent's card that had to be rewritten for clients (§8.4).
+"""Handling of the agent card's signatures when the card is rewritten (A2A §8.4).
 
-A signature covers the whole card, so the agent's own no longer fits once an address in it is another one. This
-file must not know keys nor how a card is signed. The failure it prevents: a card that is served as the agent's
-word, and is not.
+A signature covers the whole card, so rewriting an address invalidates the agent's. Invalid signatures are removed
+by default, and the sidecar can add its own.
 """
 
 from __future__ import annotations
@@ -21,22 +20,22 @@ Sign = Callable[[Json], list[Json]]
 
 @dataclass(frozen=True, slots=True)
 class Signatures:
-    """What an operator wants done about them.
+    """The operator's policy for card signatures.
 
     Attributes:
-        leave: those that no longer fit stay: a client that looks will refuse the card.
-        sign: makes signatures of the sidecar's own for a card; None where it has no key.
+        leave: keep invalidated signatures; a client that verifies them will reject the card.
+        sign: signs a card with the sidecar's key; None if it has no key.
     """
 
     leave: bool = False
     sign: Sign | None = None
 
     def on(self, own: Json, rewritten: Rewritten) -> Json:
-        """The card to be served.
+        """Returns the card to serve, with the signatures that the policy calls for.
 
         Args:
-            own: the agent's.
-            rewritten: the same for clients; it still has its signatures only where nothing had to change.
+            own: the agent's card.
+            rewritten: the card for clients; it still has its signatures only if nothing had to change.
         """
         served = rewritten.card
         kept = own["signatures"] if rewritten.signature_stripped and self.leave else served.get("signatures") or []
@@ -44,7 +43,7 @@ class Signatures:
         return {**served, "signatures": [*kept, *signed]} if kept or signed else served
 
     def tell(self, rewritten: Rewritten) -> None:
-        """Say what clients get in the place of the agent's word."""
+        """Logs a warning if a signed card is served without a valid signature."""
         if rewritten.signature_stripped and self.sign is None:
             told = "with signatures that no longer fit" if self.leave else "without signatures"
             log.warning(

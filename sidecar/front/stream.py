@@ -1,13 +1,9 @@
-"""Server-sent events, written by hand: journalled bytes are spliced into frames, never parsed or written again.
+"""Writing of server-sent events. Journalled bytes are spliced into frames without being parsed.
 
-What this file must not know: which operation is streamed, and by which protocol binding (the text before and
-after an event's bytes is given). The failures it prevents:
-
-- an event that a parser sees twice or empty: a keep-alive is a comment line *without* a blank line after it (a
-  blank line makes some parsers dispatch an empty event once an ``id:`` was seen), and stands only between events;
-- a stream that starts with 200 and then has nothing to say but an error: the response starts with its first frame,
-  or with the first keep-alive, whichever is due first;
-- proxies that buffer, compress or count: the headers forbid all three.
+- A keep-alive is a comment line between events, *without* a blank line after it. Once an ``id:`` has been seen,
+  a blank line makes some parsers dispatch an empty event.
+- The response starts with its first frame or keep-alive, so that an earlier error still gets its own status.
+- The headers tell proxies not to buffer or cache the stream.
 """
 
 from __future__ import annotations
@@ -33,12 +29,12 @@ class EventStream:
     """One SSE response.
 
     Args:
-        send: of the request.
-        before: what precedes an event's bytes in its data line.
-        after: what follows them.
-        keep_alive_s: silence after which a comment is sent.
-        headers: further response headers; read when the response begins.
-        framed: an error is a frame like any other, even where it is the first: A2A 0.3 knows no other way.
+        send: the request's ASGI send.
+        before: the bytes before an event in its data line.
+        after: the bytes after it.
+        keep_alive_s: the silence after which a comment is sent.
+        headers: further response headers; read when the response starts.
+        framed: an error is sent as an ordinary frame, even if it is the first, as A2A 0.3 requires.
     """
 
     __slots__ = (
@@ -77,9 +73,9 @@ class EventStream:
         self._started = self._ended = False
 
     async def frames(self, batch: Sequence[Frame]) -> None:
-        """Write events: one SSE event each, all in one chunk."""
+        """Writes a batch in one chunk, with one SSE event per frame."""
         before, after = self._before, self._after
-        if batch[0].seq == UNKEPT:  # a client must not go on from there
+        if batch[0].seq == UNKEPT:  # unjournalled events get no id, since a client cannot resume from them
             await self._write(b"".join([before[1:] + _one_line(event) + after for _, event, *_ in batch]))
             return
         await self._write(
@@ -87,8 +83,8 @@ class EventStream:
         )
 
     async def pulse(self) -> float:
-        """Write a keep-alive if the stream has been silent; returns when to look again."""
-        if self._writing.locked():  # bytes are on their way already
+        """Writes a keep-alive if the stream has been silent, and returns the seconds until the next check."""
+        if self._writing.locked():  # a write is in progress
             return self._keep_alive_s
         due_s = self._written_at + self._keep_alive_s - self._loop.time()
         if due_s > 0:
@@ -97,15 +93,15 @@ class EventStream:
         return self._keep_alive_s
 
     async def close(self) -> None:
-        """End the response."""
+        """Ends the response."""
         async with self._writing:
             await self._start()
             await self._end(b"")
 
     async def fail(self, failure: Failure) -> None:
-        """End the response with an error: as the whole answer if nothing was sent, else as a last frame.
+        """Ends the response with an error: as the whole response if nothing was sent, else as a last frame.
 
-        An error is no journalled event: its frame has no id.
+        An error is not a journalled event, so its frame has no id.
         """
         async with self._writing:
             if self._framed and (self._started or failure.status == 200):
@@ -138,7 +134,7 @@ class EventStream:
 
 
 def _one_line(event: bytes) -> bytes:
-    """The same JSON text without anything that a reader may take for the end of a line.
+    """Returns equivalent JSON text without any character that a reader may take for a line break.
 
     CR and LF are white space in JSON; in an SSE frame they would end the data. The separators of Unicode are
     escaped: SSE does not end lines there, but httpx's ``aiter_lines`` does, and the SDK's client reads with it.

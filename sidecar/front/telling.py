@@ -1,8 +1,7 @@
-"""What a client that activated the durability extension is told beside its answer: who has the task now.
+"""Ownership metadata for clients that activated the durability extension.
 
-It stands in the metadata of a Task, or of an event: of the first one that a stream brings, and of the first one
-after a change. Everybody else gets the journalled bytes as they are, at no cost. This file must not know which
-operation or binding answers. The failure it prevents: bookkeeping for a client that did not ask.
+The task's current owner is added to the metadata of a Task, of a stream's first event, and of the first event
+after a change of owner. Other clients get the journalled bytes unchanged, at no extra cost.
 """
 
 from __future__ import annotations
@@ -16,12 +15,12 @@ from sidecar.serving import Tasks
 
 
 class Teller:
-    """Tells one client about one task.
+    """Adds one task's owner to the answers for one client.
 
     Args:
         tasks: the runtime.
         task_id: the public task id.
-        extensions: URIs that the client activated.
+        extensions: the extension URIs that the client activated.
     """
 
     __slots__ = ("_asked", "_fence", "_task_id", "_tasks", "_told")
@@ -33,7 +32,7 @@ class Teller:
         self._told: Holder | None = None
 
     async def task(self, task: bytes) -> bytes:
-        """A Task as this client gets it."""
+        """Returns the Task, with its owner added if the client activated the extension."""
         if not self._asked:
             return task
         self._told = await self._tasks.holder(self._task_id)
@@ -42,7 +41,7 @@ class Teller:
         return jsontext.write(_with(jsontext.parse(task), self._told))
 
     async def frames(self, batch: list[Frame]) -> list[Frame]:
-        """Events as this client gets them."""
+        """Returns the events, with the owner added to the first one and after each change."""
         if not self._asked:
             return batch
         return [each if each.fence == self._fence else await self._frame(each) for each in batch]
@@ -53,7 +52,7 @@ class Teller:
         if holder in (self._told, NOBODY):
             return frame
         event = jsontext.parse(frame.event)
-        if "message" in event:  # an answer without a task: nobody has it
+        if "message" in event:  # a Message has no task, and so no owner
             return frame
         self._told = holder
         event = {kind: _with(update, holder) for kind, update in event.items()}

@@ -16,7 +16,7 @@ from bridge.a2a.legacy import METHODS
 from sidecar.records import Json
 
 _MISFITS = (Error, TypeError, OverflowError, RecursionError)
-"""What the SDK's conversions raise, besides a ValueError, for what one of the versions has no words for."""
+"""The exceptions, besides ValueError, that the SDK raises for a value that one version cannot express."""
 
 _METHODS = {operation: method for method, operation in METHODS.items()}
 
@@ -38,17 +38,17 @@ _ASKED: dict[str, tuple[type[Message], Callable[[Any, int], Any]]] = {
 
 
 def for_rpc(operation: str, params: Json) -> Json:
-    """Method and parameters of a JSON-RPC request.
+    """Returns the method and parameters of a 0.3 JSON-RPC request.
 
     Args:
-        operation: key into ``bridge.a2a.dialect.OPERATIONS``, one that agents are asked.
-        params: of it, in 1.0.
+        operation: a key of ``bridge.a2a.dialect.OPERATIONS`` that the sidecar calls on agents.
+        params: its parameters in 1.0.
 
     Raises:
-        ValueError: 0.3 cannot say it.
+        ValueError: 0.3 cannot express the request.
     """
     if operation not in _ASKED:
-        return {"method": _METHODS[operation]}  # it has none
+        return {"method": _METHODS[operation]}  # the method has no parameters
     asked = _older(operation, params).params.model_dump(mode="json", by_alias=True, exclude_none=True)
     if "configuration" in asked:
         # The SDK adds ``blocking`` and drops an empty list. Strict agents need exactly what the client sent.
@@ -61,7 +61,7 @@ def for_rpc(operation: str, params: Json) -> Json:
 
 
 def for_rest(params: Json) -> Json:
-    """The body of ``message:send`` and ``message:stream`` over HTTP+JSON."""
+    """Returns the body of ``message:send`` or ``message:stream`` over HTTP+JSON."""
     asked = _older("SendMessage", params).params
     body: Json = MessageToDict(
         wire.SendMessageRequest(

@@ -1,7 +1,6 @@
-"""What a client of A2A 0.3 asks for, as parameters of 1.0.
+"""Conversion of A2A 0.3 client requests to 1.0 parameters.
 
-This file must not know who answers. The failure it prevents: a request that an SDK agent of 0.3 takes and a
-sidecar refuses, or the other way round.
+It accepts and rejects the same requests as a 0.3 agent built on the SDK.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from bridge.a2a.faults import A2AFault
 from sidecar.errors import RpcError
 from sidecar.records import Json
 
-#: The receiver whose client gave it no name; a task has one of them.
+#: The id of a webhook whose client gave none; a task has at most one such webhook.
 UNNAMED = "default"
 
 
@@ -59,7 +58,7 @@ _ROWS: dict[str, _Row] = {
 
 
 def _receiver(request: Any) -> Json:
-    """Whose configuration a call names."""
+    """Returns the task id and the configuration id from a call's resource name."""
     found = proto_utils.TASK_PUSH_CONFIG_NAME_MATCH.match(request.name)
     if not found:
         raise InvalidParamsError(message=f"Bad resource name {request.name}")
@@ -73,7 +72,7 @@ def _receivers(request: Any) -> Json:
     return {"id": found.group(1)}
 
 
-#: Methods of the gRPC service: what they are over JSON-RPC, and the parameters that they would have there.
+#: Maps each gRPC method to its JSON-RPC method and to a function that extracts its parameters.
 _CALLS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "SendMessage": ("message/send", proto_utils.FromProto.message_send_params),
     "SendStreamingMessage": ("message/stream", proto_utils.FromProto.message_send_params),
@@ -91,14 +90,14 @@ _CALLS: dict[str, tuple[str, Callable[[Any], Any]]] = {
 
 
 def of_rpc(body: Json) -> Json:
-    """The parameters of a JSON-RPC request.
+    """Converts a JSON-RPC request to 1.0 parameters.
 
     Args:
         body: the whole request, whose method is one of ``bridge.a2a.legacy.METHODS``.
 
     Raises:
-        RpcError: its parameters are none of the method's (-32602), or it is no request (-32600).
-        A2AFault: something in it has no meaning in 1.0.
+        RpcError: the parameters are invalid (-32602), or the request is (-32600).
+        A2AFault: the request cannot be converted to 1.0.
     """
     row = _ROWS[body["method"]]
     try:
@@ -119,7 +118,7 @@ def of_rpc(body: Json) -> Json:
 
 
 def of_grpc(call: str, request: Message) -> Json:
-    """The parameters of a call of the gRPC service.
+    """Converts a gRPC call to 1.0 parameters.
 
     Args:
         call: one of ``bridge.a2a.legacy.CALLS``.
@@ -140,7 +139,7 @@ def of_grpc(call: str, request: Message) -> Json:
 
 
 def of_message(body: bytes) -> Json:
-    """The parameters of ``message:send`` and ``message:stream`` over HTTP+JSON.
+    """Converts the HTTP+JSON body of ``message:send`` or ``message:stream`` to 1.0 parameters.
 
     Raises:
         A2AFault: see ``of_rpc``.
@@ -154,7 +153,7 @@ def of_message(body: bytes) -> Json:
 
 
 def of_receiver(body: bytes, task: str) -> Json:
-    """The parameters of a push notification configuration that is posted over HTTP+JSON.
+    """Converts a push notification configuration posted over HTTP+JSON to 1.0 parameters.
 
     Raises:
         A2AFault: see ``of_rpc``.
@@ -176,14 +175,14 @@ def _parsed(body: bytes, message: Message) -> Message:
 
 
 def _not_waiting(request: Message) -> Message:
-    """A message that does not say whether its client waits: in protobuf's words of 0.3 that means no."""
+    """Gives a send request without a configuration an empty one, which in 0.3's protobuf means non-blocking."""
     if isinstance(request, wire.SendMessageRequest) and not request.HasField("configuration"):
         request.configuration.SetInParent()
     return request
 
 
 def _settled(params: Json) -> Json:
-    """What 0.3 may leave open of a receiver of notifications: its name, and credentials that are none."""
+    """Gives a webhook configuration the default id if it has none, and drops an empty ``authentication``."""
     configuration = params.get("configuration", {})
     receiver = params if "url" in params else configuration.get("taskPushNotificationConfig", {"id": ""})
     receiver.setdefault("id", UNNAMED)
@@ -193,7 +192,7 @@ def _settled(params: Json) -> Json:
 
 
 def _newer(convert: Callable[[Any], Message], request: BaseModel | Message, misfit: str = "Internal") -> Json:
-    # What does not fit is a fault of its own to the SDK's server. Over HTTP+JSON that would be a 500.
+    # The SDK's server reports a failed conversion as an internal error. Over HTTP+JSON that would be a 500.
     try:
         newer: Json = MessageToDict(convert(request))
     except A2AError as fault:

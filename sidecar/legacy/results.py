@@ -1,8 +1,4 @@
-"""Answers and events of A2A 1.0 as a client of 0.3 reads them.
-
-This file must not know who asked. The failure it prevents: an event that a client of 0.3 takes for something else
-than a client of 1.0 does.
-"""
+"""Conversion of A2A 1.0 answers and events for 0.3 clients."""
 
 from __future__ import annotations
 
@@ -27,12 +23,12 @@ _HOLDERS = frozenset({*STREAM_KINDS, "status", "artifact", "artifacts", "history
 
 
 class _Row(NamedTuple):
-    """One kind of answer.
+    """The conversion of one kind of answer.
 
     Attributes:
-        newer: what it is in 1.0.
-        older: makes the model of 0.3 from it, or a list of them.
-        wire: makes the message of 0.3 that HTTP+JSON has.
+        newer: its message class in 1.0.
+        older: converts that message to the 0.3 model, or to a list of models.
+        wire: converts the model to the 0.3 protobuf message that HTTP+JSON and gRPC use.
     """
 
     newer: type[Message]
@@ -76,14 +72,14 @@ _ROWS: dict[str, _Row] = {
 
 
 def for_rpc(operation: str, value: bytes) -> bytes:
-    """The ``result`` member of JSON-RPC.
+    """Converts a result to the ``result`` member of 0.3 JSON-RPC.
 
     Args:
-        operation: key into ``bridge.a2a.dialect.OPERATIONS``.
-        value: its result, or one event of its stream, as JSON text of 1.0.
+        operation: a key of ``bridge.a2a.dialect.OPERATIONS``.
+        value: its result, or one event of its stream, as 1.0 JSON text.
 
     Raises:
-        A2AFault: it cannot be said in 0.3.
+        A2AFault: 0.3 cannot express the value.
     """
     row = _ROWS.get(operation)
     if row is None:
@@ -96,7 +92,7 @@ def for_rpc(operation: str, value: bytes) -> bytes:
 
 
 def for_grpc(operation: str, value: bytes) -> Message:
-    """The same as a message of the gRPC service."""
+    """Converts a result or event to a 0.3 gRPC message."""
     if operation == "GetExtendedAgentCard":
         return _card(parse(value))
     row = _ROWS.get(operation)
@@ -106,10 +102,10 @@ def for_grpc(operation: str, value: bytes) -> Message:
 
 
 def for_receiver(task: bytes) -> bytes:
-    """A Task as it is posted to a receiver of push notifications.
+    """Converts a Task to the body of a 0.3 push notification.
 
     Raises:
-        ValueError: it cannot be said in 0.3.
+        ValueError: 0.3 cannot express the Task.
     """
     try:
         return for_rpc("GetTask", task)
@@ -118,7 +114,7 @@ def for_receiver(task: bytes) -> bytes:
 
 
 def for_rest(operation: str, value: bytes) -> bytes:
-    """The same for HTTP+JSON, which has other names for some members than JSON-RPC."""
+    """Converts a result or event to 0.3 HTTP+JSON, which names some members differently from JSON-RPC."""
     row = _ROWS.get(operation)
     if row is None:
         return value
@@ -146,7 +142,7 @@ def _with_content(value: Any) -> Any:
 
 
 def _card(card: Any) -> Message:
-    """A card in the layout of either version."""
+    """Converts a card of either version to the 0.3 gRPC message."""
     if "url" in card:
         return ToProto.agent_card(old.AgentCard.model_validate(card))
     newer = ParseDict(card, new.AgentCard(), ignore_unknown_fields=True)

@@ -1,12 +1,12 @@
-"""gRPC: the third binding of A2A (§10), beside JSON-RPC and HTTP+JSON, over the same operations.
+"""The gRPC binding of A2A (§10), over the same operations as JSON-RPC and HTTP+JSON.
 
-    port      when it is served, and what becomes of a port that cannot be had
-    server    the library's server: limits, pings, what stays open
-    service   methods to operations
+    port      opens the port when the card offers gRPC, and retries if it is taken
+    server    the grpcio server and its limits and keep-alive options
+    service   maps RPC methods to operations
     legacy    the same for A2A 0.3
-    messages  protobuf to the journal's JSON, and back
-    status    errors as gRPC has them
+    messages  converts between protobuf and JSON
+    status    converts errors to gRPC statuses
 
-``port`` alone is imported by every front; the others bring grpcio and the SDK's messages and are imported when the
-agent's card first offers gRPC (decision 0016).
+Every front imports ``port``. The other modules load grpcio and the SDK's messages, so they are imported only when
+the agent's card first offers gRPC (decision 0016).
 """

@@ -1,7 +1,6 @@
-"""The gRPC service of A2A 0.3: other methods and messages, the same operations.
+"""The gRPC service of A2A 0.3, which maps that version's methods and messages to the same operations.
 
-Converted by ``sidecar.legacy`` like the other bindings of 0.3. This file must not know how an operation is
-answered. The failure it prevents: a client that found gRPC at its agent and finds none at the sidecar.
+``sidecar.legacy`` converts the messages, as it does for the other 0.3 bindings.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from sidecar.records import Json
 
 
 class LegacyService(Service):
-    """What clients of 0.3 may call."""
+    """The gRPC service for A2A 0.3 clients."""
 
     version = V03
     service = a2a_v0_3_pb2.DESCRIPTOR.services_by_name["A2AService"]
@@ -55,12 +54,12 @@ class LegacyService(Service):
             raise unsayable(error) from error
 
     def _refusal(self, error: Exception) -> GrpcStatus:
-        """Servers of that time had the error's name in the text, and no details."""
+        """Encodes an error as 0.3 servers do: its name in the text, and no details."""
         code, text, _ = status_of(error)
         return GrpcStatus(code, f"{name_of(error_of(error)['code'])}Error: {text}", ())
 
     async def _card(self, scope: Scope, params: Json) -> bytes:
-        """The extended one where there is one: 0.3 has one method for both."""
+        """Returns the extended card if there is one, else the public card. 0.3 has one method for both."""
         public: Any = jsontext.parse(self._desk.text)
         can: Any = public.get("capabilities") or {}
         if not (public.get("supportsAuthenticatedExtendedCard") or can.get("extendedAgentCard")):

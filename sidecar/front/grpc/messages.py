@@ -1,9 +1,8 @@
-"""Protobuf messages to JSON and back, at the edge where gRPC begins.
+"""Conversion between protobuf messages and A2A JSON at the gRPC boundary.
 
-Everything behind this file works on the JSON of A2A; protobuf's own functions convert, so what they cannot carry
-is lost or refused here and nowhere else: unknown members are left out, numbers in free-form data are doubles. This
-file must not know operations. The failure it prevents: a task that breaks every binding because one of them cannot
-say all of it.
+The rest of the sidecar works on JSON, so protobuf's limits apply only here: unknown members are dropped, and
+numbers in free-form data become doubles. A task that protobuf cannot represent still works over the other
+bindings.
 """
 
 from __future__ import annotations
@@ -21,19 +20,19 @@ from sidecar.records import Json
 
 SERVICE = a2a_pb2.DESCRIPTOR.services_by_name["A2AService"]
 MISFITS = (json_format.Error, ValueError, TypeError, OverflowError, RecursionError)
-"""What protobuf says of what it cannot carry."""
+"""The exceptions that protobuf raises for values it cannot represent."""
 
 PARTS_MAX = 300_000
-"""Of one message: about as many as JSON takes (``jsontext.PIECES_MAX``)."""
+"""The most parts in one message; about the same limit as for JSON (``jsontext.PIECES_MAX``)."""
 
 _PARTS = (("message", "parts"), ("request", "content"))  # as 1.0 and 0.3 name them
 
 
 def request_of(service: ServiceDescriptor, method: str, data: bytes) -> Message:
-    """A request to a method of a service, as its client has written it.
+    """Parses the serialized request of a service's method.
 
     Raises:
-        A2AFault: InvalidRequest, where it is none.
+        A2AFault: InvalidRequest, if it is malformed or has too many parts.
     """
     kind = message_factory.GetMessageClass(service.methods_by_name[method].input_type)
     try:
@@ -46,10 +45,10 @@ def request_of(service: ServiceDescriptor, method: str, data: bytes) -> Message:
 
 
 def params_of(operation: str, data: bytes) -> Json:
-    """A request, as its client has written it, as the parameters that JSON-RPC would carry.
+    """Converts a serialized request to the parameters that JSON-RPC would carry.
 
     Raises:
-        A2AFault: see ``request_of``; InvalidParams, where it holds what JSON cannot say (an infinite number).
+        A2AFault: see ``request_of``; InvalidParams, if it holds a value that JSON lacks, such as infinity.
     """
     request = request_of(SERVICE, operation, data)
     try:
@@ -60,16 +59,16 @@ def params_of(operation: str, data: bytes) -> Json:
 
 
 def answer_type(operation: str) -> type[Message]:
-    """The class of what an operation answers with."""
+    """Returns the message class of an operation's response."""
     found: type[Message] = message_factory.GetMessageClass(SERVICE.methods_by_name[operation].output_type)
     return found
 
 
 def message_of(text: bytes, kind: type[Message]) -> Message:
-    """JSON text as a message; no text where there is nothing to say.
+    """Converts JSON text to a message. Empty text gives an empty message.
 
     Raises:
-        A2AFault: InvalidAgentResponse, where protobuf cannot carry what the agent has said.
+        A2AFault: InvalidAgentResponse, if protobuf cannot represent the agent's output.
     """
     value: Any = jsontext.parse(text) if text else {}
     try:
@@ -79,6 +78,6 @@ def message_of(text: bytes, kind: type[Message]) -> Message:
 
 
 def unsayable(error: Exception) -> A2AFault:
-    """What a client is told of an answer that protobuf cannot carry."""
+    """Returns the error for an answer that protobuf cannot represent."""
     told = f"What the agent has said cannot be carried over gRPC, but over the other bindings: {error}"
     return A2AFault("InvalidAgentResponse", told)

@@ -1,8 +1,7 @@
-"""The gRPC port of a front: open where the agent's card offers gRPC, and not paid for elsewhere.
+"""The front's gRPC port, opened only if the agent's card offers gRPC.
 
-The library and the SDK's messages are imported when a card first offers gRPC. This file must not know what is
-served. The failures it prevents: memory for a binding that nobody asked for, and a card that leads clients to a
-port that could not be had.
+grpcio and the SDK's messages are imported only then, which saves memory otherwise. While the port cannot be bound,
+the served card does not advertise it.
 """
 
 from __future__ import annotations
@@ -26,14 +25,14 @@ AGAIN_S = 5.0
 
 
 class GrpcPort:
-    """Serves gRPC clients once there is something to serve.
+    """Serves gRPC clients once the agent offers gRPC.
 
     Args:
-        operations: what there is to ask for.
-        attendance: of the front: its responses that take time.
-        desk: says whether the agent offers gRPC, and is told whether it is served.
-        settings: where to listen, and limits.
-        observer: counts.
+        operations: the A2A operations.
+        attendance: tracks the front's long-running responses.
+        desk: reports whether the agent offers gRPC, and advertises the port.
+        settings: the listen address and limits.
+        observer: records metrics.
     """
 
     def __init__(
@@ -52,15 +51,15 @@ class GrpcPort:
 
     @property
     def problem(self) -> str | None:
-        """What keeps clients from what the card says; None where all is well."""
+        """Why the port that the card advertises is not ready, or None."""
         return "the gRPC port is not open yet" if self._wanted and not self._tried else None
 
     def look(self) -> None:
-        """The agent's card may have changed."""
+        """Signals that the agent's card may have changed."""
         self._looked.set()
 
     async def run_forever(self) -> None:
-        """Serve from when the agent first offers gRPC."""
+        """Waits until the agent offers gRPC, and then serves until cancelled."""
         while not self._wanted:
             await self._looked.wait()
             self._looked.clear()
@@ -71,7 +70,7 @@ class GrpcPort:
             await server.stop(CLOSE_WITHIN_S)
 
     async def _opened(self) -> Any:
-        """A server that listens. While the port cannot be had, the card does not lead there."""
+        """Returns a listening server, retrying until the port can be bound. Meanwhile the card omits the port."""
         while True:
             try:
                 server = await self._open()
@@ -89,8 +88,8 @@ class GrpcPort:
 
     async def _open(self) -> Any:
         host, port = self._settings.grpc_host, self._settings.grpc_port
-        bind(host, port, "the gRPC side").close()  # says why not; the library would only say that it failed
-        # In a thread: the first import takes as long as several renewals of the lease may.
+        bind(host, port, "the gRPC side").close()  # gives the cause of a failure, which grpcio does not
+        # Import in a thread: the first import can take as long as several lease renewal intervals.
         library = await asyncio.to_thread(import_module, "sidecar.front.grpc.server")
         bare = host.strip("[]")
         address = f"[{bare}]:{port}" if ":" in bare else f"{bare}:{port}"

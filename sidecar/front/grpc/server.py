@@ -1,8 +1,7 @@
-"""The library's gRPC server, with the limits that the HTTP side has.
+"""The grpcio server, configured with the same limits as the HTTP side.
 
-Its own defaults would refuse requests above 4 MB, share a port with another process without a word, and close the
-connection of a client that asks too often whether a silent stream still lives. This file must not know A2A. The
-failures it prevents are those three, and calls that pile up without bound.
+The library's defaults would refuse requests above 4 MB, silently share the port with another process, disconnect
+clients that ping a silent stream often, and allow unlimited concurrent calls.
 """
 
 from __future__ import annotations
@@ -22,15 +21,15 @@ PING_TIMEOUT_MS = 20_000
 
 
 async def started(parts: tuple[Any, ...], settings: FrontSettings, address: str) -> grpc.aio.Server:
-    """A server that listens.
+    """Starts a server and returns it.
 
     Args:
-        parts: what a ``Service`` is made of.
+        parts: the constructor arguments of ``Service``.
         settings: limits.
         address: ``host:port``.
 
     Raises:
-        RuntimeError: the address cannot be had.
+        RuntimeError: the address cannot be bound.
     """
     server = grpc.aio.server(options=_options(settings), maximum_concurrent_rpcs=connections_max())
     server.add_generic_rpc_handlers((Service(*parts).handler(), LegacyService(*parts).handler()))
@@ -47,11 +46,11 @@ def _options(settings: FrontSettings) -> list[tuple[str, int]]:
         ("grpc.max_send_message_length", -1),
         ("grpc.max_metadata_size", HEAD_BYTES_MAX),
         ("grpc.absolute_max_metadata_size", HEAD_BYTES_MAX),
-        # Ours: a client that is gone without a word is found, and whoever stands between sees that a call lives.
+        # Server pings detect dead clients and show proxies that a call is alive.
         ("grpc.keepalive_time_ms", ping_ms),
         ("grpc.keepalive_timeout_ms", PING_TIMEOUT_MS),
         ("grpc.http2.max_pings_without_data", 0),
-        # Theirs: a stream may be silent for hours, and its client may ask as often as it likes.
+        # Client pings are unrestricted, because a stream may be silent for hours.
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.min_ping_interval_without_data_ms", PING_LEAST_MS),
         ("grpc.http2.max_ping_strikes", 0),

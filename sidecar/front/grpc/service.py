@@ -1,9 +1,7 @@
-"""The eleven operations as methods of the gRPC service.
+"""The eleven A2A operations as methods of the gRPC service.
 
-A call is brought to the form that the HTTP bindings have: its metadata are headers, its message is the parameters
-of JSON-RPC. From there on the same code answers. This file must not know what an operation does, nor ports. The
-failures it prevents: a binding with rules of its own, and a client whose deadline or departure ends the work: only
-its own waiting is cancelled.
+Each call is converted to the form of the HTTP bindings (metadata to headers, the message to JSON-RPC parameters)
+and then handled by the same code. A client's deadline or disconnect cancels only its own wait, never the task.
 """
 
 from __future__ import annotations
@@ -46,23 +44,23 @@ T = TypeVar("T")
 Method = Callable[[bytes, ServicerContext], Awaitable[Message | None]]
 VERSION = VERSION_HEADER.lower().encode()
 CALM_S = 3600.0
-"""Nothing is written into a silent call: HTTP/2 has its own pings, see ``server``."""
+"""Silent calls need no keep-alive messages, because HTTP/2 has its own pings; see ``server``."""
 
 
 class Service:
-    """What clients may call: A2A's service in one version.
+    """The A2A gRPC service in one protocol version.
 
     Args:
-        operations: what there is to ask for.
-        attendance: of the front: its responses that take time.
-        desk: for GetExtendedAgentCard.
-        settings: the public URL.
-        observer: counts.
+        operations: the A2A operations.
+        attendance: tracks the front's long-running responses.
+        desk: serves GetExtendedAgentCard.
+        settings: supplies the public URL.
+        observer: records metrics.
 
     Attributes:
-        version: of A2A.
-        service: as the library knows it.
-        calls: its methods, and the operation that each one is.
+        version: the A2A version.
+        service: the protobuf service descriptor.
+        calls: maps each method to its operation.
     """
 
     version = V10
@@ -84,7 +82,7 @@ class Service:
         self._observer = observer
 
     def handler(self) -> grpc.GenericRpcHandler:
-        """All its methods. They read requests: the library would take what is none for our fault."""
+        """Returns the handler. Methods parse their own requests: grpcio would call bad input a server error."""
         kinds = {False: grpc.unary_unary_rpc_method_handler, True: grpc.unary_stream_rpc_method_handler}
         methods = {
             name: kinds[OPERATIONS[each].streaming](
@@ -95,13 +93,13 @@ class Service:
         return grpc.method_handlers_generic_handler(self.service.full_name, methods)
 
     async def _params(self, name: str, request: bytes) -> Json:
-        """The parameters of a call of the method of this name, in 1.0."""
+        """Converts a request to the method ``name`` to A2A 1.0 parameters."""
         if len(request) < LARGE_BYTES:
             return settle_request(name, params_of(name, request))
         return settle_request(name, await asyncio.to_thread(params_of, name, request))
 
     async def _message(self, operation: Operation, text: bytes) -> Message:
-        """A result, or an event, as it is answered."""
+        """Converts a result or an event to the operation's response message."""
         kind = answer_type(operation.name)
         return (
             await asyncio.to_thread(message_of, text, kind) if len(text) >= LARGE_BYTES else message_of(text, kind)
@@ -130,12 +128,12 @@ class Service:
                 code, text, details = self._refusal(error)
                 agent = response_of(error)
                 await context.abort(code, text, (*details, *metadata_of(agent.headers if agent else ())))
-                raise  # never reached: to abort is to raise
+                raise  # not reached: abort raises
 
         return method
 
     async def _answer(self, operation: Operation, call: Call, context: ServicerContext) -> Message | None:
-        """One result."""
+        """Handles a unary call."""
         asked = await self._operations.whose(operation, call.params)
         if said := self._said(asked, call):
             await context.send_initial_metadata(said)
@@ -155,7 +153,7 @@ class Service:
             return answer
 
     async def _stream(self, operation: Operation, call: Call, context: ServicerContext) -> Message | None:
-        """Many results, each written when it comes."""
+        """Handles a streaming call, writing each event as it arrives."""
         asked = await self._operations.whose(operation, call.params)
 
         async def write(frames: AsyncIterator[list[Frame]]) -> None:
@@ -179,7 +177,7 @@ class Service:
     async def _accepted(
         self, asked: Operations, call: Call, context: ServicerContext, *, unary: bool = False
     ) -> AsyncIterator[Sent]:
-        """A message, sent. It counts as answered once its client has heard how it ended."""
+        """Sends a message, and marks it as answered once the client has received the outcome."""
         sent = await asked.send(call, unary=unary)
         try:
             yield sent
@@ -190,13 +188,13 @@ class Service:
         context.add_done_callback(partial(_told, asked, sent))
 
     async def _attended(self, name: str, work: Awaitable[T]) -> T:
-        """Do what takes time: it ends with its client's patience, and when the front drains."""
+        """Runs long work, which is cancelled when the client's call ends or the front drains."""
         found: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         async def working() -> None:
             try:
                 found.set_result(await work)
-            except grpc.aio.InternalError:  # a write to who has hung up fails before the call is cancelled
+            except grpc.aio.InternalError:  # a write after a disconnect fails before the call is cancelled
                 raise asyncio.CancelledError from None
 
         outcome = Outcome.DONE
@@ -212,7 +210,7 @@ class Service:
         return found.result()
 
     def _said(self, asked: Operations, call: Call) -> tuple[tuple[str, str], ...]:
-        """What precedes an answer: the activation of our extension, and how far the answer can be relied upon."""
+        """Returns the initial metadata: the extension's confirmation, and the stale and unjournalled flags."""
         pairs = echoed(call) if asked.kept else [*echoed(call), UNJOURNALLED]
         if asked.stale:
             self._observer.count("front.stale")
@@ -220,19 +218,19 @@ class Service:
         return tuple((name.decode(), value.decode()) for name, value in pairs)
 
     async def _card(self, scope: Scope, params: Json) -> bytes:
-        """The extended one, asked for in the agent's words where it has no JSON-RPC of 1.0."""
+        """Returns the extended card, fetched through the link if the agent has no JSON-RPC 1.0."""
         translated = await self._desk.translated(scope, "JSONRPC", params.get("tenant", ""))
         if translated is not None:
             return translated
         return await self._extended(scope, "GetExtendedAgentCard", params, V10)
 
     async def _plain_card(self, scope: Scope) -> bytes:
-        """The card itself, if the agent shows it to this caller."""
+        """Returns the public card, if the agent shows it to this caller."""
         headers = [(name.encode(), value.encode()) for name, value in end_to_end(scope).items()]
         return await self._desk.admitted({**scope, "headers": headers}, _nothing)
 
     async def _extended(self, scope: Scope, method: str, params: Json, version: str) -> bytes:
-        """The agent decides who may see it; it is asked over JSON-RPC, as whoever called."""
+        """Fetches the extended card over JSON-RPC with the caller's headers, so that the agent authorizes it."""
         places = self._desk.places
         if places is None or not places.rpc_paths:
             raise A2AFault(
@@ -256,19 +254,19 @@ class Service:
 
 
 def _told(asked: Operations, sent: Sent, context: ServicerContext) -> None:
-    if context.done():  # and neither cancelled nor overdue
+    if context.done():  # neither cancelled nor past its deadline
         asked.answered(sent)
 
 
 def scope_of(context: ServicerContext) -> Scope:
-    """A call's metadata as the headers of an HTTP request, which they are. Binary ones mean nothing to A2A."""
+    """Converts a call's metadata to an ASGI scope. Binary metadata is dropped, since A2A does not use it."""
     metadata = context.invocation_metadata() or ()
     headers = [(name.encode(), value.encode()) for name, value in metadata if isinstance(value, str)]
     return {"type": "http", "method": "POST", "query_string": b"", "headers": headers}
 
 
 async def _nothing() -> Any:
-    """A client's departure cancels its call: there is nothing else to hear of it."""
+    """An ASGI receive that never returns: grpcio reports a disconnect by cancelling the call."""
     await asyncio.get_running_loop().create_future()
 
 

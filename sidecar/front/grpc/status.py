@@ -1,8 +1,7 @@
-"""Errors as gRPC has them (§10.6): a status, and typed details of ``google.rpc`` in its trailing metadata.
+"""Conversion of errors to gRPC statuses with ``google.rpc`` details in the trailing metadata (A2A §10.6).
 
-The same table as for the other bindings, written as the SDK's server writes it, by the SDK's own function. This
-file must not know when an error is due. The failure it prevents: an error so long that the client's library
-refuses the whole answer and the client learns nothing.
+It uses the same error table as the other bindings, and the SDK's own encoder. Text and details are limited in
+size, because a client's library rejects the whole response if its metadata is too large.
 """
 
 from __future__ import annotations
@@ -21,19 +20,20 @@ from sidecar.front.errors import error_of, response_of
 from sidecar.records import Json
 from sidecar.responses import BUSY
 
-#: Clients take 8 KiB of metadata by default, and the text stands in it twice, once with up to three bytes for one.
+#: Clients accept 8 KiB of metadata by default. The text appears in it twice, once percent-encoded at up to three
+#: times its size.
 TEXT_BYTES_MAX = 1024
 DETAILS_BYTES_MAX = 2048
 
-#: Their descriptors have to be loaded for details to be read by their names.
+#: These descriptors must be loaded, so that details can be parsed by type name.
 _KNOWN = (error_details_pb2.ErrorInfo, error_details_pb2.BadRequest)
 
 
 def status_of(error: Exception) -> GrpcStatus:
-    """An error as code, text and trailing metadata.
+    """Returns an error's gRPC code, text and trailing metadata.
 
-    What cannot be known or kept at the moment is UNAVAILABLE, as it is 503 over HTTP+JSON: whoever stands between
-    may try another sidecar.
+    A retryable store error or a drain is UNAVAILABLE, like 503 over HTTP+JSON, so that a proxy may try another
+    sidecar.
     """
     told = status_object(error_of(error))["error"]
     code = getattr(StatusCode, told["status"])
@@ -51,7 +51,7 @@ def status_of(error: Exception) -> GrpcStatus:
 
 
 def _packed(detail: Json) -> any_pb2.Any | None:
-    """A typed detail of an error object; None where it is of a type that is not known here."""
+    """Packs a typed detail of an error object. Returns None if its type is unknown."""
     if detail.get("@type") == URI_ERROR_INFO:
         metadata: Any = detail.get("metadata")
         texts = {name: text for name, text in metadata.items() if isinstance(text, str)} if metadata else {}
