@@ -43,7 +43,7 @@ class Allowed:
                 networks.append(ip_network(each.strip("[]")))
             except ValueError as error:
                 if "/" in each or ":" in each or each.replace(".", "").isdigit():
-                    hint = "it names hosts, addresses and networks like 10.1.0.0/16"
+                    hint = "list host names, addresses or networks such as 10.1.0.0/16"
                     raise ConfigError(f"push.allow: {error}", hint) from error
                 hosts.add(each.lower())
         return cls(frozenset(hosts), tuple(networks))

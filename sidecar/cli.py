@@ -45,40 +45,40 @@ COMMANDS = (
 )
 READING = ("store.url", "config")  # options of the commands that read the store
 ASKING = {  # options of the commands that call a running sidecar
-    "host": "where it listens",
-    "control_port": "its control port",
-    "config": "the TOML file that it was started with, instead of the two",
+    "host": "address that the sidecar listens on",
+    "control_port": "the sidecar's control port",
+    "config": "the sidecar's TOML file, instead of --host and --control-port",
 }
 
 _ABOUT = """\
-A sidecar that makes A2A tasks outlive their agents. It stands between clients and one agent, journals every
-task, and lets another sidecar of the same group finish what a killed agent began."""
+A sidecar that makes A2A tasks outlive their agents. It runs between clients and one agent and journals every
+task, so that another sidecar of the same group can finish the task if the agent is killed."""
 
 _EXAMPLES = """\
 examples:
   dhp-sidecar doctor --agent http://127.0.0.1:9000
-      what a sidecar would make of this agent, and each problem with its fix
+      check that the agent works with a sidecar, and list each problem with its fix
 
   dhp-sidecar run --agent http://127.0.0.1:9000
       clients call http://127.0.0.1:8470 instead of the agent; nothing else changes
 
   dhp-sidecar run --agent http://127.0.0.1:9001 --port 8480 --control-port 8482
-      a second one on this machine: same store, same group, so each takes over from the other
+      a second sidecar on this machine: same store, same group, so each takes over from the other
 
-  dhp-sidecar tasks                     what has happened
-  dhp-sidecar show 0f3a                 one task's journal as a timeline (a unique beginning of its id is enough)
+  dhp-sidecar tasks                     list tasks
+  dhp-sidecar show 0f3a                 show one task's journal as a timeline (a unique id prefix is enough)
   dhp-sidecar verify                    check every hash, transition and view
-  dhp-sidecar export 0f3a > task.jsonl  evidence that stands alone ...
-  dhp-sidecar verify --file task.jsonl  ... and is checked without the store
-  dhp-sidecar review list               what waits for a person, and why
-  dhp-sidecar dlq retry 0f3a            send a task that was given up again
-  dhp-sidecar cluster show              who of a cluster is there, as the sidecar on this host sees it
-  dhp-sidecar cluster add http://10.0.0.4:8473      make another host a member, while everything goes on
-  dhp-sidecar cluster force --lost b,c  go on without a majority: says first what that gives up
-  dhp-sidecar chaos                     try to break it: kill hosts under load, and judge what clients saw
+  dhp-sidecar export 0f3a > task.jsonl  export a task's journal ...
+  dhp-sidecar verify --file task.jsonl  ... and check the export without the store
+  dhp-sidecar review list               list the tasks that wait for an operator, and why
+  dhp-sidecar dlq retry 0f3a            send a dead letter again
+  dhp-sidecar cluster show              show the cluster as the sidecar on this host sees it
+  dhp-sidecar cluster add http://10.0.0.4:8473      add a member without downtime
+  dhp-sidecar cluster force --lost b,c  continue without a majority; first shows what would be lost
+  dhp-sidecar chaos                     kill hosts under load and check what clients saw
 
-exit codes: 0 fine, 1 something is wrong with an agent, a journal or a cluster, or a promise was broken, 2 usage
-or configuration, 3 the store, 4 no such task"""
+exit codes: 0 success, 1 a problem with an agent, a journal or a cluster, or a violated guarantee, 2 usage or
+configuration error, 3 store error, 4 no such task"""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -102,12 +102,10 @@ def dispatch(arguments: Sequence[str], env: Mapping[str, str]) -> int:
     """
     parser = build()
     if arguments and not arguments[0].startswith("-") and arguments[0] not in COMMANDS:
-        raise ConfigError(
-            f"no command is called {arguments[0]!r}", f"the nearest is {nearest(arguments[0], COMMANDS)}"
-        )
+        raise ConfigError(f"unknown command {arguments[0]!r}", f"the nearest is {nearest(arguments[0], COMMANDS)}")
     given, unknown = parser.parse_known_args(arguments)
     if unknown:
-        raise ConfigError(f"{unknown[0]} is not known here", _suggest(unknown[0]))
+        raise ConfigError(f"unrecognized argument {unknown[0]}", _suggest(unknown[0]))
     if given.command == "version" or given.version:
         print(f"dhp-sidecar {sidecar.__version__}")
         return 0
@@ -208,43 +206,51 @@ def build() -> Parser:
         prog="dhp-sidecar", description=_ABOUT, epilog=_EXAMPLES, allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )  # fmt: skip
-    parser.add_argument("--version", action="store_true", help="print the release")
+    parser.add_argument("--version", action="store_true", help="print the version")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", parser_class=Parser)
     _run_parser(commands)
     _doctor_parser(commands)
     listing = _reading(commands, "tasks", "list tasks, newest first")
-    listing.add_argument("--limit", type=positive, default=50, metavar="N", help="how many (default: 50)")
-    listing.add_argument("--state", default="", help="only those in this state (running, completed, working, ...)")
     listing.add_argument(
-        "--idle", action="store_true", help="only those that have waited for their client for front.idle_limit_s"
+        "--limit", type=positive, default=50, metavar="N", help="maximum number of tasks (default: 50)"
+    )
+    listing.add_argument("--state", default="", help="only tasks in this state (running, completed, working, ...)")
+    listing.add_argument(
+        "--idle", action="store_true", help="only tasks that have waited for their client for front.idle_limit_s"
     )
     listing.add_argument(
-        "--untold", action="store_true", help="webhooks that did not get a task's events, and why"
+        "--untold", action="store_true", help="list webhooks with undelivered events, and the reason"
     )
-    showing = _reading(commands, "show", "one task's journal as a timeline")
-    showing.epilog = "what the words mean (fence, claimed, bound, orphaned, ...): docs/glossary.md"
-    showing.add_argument("task", metavar="TASK", help="a task id, or a unique beginning of one")
-    showing.add_argument("--all", action="store_true", help="one line for every entry, repeated output too")
+    showing = _reading(commands, "show", "show one task's journal as a timeline")
+    showing.epilog = "docs/glossary.md explains the terms (fence, claimed, bound, orphaned, ...)"
+    showing.add_argument("task", metavar="TASK", help="a task id, or a unique prefix of one")
+    showing.add_argument(
+        "--all", action="store_true", help="print one line per entry, without grouping repeated output"
+    )
     checking = _reading(commands, "verify", "check hashes, transitions and stored views; changes nothing")
     checking.add_argument("task", metavar="TASK", nargs="?", help="one task (default: every task of the store)")
     checking.add_argument("--file", metavar="F", help="check an export instead of the store; - is standard input")
     for name, text in {
-        "export": "one task's journal as JSON Lines on standard output",
-        "evidence": "what happened to one task, as one JSON document",
-        "replay": "what a task's clients were shown, made again from its journal, as JSON Lines",
+        "export": "write one task's journal to standard output as JSON Lines",
+        "evidence": "print one task's history as a JSON document",
+        "replay": "rebuild the events that a task's clients received from its journal, as JSON Lines",
     }.items():
         writing = _reading(commands, name, text, json=False)
-        writing.add_argument("task", metavar="TASK", help="a task id, or a unique beginning of one")
+        writing.add_argument("task", metavar="TASK", help="a task id, or a unique prefix of one")
     add_orders(commands, OPTIONS, READING, ASKING)
-    purging = _reading(commands, "purge", "delete workers' handoffs that are over")
+    purging = _reading(commands, "purge", "delete workers' finished handoffs")
     purging.description, purging.epilog = PURGE, PURGE_MORE
     purging.formatter_class = argparse.RawDescriptionHelpFormatter
     purging.add_argument(
-        "--older-than", metavar="DAYS", type=duration, required=True, help="since when they have been over"
+        "--older-than",
+        metavar="DAYS",
+        type=duration,
+        required=True,
+        help="minimum number of days since the handoff finished",
     )
     add_cluster(commands, OPTIONS, ASKING)
     chaos.add(commands)
-    commands.add_parser("version", help="print the release", allow_abbrev=False)
+    commands.add_parser("version", help="print the version", allow_abbrev=False)
     return parser
 
 
@@ -253,10 +259,14 @@ def _run_parser(commands: argparse._SubParsersAction[Parser]) -> None:
     parser = commands.add_parser(
         "run", help="start the sidecar beside an agent", description=_ABOUT, allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        epilog="every option can also be a variable (--control-port is DHP_SIDECAR_CONTROL_PORT) or a key of the\n"
-        "file that --config names; a flag wins over a variable, a variable over the file.\n\n"
-        f"options without a flag (a.b_c is DHP_SIDECAR_A__B_C, or b_c in the file's table [a]):\n{knobs}\n\n"
-        "docs/options.md says of each what smaller and larger values cost.",
+        epilog=f"""\
+every option can also be set by an environment variable (--control-port is DHP_SIDECAR_CONTROL_PORT) or in the
+--config file; a flag overrides a variable, and a variable overrides the file.
+
+options without a flag (a.b_c is DHP_SIDECAR_A__B_C, or b_c in the file's table [a]):
+{knobs}
+
+docs/options.md describes the cost of smaller and larger values for each option.""",
     )  # fmt: skip
     for row in OPTIONS:
         if row.flag:
@@ -264,10 +274,10 @@ def _run_parser(commands: argparse._SubParsersAction[Parser]) -> None:
 
 
 def _doctor_parser(commands: argparse._SubParsersAction[Parser]) -> None:
-    text = "report what a sidecar would make of an agent, and each problem with its fix"
+    text = "check that an agent works with a sidecar, and list each problem with its fix"
     parser = commands.add_parser(
         "doctor", help=text, description=text, allow_abbrev=False,
-        epilog="exit codes: 0 a sidecar will work, 1 there is a problem, 2 usage or configuration",
+        epilog="exit codes: 0 a sidecar will work, 1 there is a problem, 2 usage or configuration error",
     )  # fmt: skip
     for row in OPTIONS:
         if row.flag and (row.name.startswith("agent.") or row.name in ("public_url", "group", "mode", "config")):
@@ -276,7 +286,11 @@ def _doctor_parser(commands: argparse._SubParsersAction[Parser]) -> None:
         "--send", metavar="TEXT", type=said, help="also send this message; the agent will act on it"
     )
     parser.add_argument(
-        "--wait", metavar="SECONDS", type=duration, default=120, help="for the answer to --send (default: 120)"
+        "--wait",
+        metavar="SECONDS",
+        type=duration,
+        default=120,
+        help="how long to wait for the reply to --send (default: 120)",
     )
 
 
@@ -286,7 +300,7 @@ def _reading(commands: argparse._SubParsersAction[Parser], name: str, text: str,
         if row.name in READING:
             add(parser, row)
     if json:
-        parser.add_argument("--json", action="store_true", help="answer in JSON, one object a line")
+        parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
     return parser
 
 

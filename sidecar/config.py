@@ -41,74 +41,83 @@ class Config:
     """All validated settings of one sidecar. Created by ``load``."""
 
     agent: AgentOptions = field(default_factory=AgentOptions)
-    host: str = option("127.0.0.1", "address to listen on, for clients and for control", flag="--host")
-    port: int = option(8470, "port for A2A clients; 0 takes a free one", flag="--port", shape="port")
+    host: str = option("127.0.0.1", "address to listen on for clients and for the control port", flag="--host")
+    port: int = option(8470, "port for A2A clients; 0 picks a free port", flag="--port", shape="port")
     public_url: str = option(
-        "", "address that clients use, written into the card", flag="--public-url", shape="url",
+        "", "address that clients use; published in the agent card", flag="--public-url", shape="url",
         shown="http://HOST:PORT"
     )
     gateway: bool = option(
-        False, "serve the group without an agent: its other sidecars run the tasks", flag="--gateway"
+        False, "run without an agent and serve clients only; the group's other sidecars run the tasks",
+        flag="--gateway"
     )
     name: str = option(
-        "", "this sidecar's name; a newer start under one name replaces the older", flag="--name",
-        shown="random, kept beside the store for this port"
+        "", "this sidecar's name; a newer process with the same name replaces the older one", flag="--name",
+        shown="random, stored beside the store for this port"
     )
     group: str = option(
-        "", "sidecars of one group take over each other's tasks; a gateway needs it where the store has several",
+        "",
+        "sidecars of one group take over each other's tasks; required for a gateway if the store has several "
+        "groups",
         flag="--group", shown="the agent card's name"
     )
     mode: Literal["durable", "observe"] = option(
-        "durable", "observe journals everything, runs nothing again, and keeps no message from its agent",
+        "durable",
+        "observe journals everything, but never runs a task again and never withholds a message from the agent",
         flag="--mode"
     )
     store: StoreOptions = field(default_factory=StoreOptions)
     control_port: int = option(
-        8472, "port of /healthz, /readyz, /metrics and /cluster; 0 is off", flag="--control-port", shape="port"
+        8472, "port for /healthz, /readyz, /metrics and /cluster; 0 disables it", flag="--control-port",
+        shape="port"
     )
     grpc_port: int = option(
-        8474, "port for gRPC clients, opened where the agent's card offers gRPC; 0 is off", flag="--grpc-port",
+        8474, "port for gRPC clients, opened if the agent's card offers gRPC; 0 disables it", flag="--grpc-port",
         shape="port"
     )
     public_grpc: str = option(
-        "", "address that gRPC clients use, written into the card", flag="--public-grpc", shape="address",
+        "", "address that gRPC clients use; published in the agent card", flag="--public-grpc", shape="address",
         shown="the host of --public-url with the port of --grpc-port"
     )
     peers: str = option(
-        "", "this cluster's voters, by the addresses of their peer ports and with commas between them; every one "
-        "of them is told the same", flag="--peers", shape="urls", shown="none: the journals are in the store alone"
+        "", "comma-separated peer-port URLs of the cluster's voters; give every voter the same list",
+        flag="--peers", shape="urls", shown="none: journals are kept only in the store"
     )
     pair: str = option(
-        "", "two hosts instead of voters: the addresses of both peer ports with a comma between them, "
-        "told to both; each keeps what the other one takes in", flag="--pair", shape="urls", shown="none"
+        "",
+        "for two hosts, instead of --peers: both peer-port URLs, comma-separated and the same on both hosts; each "
+        "host keeps a copy of the other's tasks", flag="--pair", shape="urls", shown="none"
     )
     join: str = option(
-        "", "the same list, for a gateway or a standby that belongs to the cluster and has no vote: it keeps no "
-        "journal and reads at the voters", flag="--join", shape="urls", shown="none"
+        "",
+        "the cluster's --peers list, for a gateway or standby that joins without a vote; it stores no journals "
+        "and reads from the voters", flag="--join", shape="urls", shown="none"
     )
     peer_port: int = option(
-        8473, "port that other sidecars of the cluster use; 0 takes a free one", flag="--peer-port", shape="port"
+        8473, "port for the cluster's other sidecars; 0 picks a free port", flag="--peer-port", shape="port"
     )
     peer_host: str = option(
         "", "address to listen on for peers", flag="--peer-host",
-        shown="127.0.0.1 where all peers are on this machine, else 0.0.0.0"
+        shown="127.0.0.1 if all peers are on this machine, else 0.0.0.0"
     )
     cluster_secret: str = option(
-        "", "what all sidecars of the cluster know and nobody else; better given as a file", in_file=False,
+        "", "secret shared by all sidecars of the cluster; prefer --cluster-secret-file", in_file=False,
         secret=True
     )
     cluster_secret_file: str = option("", "file with the cluster's secret", flag="--cluster-secret-file")
     secret_key_file: str = option(
-        "", "file with a secret that encrypts clients' credentials and webhooks; the same for sidecars that take "
-        "over from each other", flag="--secret-key-file",
-        shown="the cluster's secret, else random, kept beside the store"
+        "",
+        "file with the secret that encrypts clients' credentials and webhooks; must be the same for sidecars that "
+        "take over from each other", flag="--secret-key-file",
+        shown="the cluster's secret, else a random one stored beside the store"
     )
     config: str = option("", "TOML file with any of these options", flag="--config", shown="none", in_file=False)
     insecure: bool = option(
-        False, "listen beyond this machine although nothing authenticates callers", flag="--insecure"
+        False, "allow listening on a non-loopback address although callers are not authenticated",
+        flag="--insecure"
     )
     drain_s: float = option(
-        25, "how long a stopping sidecar lets its tasks end before it hands them over", unit="s",
+        25, "how long a stopping sidecar waits for its tasks to finish before it hands them over", unit="s",
         less="more tasks move at each stop", more="stops take longer; keep it below the supervisor's kill timeout"
     )
     log: LogOptions = field(default_factory=LogOptions)
@@ -178,7 +187,7 @@ def read_toml(path: Path) -> dict[str, Any]:
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
     except ValueError as error:
-        raise ConfigError(f"{path} is not TOML: {error}") from error
+        raise ConfigError(f"{path} is not valid TOML: {error}") from error
 
 
 def ready_to_run(config: Config) -> Config:
@@ -188,18 +197,22 @@ def ready_to_run(config: Config) -> Config:
         ConfigError: the settings cannot work, for example no agent, or a public listener without ``--insecure``.
     """
     if config.gateway and config.agent.url:
-        raise ConfigError("a gateway has no agent", "leave out --gateway or --agent")
+        raise ConfigError("a gateway has no agent, but --agent is set", "remove --gateway or --agent")
     if not config.gateway and not config.agent.url:
         raise ConfigError(
-            "no agent is named", "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT; --gateway needs none"
+            "no agent is configured",
+            "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT; --gateway needs none",
         )
     if not is_loopback(config.host) and not config.insecure:
         raise ConfigError(
-            f"host {config.host} is reachable from other machines and nothing authenticates callers",
-            "listen on 127.0.0.1, or say --insecure where the network is trusted",
+            f"host {config.host} is reachable from other machines and callers are not authenticated",
+            "listen on 127.0.0.1, or pass --insecure if the network is trusted",
         )
     if config.host in ("0.0.0.0", "::", "[::]") and not config.public_url:  # noqa: S104 - compared, not bound
-        raise ConfigError(f"clients cannot call {config.host}", "give --public-url, the address that they use")
+        raise ConfigError(
+            f"clients cannot call the wildcard address {config.host}",
+            "set --public-url to the address that clients use",
+        )
     for url in (config.agent.url, config.agent.endpoint):
         if urlsplit(url).netloc == f"{config.host}:{config.port}":
             raise ConfigError(
@@ -218,7 +231,9 @@ def cluster_secret(config: Config) -> str:
     secret = config.cluster_secret
     if config.cluster_secret_file:
         if secret:
-            raise ConfigError("the cluster's secret is given twice", "leave out the variable or the file")
+            raise ConfigError(
+                "the cluster's secret is given twice", "set either the variable or the file, not both"
+            )
         try:
             secret = Path(config.cluster_secret_file).read_text(encoding="utf-8").strip()
         except (OSError, UnicodeDecodeError) as error:
@@ -231,7 +246,7 @@ def _ready_for_peers(config: Config) -> Config:
     secret = cluster_secret(config)
     if not secret and not local:
         raise ConfigError(
-            "some peers are on other machines and nothing would authenticate them",
+            "some peers are on other machines and there is no cluster secret to authenticate them",
             "give every sidecar the same secret: DHP_SIDECAR_CLUSTER_SECRET_FILE or DHP_SIDECAR_CLUSTER_SECRET",
         )
     if secret and len(secret) < SECRET_LEAST:
@@ -267,20 +282,22 @@ def kept_name(store: Path, port: int) -> str:
     except OSError as error:
         raise StoreError(
             f"the directory of the store {store} cannot be used: {error}",
-            "give this user the right to write there, or give another --store",
+            "give this user write access to it, or use another --store",
         ) from error
     except UnicodeDecodeError as error:
-        raise ConfigError(f"{path} holds no name: {error}", "delete it, or give --name") from error
+        raise ConfigError(
+            f"{path} does not contain a valid sidecar name: {error}", "delete it, or give --name"
+        ) from error
     return kept or fresh
 
 
 def _checked(config: Config) -> Config:
     Allowed.of(config.push.allow)
     if (config.agent.binding, config.agent.protocol_version) == ("GRPC", "0.3"):
-        raise ConfigError("the sidecar cannot call an agent by gRPC of A2A 0.3", "use another --agent-binding")
+        raise ConfigError("the sidecar cannot call an agent over gRPC with A2A 0.3", "use another --agent-binding")
     if config.lease.margin_ms * 2 >= config.lease.ttl_ms:
         raise ConfigError(
-            f"lease.margin_ms {config.lease.margin_ms} leaves nothing of lease.ttl_ms {config.lease.ttl_ms}",
+            f"lease.margin_ms {config.lease.margin_ms} is too large for lease.ttl_ms {config.lease.ttl_ms}",
             "the margin must be less than half of the ttl",
         )
     taken: dict[int, str] = {}
@@ -288,18 +305,22 @@ def _checked(config: Config) -> Config:
         port: int = getattr(config, name)
         if port and port in taken:
             flag = f"--{name.replace('_', '-')}"
-            raise ConfigError(f"{taken[port]} and {name} are both {port}", f"give {flag} another one")
+            raise ConfigError(f"{taken[port]} and {name} are both {port}", f"give {flag} another port")
         taken[port] = name
     if config.join and (config.peers or config.pair):
         raise ConfigError(
-            f"--{'peers' if config.peers else 'pair'} and --join are both given: a sidecar has a vote or has none",
-            "leave out --join where this sidecar is one of the addresses, and the other where it is not",
+            f"--{'peers' if config.peers else 'pair'} and --join are both given: a sidecar is either a voter or a "
+            "non-voter",
+            "remove --join if this sidecar is one of the listed addresses; otherwise keep only --join",
         )
     if config.peers and config.pair:
         raise ConfigError("--peers and --pair are both given", "three hosts or more need --peers, two need --pair")
     if config.pair and (count := len(config.peer_urls)) != 2:
-        raise ConfigError(f"--pair names {count} addresses", "name both hosts' peer ports; three need --peers")
+        raise ConfigError(
+            f"--pair needs 2 addresses but names {count}",
+            "list both hosts' peer ports; use --peers for three or more hosts",
+        )
     if config.peer_urls and config.front.request_bytes_max > PEERS_TAKE_BYTES:
-        text = f"front.request_bytes_max: peers take {PEERS_TAKE_BYTES:,} bytes of one request"
-        raise ConfigError(text, "give no more than 64MiB")
+        text = f"front.request_bytes_max is too large: peers accept at most {PEERS_TAKE_BYTES:,} bytes per request"
+        raise ConfigError(text, "set it to 64MiB or less")
     return config

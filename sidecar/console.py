@@ -74,7 +74,7 @@ def said(text: str) -> str:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise argparse.ArgumentTypeError(f"{text!r:.80} is not text in UTF-8") from None
+        raise argparse.ArgumentTypeError(f"{text!r:.80} is not valid UTF-8") from None
     return text
 
 
@@ -93,21 +93,23 @@ def place(text: str) -> str:
 def directory(text: str) -> Path:
     """Parses the path of an existing directory."""
     if not Path(place(text)).is_dir():
-        raise argparse.ArgumentTypeError(f"{text!r} is no directory: make it first")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a directory; create it first")
     return Path(text)
 
 
 def file(text: str) -> Path:
     """Parses an output file's path, checking its directory now because the file is written only at the end."""
     if Path(place(text)).is_dir() or not Path(text).parent.is_dir():
-        raise argparse.ArgumentTypeError(f"{text!r} cannot be written: it is a directory, or in none")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} cannot be written: it is a directory, or its parent directory does not exist"
+        )
     return Path(text)
 
 
 def reason(text: str) -> str:
     """Validates the reason that an operator gives for an order."""
     if not 0 < len(said(text)) <= REASON_MAX:
-        raise argparse.ArgumentTypeError(f"a reason has 1 to {REASON_MAX:,} characters, not {len(text):,}")
+        raise argparse.ArgumentTypeError(f"a reason must have 1 to {REASON_MAX:,} characters, not {len(text):,}")
     return text
 
 
@@ -118,7 +120,9 @@ def moment(text: str) -> str:
     except ValueError:
         known = False
     if not known:
-        raise argparse.ArgumentTypeError(f"{text!r} is no moment with a time zone: say 2030-01-31T12:00:00Z")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a timestamp with a time zone, such as 2030-01-31T12:00:00Z"
+        )
     return text
 
 
@@ -129,5 +133,5 @@ def duration(text: str) -> float:
     except ValueError:
         value = 0.0
     if not 0 < value < 1e6:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a time above 0")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a duration above 0")
     return value

@@ -95,7 +95,7 @@ def run(config: Config, message: str | None, wait_s: float) -> int:
         ConfigError: no agent is named.
     """
     if not config.agent.url:
-        raise ConfigError("no agent is named", "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT")
+        raise ConfigError("no agent is configured", "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT")
     logging.disable()  # the report has the same information, escaped
     try:
         report = asyncio.run(examine(config, message, wait_s))
@@ -159,7 +159,7 @@ class _Doctor:
         if isinstance(fault, AgentError) and fault.hint:
             self._report.problem(fault.message, fault.hint)
         elif isinstance(fault, UnusableCard):
-            self._report.problem(str(fault), f"correct the card, or say how to call the agent with {_OVERRIDES}")
+            self._report.problem(str(fault), f"correct the card, or override it with {_OVERRIDES}")
         else:
             self._report.problem(self._link.reason, "start the agent, or correct scheme, host and port of --agent")
 
@@ -189,7 +189,7 @@ class _Doctor:
         report.fact("journal", f"every task's messages, events and result{kept}. Other requests pass through")
         report.fact("a kill costs", self._cost(chosen))
         if unserved := ways - served:
-            text = f"the card offers {report.clean(_listed(unserved))}, which the sidecar leaves out"
+            text = f"the card offers {report.clean(_listed(unserved))}, which the sidecar does not serve"
             report.warning(text, f"have clients use {_listed(served)}")
         if config.agent.authorization_file and not self._headers:
             text = f"{config.agent.authorization_file} cannot be read, or does not hold exactly one line"
@@ -214,7 +214,7 @@ class _Doctor:
 
     def _cost(self, chosen: Endpoint) -> str:
         if self._config.mode == "observe":
-            return "the running tasks: in observe mode nothing is run again"
+            return "the running tasks: observe mode never runs a task again"
         if chosen.view.durable:
             return "the work since the last checkpoint: the agent declares the durability extension"
         return (
@@ -252,7 +252,7 @@ class _Doctor:
                 )
                 report.warning(text, "to check it, give --agent-authorization-file")
             return
-        fix = f"say how to call the agent with {_OVERRIDES}; --send TEXT tries a real message"
+        fix = f"specify how to call the agent with {_OVERRIDES}; --send TEXT tries a real message"
         named = urlsplit(chosen.view.interface.url)
         if chosen.view.interface.binding == GRPC:
             fix = "start the agent's gRPC server, or give its address with --agent-endpoint http://HOST:PORT"
@@ -286,7 +286,7 @@ class _Doctor:
             fix = "give --agent-authorization-file" if end.refuses_caller else "see the agent's log"
             report.problem(f"the message failed: {self._failure(end)}", fix)
         elif end.kind is EndKind.CLEAN and not answer.events:
-            report.problem("the agent answered the message with nothing", "see the agent's log")
+            report.problem("the agent's reply to the message was empty", "see the agent's log")
         elif answer.state in ENDS_STREAM - INTERRUPTED - {COMPLETED}:
             report.warning(f"the agent ended the task as {answer.outcome}", "see the agent's log")
         if not answer.events:
@@ -297,7 +297,7 @@ class _Doctor:
 
     def _failure(self, end: RunEnd | None) -> str:
         if end is None:
-            return "the answer is not A2A"
+            return "the reply is not valid A2A"
         return (f"HTTP {end.status} " if end.status else "") + self._report.clean(end.detail or end.kind)
 
 

@@ -35,45 +35,45 @@ log = logging.getLogger(__name__)
 VARIABLE, CONSENT = "DHP_FAILPOINTS", "DHP_FAILPOINTS_OK"
 
 _WRITTEN = {
-    "bound": "the binding to a run: an attempt is counted, the agent has not been asked",
-    "event": "events of the agent",
+    "bound": "the binding to a run (an attempt is counted, the agent has not been called)",
+    "event": "agent events",
     "step": "a checkpoint with its receipts",
-    "suspended": "a question of the agent",
+    "suspended": "a question from the agent",
     "rewound": "the record that a replacement follows",
-    "input": "a later message of the client",
-    "cancel": "a client's wish to cancel",
-    "answered": "that a response was written out",
-    "push": "who is to be told of events, or how far they were told",
-    "pushed": "the same, and that nothing is owed any more",
-    "orphaned": "that the run is lost",
-    "review": "that an operator has to look",
-    "terminal": "how the task ended",
+    "input": "a follow-up message from the client",
+    "cancel": "a client's cancel request",
+    "answered": "the record that a response was sent",
+    "push": "a webhook's configuration or delivery progress",
+    "pushed": "the record that all webhook deliveries are complete",
+    "orphaned": "the record that the run is lost",
+    "review": "the record that the task needs an operator's review",
+    "terminal": "the task's final state",
 }
 _MOMENTS = {
-    "before_commit": "is decided and not yet on its way to the store",
-    "after_commit": "is durable; nobody has been shown it",
-    "after_publish": "is durable and was handed to those who follow the task here",
+    "before_commit": "is decided but not yet sent to the store",
+    "after_commit": "is durable but not yet published",
+    "after_publish": "is durable and published to this sidecar's subscribers",
 }
 
 POINTS: Mapping[str, str] = {
     "accept.before_commit": "a new message was read; nothing is written",
-    "accept.after_commit": "its dispatch is durable; nobody drives it yet",
-    "accept.before_answer": "its run has been started; the client has heard nothing",
-    "request.before_send": "what is asked of the agent is durable; the agent has not heard of it",
+    "accept.after_commit": "the dispatch is durable; no driver has started",
+    "accept.before_answer": "the run has started; the client has received nothing",
+    "request.before_send": "the request to the agent is durable but not yet sent",
     "claim.granted": "another owner's handoff was granted; its claim is not written",
     "claim.before_commit": "the journal was adopted; the claim is on its way to the store",
-    "claim.after_commit": "the claim is durable; the agent has heard nothing under it",
-    "inbox.before_commit": "something for another sidecar's handoff was read; it is not written",
-    "inbox.after_commit": "it is durable; its owner has not taken it in",
+    "claim.after_commit": "the claim is durable; the agent has not been called under it",
+    "inbox.before_commit": "input for another sidecar's handoff was received; it is not written",
+    "inbox.after_commit": "the input is durable; the owner has not consumed it",
     "members.before_change": "the member list's journal was claimed; nothing of the change is written",
     "members.proposed": "the change of the member list is on its way to its voters",
-    "members.after_change": "it is committed; the operator was not told",
-    "push.after_post": "a receiver has taken an event; the journal does not say so yet",
-    "session.before_renew": "a renewal of the session is due; the sessions' file was not touched",
-    "store.before_read": "something was asked of the store; nothing was read",
-    "store.before_begin": "the store's turn was taken; no transaction is open",
+    "members.after_change": "the change is committed; the operator has no response yet",
+    "push.after_post": "a webhook has accepted an event; the journal does not record that yet",
+    "session.before_renew": "a session renewal is due; the sessions file is unchanged",
+    "store.before_read": "a read was requested; nothing was read",
+    "store.before_begin": "the store's write lock is held; no transaction is open",
     "store.before_commit": "a transaction holds all its rows and is not committed",
-    "store.after_commit": "a transaction is committed; nobody has been told",
+    "store.after_commit": "a transaction is committed; its callers have not been notified",
     **{
         f"{kind}.{moment}": f"{what}: {state}"
         for kind, what in _WRITTEN.items()
@@ -117,7 +117,7 @@ def arm(env: Mapping[str, str]) -> None:
     for part in said:
         name, _, action = part.partition("=")
         if name not in POINTS:
-            raise ConfigError(f"{name} is no failpoint", f"the nearest is {nearest(name, POINTS)}")
+            raise ConfigError(f"{name} is not a known failpoint", f"the nearest is {nearest(name, POINTS)}")
         _acts[name] = _action(name, action)
     ARMED = frozenset(_acts)
     log.critical("failpoints are armed in this process: %s", ", ".join(said))
@@ -128,7 +128,9 @@ def _action(name: str, action: str) -> Callable[[], None]:
         read = re.fullmatch(pattern, action)
         if read is not None:
             return make(name, read[1])
-    raise ConfigError(f"{name}={action} is no action of a failpoint", "the module says which there are")
+    raise ConfigError(
+        f"{name}={action} is not a valid failpoint action", "sidecar.failpoints documents the actions"
+    )
 
 
 class _KillAt:

@@ -72,10 +72,10 @@ def bind(host: str, port: int, what: str) -> socket.socket:
 
 def _hint(error: OSError) -> str:
     if isinstance(error, socket.gaierror) or error.errno in _NOT_OURS:
-        return "give another --host: an address of this machine"
+        return "set --host to an address of this machine"
     if error.errno in (errno.EACCES, errno.EPERM):
-        return "give a port above 1023, or the right to use this one"
-    return "stop what does, or give another port"
+        return "use a port above 1023, or grant permission to bind this one"
+    return "stop the process that uses the port, or choose another port"
 
 
 def raise_descriptor_limit() -> int:

@@ -100,7 +100,7 @@ class Sidecar:
             FrontSettings.of(config, signatures, follows_host=follows_host),
             self.metrics,
         )
-        told = "transactions of this process that are on disk; each is one fsync"
+        told = "transactions that this process has committed; each is one fsync"
         self.metrics.watch("store_commits", told, lambda: store.writer.commits)
         self.idle = Idle(self.node, self.ownership)
         of_cluster = cluster.report.gauges() if cluster is not None else ()
@@ -133,7 +133,7 @@ class Sidecar:
         if not self.membership.superseded and (self.membership.problem or self.membership.lapsed):
             reasons.append(f"the session cannot be renewed: {self.membership.problem or 'lapsed'}")
         if self.cluster is not None and self.cluster.problem:
-            reasons.append(f"the cluster takes no work here: {self.cluster.problem}")
+            reasons.append(f"the cluster cannot accept work on this host: {self.cluster.problem}")
         if self.store_watch.problem:
             reasons.append(f"the store cannot be written: {self.store_watch.problem}")
         return reasons
@@ -197,8 +197,8 @@ async def serve(config: Config) -> int:
     """
     log.info("sidecar %s is starting, store %s", config.name, config.store.url)
     signatures = signatures_of(config.front)  # first, so that a bad key leaves nothing open
-    listener = bind(config.host, config.port, "the A2A side")
-    control = bind(config.host, config.control_port, "the control side") if config.control_port else None
+    listener = bind(config.host, config.port, "the A2A server")
+    control = bind(config.host, config.control_port, "the control server") if config.control_port else None
     port = listener.getsockname()[1]
     host, follows_host = (
         f"[{config.host.strip('[]')}]" if ":" in config.host else config.host,
@@ -206,7 +206,7 @@ async def serve(config: Config) -> int:
     )
     config = replace(config, port=port, public_url=config.public_url or f"http://{host}:{port}")
     metrics = Metrics()
-    peers = bind(config.peer_host, config.peer_port, "the peer side") if config.peer_urls else None
+    peers = bind(config.peer_host, config.peer_port, "the peer server") if config.peer_urls else None
     store, session, cluster = await opened(config, metrics, HostClock(), peers)
     configure(config.log, sidecar=config.name, session=session.session)
     sidecar = Sidecar(config, store, session, metrics, cluster, signatures, follows_host=follows_host)
@@ -232,11 +232,11 @@ async def serve(config: Config) -> int:
             *(each.serve([socket]) for each, socket in servers),
         )
     ]  # fmt: skip
-    whom = f"group {config.group}" if config.group else "whatever group the store has"
+    whom = f"group {config.group}" if config.group else "the store's only group"
     log.info(
         "sidecar %s serves %s for %s", config.name, config.public_url,
         f"the agent at {sidecar.link.endpoint}" if config.agent.url else f"{whom}, as a gateway",
-        extra={"session": session.session, "port": port, "group": config.group or "found by itself",
+        extra={"session": session.session, "port": port, "group": config.group or "auto-detected",
                "control_port": control.getsockname()[1] if control else "off"},
     )  # fmt: skip
     stopped = loop.create_task(stop.wait())
@@ -246,7 +246,7 @@ async def serve(config: Config) -> int:
         if isinstance(fault := task.exception(), DeclaredLost):
             log.critical("%s", fault, extra={"why": fault.code})
         else:
-            log.critical("a part of the sidecar failed; it stops", exc_info=fault)
+            log.critical("a component of the sidecar failed; shutting down", exc_info=fault)
     if not failed:
         await unless(at_once, sidecar.drain())
     await _close(sidecar, [each for each, _ in servers], work, at_once=at_once.is_set())
@@ -275,7 +275,7 @@ async def _close(
     try:
         await sidecar.store.sessions.release(sidecar.session)
     except StoreError as error:
-        log.warning("the session could not be released, the end of this process shows it: %s", error)
+        log.warning("could not release the session; other sidecars will notice when this process exits: %s", error)
     if sidecar.cluster is not None:
         await sidecar.cluster.close()
     await sidecar.link.close()

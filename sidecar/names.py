@@ -57,7 +57,7 @@ class RememberingResolver(AbstractResolver):
         if known is None:
             await asyncio.wait((asking,))
             if asking.cancelled():
-                raise OSError("names are not looked up any more")
+                raise OSError("the DNS resolver is closed")
             return asking.result()
         done, _ = await asyncio.wait((asking,), timeout=self._patience_s)
         if not done or asking.cancelled() or asking.exception() is not None:

@@ -93,7 +93,7 @@ class Option:
         if self.shape in _WITH_QUERY:
             return _WITH_QUERY[self.shape]
         if self.shape == "urls":
-            return f"{_ADDRESS}, or several with commas between them"
+            return f"{_ADDRESS}, or several separated by commas"
         if self.shape == "address":
             return "HOST:PORT, without a scheme"
         if self.shape == "store":
@@ -205,8 +205,11 @@ def parse(row: Option, value: object, source: str) -> Any:
     try:
         return _parse(row, value)
     except ValueError:
+        if row.secret:
+            text = f"{source} contains a line break or another unprintable character"
+            raise ConfigError(text, "remove that character") from None
         hint = _KUBERNETES if str(value).startswith("tcp://") else ""
-        shown = "what it is" if row.secret else repr(value)
+        shown = repr(value)
         if row.shape in _WITH_QUERY:
             shown = repr(_CREDENTIALS_IN_URL.sub("…", str(value)))
         raise ConfigError(f"{source} is {shown}: expected {row.expected}", hint) from None
@@ -300,5 +303,5 @@ def _known(rows: Iterable[Option], spell: Any) -> dict[str, Option]:
 
 def _put(values: dict[str, Any], row: Option, value: object, source: str) -> None:
     if row.name in values:
-        raise ConfigError(f"{source} says again what {row.name} has said", "leave one of the two out")
+        raise ConfigError(f"{source} sets {row.name} a second time", "remove one of the two")
     values[row.name] = parse(row, value, source)

@@ -25,55 +25,62 @@ class AgentOptions:
         flag="--agent", alias="agent", shape="agent", shown="required"
     )
     endpoint: str = option(
-        "", "path or URL of the agent's A2A endpoint, where its card names a wrong one or another server",
+        "", "path or URL of the agent's A2A endpoint, if its card names a wrong one or another server",
         flag="--agent-endpoint", shape="endpoint", shown="the path in the card"
     )
     binding: Literal["auto", "JSONRPC", "HTTP+JSON", "GRPC"] = option(
-        "auto", "binding by which the agent is called; auto goes by its card and its answers",
+        "auto", "binding used to call the agent; auto detects it from the agent's card and replies",
         flag="--agent-binding"
     )
     protocol_version: Literal["auto", "1.0", "0.3"] = option(
-        "auto", "A2A version in which the agent is called; auto goes by its card and its answers",
+        "auto", "A2A version used to call the agent; auto detects it from the agent's card and replies",
         flag="--agent-protocol-version"
     )
     progress_limit_s: float = option(
-        1800, "a run that answers probes but shows nothing for this long goes to review", unit="s", at_least=1,
+        1800, "a run goes to review if its agent answers probes but sends no event for this long", unit="s",
+        at_least=1,
         less="slow but healthy runs are stopped", more="a stuck run is noticed later"
     )
     event_bytes_max: int = option(
-        256 * MIB, "largest streamed event taken from the agent; a whole Task may have journal.task_bytes_max "
-        "+ 2 x front.request_bytes_max instead, and neither more than 512MiB", unit="bytes",
+        256 * MIB,
+        "largest streamed event accepted from the agent; the limit for a whole Task is journal.task_bytes_max + 2 "
+        "x front.request_bytes_max, and both limits are capped at 512MiB", unit="bytes",
         at_least=1024, less="large artifacts fail", more="one bad agent takes more memory"
     )
     connect_timeout_s: float = option(
-        2, "how long a connection to the agent may take", unit="s", at_least=0.05, less="a busy host looks dead",
+        2, "timeout for connecting to the agent", unit="s", at_least=0.05, less="a busy host looks dead",
         more="a dead host is noticed later"
     )
     probe_timeout_s: float = option(
         1, "how long the agent may take to answer a probe", unit="s", at_least=0.05,
-        less="a busy agent looks silent", more="its silence is noticed later"
+        less="a busy agent looks silent", more="a silent agent is noticed later"
     )
     hang_limit_s: float = option(
-        240, "an agent that answers no probe and shows nothing for this long is taken for dead; tools that block "
-        "their agent are known to take minutes", unit="s", at_least=0.1,
+        240,
+        "an agent that answers no probe and sends no event for this long is considered dead; a tool call can "
+        "block an agent for minutes", unit="s", at_least=0.1,
         less="an agent that blocks in a long call is run twice", more="a stopped agent is replaced later"
     )
     absent_timeout_s: float = option(
-        4, "how long a request waits for an absent agent, or for a cluster that is still starting, before its "
-        "client is told", unit="s", at_least=0.1,
-        less="a restart of the agent is seen by clients", more="clients with a 5 s limit give up first"
+        4,
+        "how long a request waits for an unreachable agent, or for a cluster that is still starting, before it "
+        "fails", unit="s", at_least=0.1,
+        less="clients notice a restart of the agent", more="clients with a 5 s limit give up first"
     )
     poll_interval_ms: int = option(
-        500, "pause between GetTask calls where the agent cannot stream", unit="ms", at_least=10,
+        500, "interval between GetTask calls if the agent cannot stream", unit="ms", at_least=10,
         less="more load on the agent", more="events arrive later"
     )
     keep_credentials: bool = option(
-        True, "what a client's request says of who asks stays with its task, encrypted, and is said to the agent "
-        "whenever the client is not there: after a takeover, or behind a gateway"
+        True,
+        "store the caller's credentials with the task, encrypted, and send them to the agent when the client is "
+        "not connected: after a takeover, or behind a gateway"
     )
     authorization_file: str = option(
-        "", "file with an Authorization header's value, read at each use, for a card that needs credentials and "
-        "for requests about a task whose client's own is not kept", flag="--agent-authorization-file", shown="none"
+        "",
+        "file with an Authorization header value, read at each use; sent for a card that needs credentials and "
+        "for requests about a task whose caller's credentials are not stored", flag="--agent-authorization-file",
+        shown="none"
     )
 
 
@@ -82,12 +89,15 @@ class StoreOptions:
     """Options for the journal store."""
 
     url: str = option(
-        "", "where the journals are", flag="--store", alias="store", shape="store",
+        "", "URL of the store that holds the journals", flag="--store", alias="store", shape="store",
         shown="sqlite:///$XDG_STATE_HOME/dhp-sidecar/journal.db"
     )
     on_failure: Literal["refuse", "bypass"] = option(
-        "refuse", "new messages while the journal cannot be written: refused, or let through unjournalled",
-        less="an outage of the store stops new work", more="what begins meanwhile dies with its agent"
+        "refuse",
+        "how to handle new messages while the journal cannot be written: refuse them, or pass them to the agent "
+        "unjournalled",
+        less="an outage of the store stops new work",
+        more="tasks started during the outage are lost if their agent dies"
     )
 
 
@@ -96,10 +106,10 @@ class LogOptions:
     """Options for logging."""
 
     format: Literal["auto", "json", "text"] = option(
-        "auto", "auto is text on a terminal, JSON elsewhere", flag="--log-format"
+        "auto", "log format; auto is text on a terminal and JSON otherwise", flag="--log-format"
     )
     level: Literal["debug", "info", "warning", "error"] = option(
-        "info", "the least important lines that are written", flag="--log-level"
+        "info", "lowest level that is logged", flag="--log-level"
     )
     colour: Literal["auto", "never"] = option(
         "auto", "auto colours text on a terminal; NO_COLOR=1 means never"
@@ -111,13 +121,13 @@ class LeaseOptions:
     """Options for session leases, which determine when a silent sidecar counts as dead."""
 
     ttl_ms: int = option(
-        3000, "life of a session lease, renewed every ttl / 4; a hung owner is replaced after ttl + margin",
-        unit="ms", at_least=200, less="a pause of the host costs a takeover",
+        3000, "duration of a session lease, renewed every ttl / 4; a hung owner is replaced after ttl + margin",
+        unit="ms", at_least=200, less="a pause of the host causes a takeover",
         more="a hung sidecar is noticed later"
     )
     margin_ms: int = option(
         300, "the owner stops at ttl - margin, others wait for ttl + margin", unit="ms", at_least=10,
-        less="a slow clock wastes a takeover", more="the owner stops writing earlier"
+        less="a slow clock causes a needless takeover", more="the owner stops writing earlier"
     )
 
 
@@ -126,16 +136,18 @@ class TakeoverOptions:
     """Options for taking over orphaned tasks."""
 
     attempts_max: int = option(
-        5, "lost runs of one task, over all owners, before it becomes a dead letter; a run that is moved, "
-        "drained, or lost while it waits for its client does not count", at_least=1,
+        5,
+        "how many runs of one task may be lost, across all owners, before it becomes a dead letter; a run that is "
+        "moved, drained, or lost while it waits for its client does not count", at_least=1,
         less="a short outage ends tasks", more="a task that kills agents kills more of them"
     )
     stagger_ms: int = option(
-        200, "the n-th ranked standby waits n x this", unit="ms",
-        less="standbys claim at once and lose to each other", more="slower when the first does not move"
+        200, "delay per rank before a standby claims a task: the n-th standby waits n times this long", unit="ms",
+        less="standbys claim at once and lose to each other",
+        more="takeover is slower if the first standby does not act"
     )
     refused_is_dead: bool = option(
-        False, "a refused connection proves death: only where addresses are never reused"
+        False, "treat a refused connection as proof of death; safe only if addresses are never reused"
     )
 
 
@@ -144,24 +156,27 @@ class FrontOptions:
     """Options for the client-facing A2A server."""
 
     keep_alive_s: float = option(
-        2, "silence on a stream before a comment is sent; stock clients give up after 5 s", unit="s",
+        2, "idle time on a stream before a keep-alive comment is sent; stock clients time out after 5 s", unit="s",
         at_least=0.05, less="more bytes on idle streams", more="clients give up during a takeover"
     )
     idle_limit_s: float = option(
-        86400, "a task that waits for its client's answer for this long is reported as idle, once, and waits on; "
-        "0: never", unit="s", less="people who take their time are reported", more="forgotten tasks pile up unseen"
+        86400,
+        "a task that waits this long for its client's reply is reported as idle, once, and keeps waiting; 0 "
+        "disables the report", unit="s", less="people who take their time are reported",
+        more="forgotten tasks pile up unseen"
     )
     request_bytes_max: int = option(
         64 * MIB, "largest request body", unit="bytes", at_least=1024, less="large inputs are refused",
         more="one client takes more memory"
     )
     card_key_file: str = option(
-        "", "file with a private key (PEM) that signs the card as clients get it; its name is the key's id",
+        "", "file with a private key (PEM) that signs the card served to clients; the file's name is the key id",
         flag="--front-card-key-file", shown="none"
     )
     card_signatures: Literal["auto", "leave", "resign", "strip"] = option(
-        "auto", "the agent's own signatures, where its card had to be rewritten and they no longer fit; auto is "
-        "resign with a key and strip without"
+        "auto",
+        "how to handle the agent's own signatures when rewriting its card invalidates them; auto is resign if "
+        "there is a key, else strip"
     )
 
 
@@ -170,24 +185,27 @@ class PushOptions:
     """Options for push notifications (webhooks)."""
 
     allow: str = option(
-        "", "host names, addresses and networks (10.1.0.0/16) that notifications may be posted to besides the "
-        "public internet, with commas between them", shown="none: nothing private can be reached through it"
+        "",
+        "comma-separated host names, addresses and networks (10.1.0.0/16) that may receive push notifications in "
+        "addition to the public internet", shown="none: private addresses are refused"
     )
     receivers_max: int = option(
-        10, "addresses that one task's events are posted to", at_least=1, less="clients have to share one",
+        10, "maximum number of webhooks per task", at_least=1, less="clients have to share a webhook",
         more="one task causes more traffic"
     )
     timeout_s: float = option(
-        15, "how long a receiver may take to answer", unit="s", at_least=0.1,
-        less="slow receivers get events twice", more="a silent one is noticed later"
+        15, "how long a webhook may take to respond", unit="s", at_least=0.1,
+        less="slow receivers get events twice", more="a silent receiver is noticed later"
     )
     patience_s: float = option(
-        3600, "a receiver that takes nothing for this long is given up until the task ends", unit="s", at_least=0,
-        less="events are late after an outage", more="a dead one is posted to for longer"
+        3600, "delivery to a webhook that accepts nothing for this long is paused until the task ends", unit="s",
+        at_least=0,
+        less="events are late after an outage", more="a dead receiver is retried for longer"
     )
     end_patience_s: float = option(
-        86400, "how long the end of a task is tried to be told", unit="s", at_least=0,
-        less="an outage over night hides ends", more="the same for finished tasks"
+        86400, "how long delivery of a task's final event is retried", unit="s", at_least=0,
+        less="an overnight outage loses final events",
+        more="a dead receiver is retried for longer after the task ends"
     )
 
 
@@ -196,24 +214,28 @@ class JournalOptions:
     """Options for the journal's size limits, retention and deduplication."""
 
     idempotency_window_s: float = option(
-        600, "how long a repeated messageId is the same message for clients with the durability extension",
+        600,
+        "how long a repeated messageId counts as the same message, for clients that use the durability extension",
         unit="s", less="late retries run again", more="ids must stay unique for longer"
     )
     unacknowledged_s: float = option(
-        60, "a dispatch that no client has seen fails after this", unit="s", at_least=1,
-        less="work is dropped while a client retries", more="work runs that nobody waits for"
+        60, "a dispatched task that no client has seen fails after this long", unit="s", at_least=1,
+        less="work is dropped while a client retries", more="tasks run although no client waits for them"
     )
     retention_days: float = option(
-        7, "how long finished tasks are kept, 0: for ever", unit="days", less="results are gone sooner",
-        more="disk: journals are as large as what agents said"
+        7, "how long finished tasks are kept; 0 keeps them forever", unit="days",
+        less="results are deleted sooner",
+        more="more disk space: journals are as large as the agents' output"
     )
     task_bytes_max: int = option(
-        256 * MIB, "largest output of one task, not counting checkpoints, the client's messages and output "
-        "that a later run has replaced; one that says more is stopped and fails",
+        256 * MIB,
+        "largest output of one task, not counting checkpoints, the client's messages and output that a later run "
+        "has replaced; a task that exceeds it is stopped and fails",
         unit="bytes", at_least=1024, less="tasks with large results are stopped",
         more="an agent that never ends fills the disk"
     )
     buffered_bytes_max: int = option(
-        16 * MIB, "output of one task that is held while the journal cannot be written", unit="bytes",
-        at_least=1024, less="runs stop sooner during an outage", more="memory: this x running tasks"
+        16 * MIB, "how much output of one task is buffered while the journal cannot be written", unit="bytes",
+        at_least=1024, less="runs stop sooner during an outage",
+        more="more memory: this much for each running task"
     )

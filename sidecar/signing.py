@@ -41,8 +41,8 @@ def signatures_of(options: FrontOptions) -> Signatures:
     wanted, file = options.card_signatures, options.card_key_file
     if file and wanted not in ("auto", "resign"):
         raise ConfigError(
-            f"front.card_signatures is {wanted} and there is a front.card_key_file to sign with",
-            "leave one of them out",
+            f"front.card_signatures is {wanted}, which conflicts with front.card_key_file",
+            "remove one of the two",
         )
     if not file and wanted == "resign":
         raise ConfigError(
@@ -75,7 +75,7 @@ class CardSigner:
             try:
                 contents.append(_base64(payload(card)))
             except ValueError as fault:  # includes protobuf's and pydantic's errors
-                log.warning("the agent's card cannot be signed, for its clients could not read it: %s", fault)
+                log.warning("the agent's card cannot be signed because clients could not parse it: %s", fault)
         made = (self._sign(f"{self._protected}.{each}".encode()) for each in dict.fromkeys(contents))
         return [{"protected": self._protected, "signature": _base64(each)} for each in made]
 
@@ -92,7 +92,7 @@ def _read(file: Path) -> PrivateKeyTypes:
             f"the key in front.card_key_file {file} is encrypted", "store it without a password"
         ) from None
     except ValueError:
-        raise ConfigError(f"front.card_key_file {file} holds no private key in PEM form", _MAKE_ONE) from None
+        raise ConfigError(f"front.card_key_file {file} contains no private key in PEM format", _MAKE_ONE) from None
 
 
 def _signing(key: PrivateKeyTypes, file: Path) -> tuple[str, Callable[[bytes], bytes]]:

@@ -50,13 +50,13 @@ class SizeLimits:
     @property
     def event_excess(self) -> str:
         """Describes an event above its bound."""
-        return f"an event above {self.event} bytes (agent.event_bytes_max)"
+        return f"an event larger than {self.event} bytes (agent.event_bytes_max)"
 
     @property
     def task_excess(self) -> str:
         """Describes a Task above its bound."""
         origin = "journal.task_bytes_max + 2 x front.request_bytes_max, at most 512MiB"
-        return f"an answer above {self.task} bytes ({origin})"
+        return f"a response larger than {self.task} bytes ({origin})"
 
     def excess(self, size: int, pieces: Iterable[bytes | bytearray]) -> str:
         """Describes the limit that a frame exceeds; returns "" if it exceeds none.

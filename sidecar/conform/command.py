@@ -15,27 +15,27 @@ from sidecar.conform.trial import Verdict, tried
 from sidecar.console import Parser, place
 
 _ABOUT: Final = """\
-Tries to break what workers are promised, at the place where you keep their handoffs: five guarantees (G1 to G5)
-and 24 kinds of fault. Workers are halted before each of their calls to the store, hang, are killed with SIGKILL,
-and come back; files are torn, clocks jump. It takes about half a minute."""
+Tests a workers' store against five guarantees (G1 to G5) and 24 kinds of fault. Workers are paused before each
+of their store calls, hang, are killed with SIGKILL and come back; files are torn and clocks jump. A run takes
+about half a minute."""
 
 _EXAMPLES: Final = """\
 STORE is
-  a directory        as for sidecar.worker.Store, or sqlite:///FILE. Everything is tried in a new directory in it
-                     (for a file: beside it), which is removed afterwards. What you keep there is not touched.
-  module:factory     a function that returns a sidecar.worker.Voter, for a store of your own. Each call stands for
-                     one more process. The handoffs that are tried stay there; all are ended or given up.
-  left out           a directory among temporary files
+  a directory        as for sidecar.worker.Store, or sqlite:///FILE. The checks run in a new directory inside it
+                     (for a file: beside it), which is removed afterwards. Your data is not touched.
+  module:factory     a function that returns a sidecar.worker.Voter, for your own store. Each call stands for one
+                     more process. The test handoffs stay in that store; all are ended or given up.
+  omitted            a temporary directory
 
 examples:
   dhp-conform ./demo-dhp             is this disk good enough?
-  dhp-conform --only 2,3,G1          some kinds; --list says what each one tries
-  dhp-conform mystore:open_voter     does my own store keep the promises?
+  dhp-conform --only 2,3,G1          run some kinds; --list describes each
+  dhp-conform mystore:open_voter     does my own store keep the guarantees?
   dhp-conform --json | jq .failed    for scripts
 
-exit codes: 0 every promise was kept, 1 one was broken, 2 usage, 3 the store cannot be opened
+exit codes: 0 all guarantees held, 1 one was violated, 2 usage error, 3 the store cannot be opened
 
-what each kind is, and which tests of the project show it: docs/guarantees.md"""
+docs/guarantees.md describes each kind and lists the project's tests for it."""
 
 _COLOURS: Final = {"passed": "32", "failed": "31;1", "not here": "33"}
 
@@ -95,10 +95,14 @@ def _parser() -> Parser:
         prog="dhp-conform", description=_ABOUT, epilog=_EXAMPLES, allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )  # fmt: skip
-    parser.add_argument("store", metavar="STORE", type=place, nargs="?", default="", help="where (see below)")
-    parser.add_argument("--only", type=_kinds, default=frozenset(KINDS), metavar="N,N", help="these kinds")
-    parser.add_argument("--json", action="store_true", help="one JSON document instead of lines")
-    parser.add_argument("--list", action="store_true", help="say what each kind tries, and stop")
+    parser.add_argument(
+        "store", metavar="STORE", type=place, nargs="?", default="", help="the store to test (see below)"
+    )
+    parser.add_argument(
+        "--only", type=_kinds, default=frozenset(KINDS), metavar="N,N", help="run only these kinds"
+    )
+    parser.add_argument("--json", action="store_true", help="print one JSON document instead of lines")
+    parser.add_argument("--list", action="store_true", help="describe each kind and exit")
     parser.add_argument("--version", action="version", version=f"dhp-conform {sidecar.__version__}")
     return parser
 

@@ -13,9 +13,9 @@ def dispatched_twice(at: Stand) -> None:
     first = at.fresh("conform", {"a": 1, "b": 2}, key="one")
     again = at.lib.dispatch(at.open(), "conform", {"b": 2, "a": 1}, key="one")
     if again != first:
-        raise Broken("the same dispatched twice is two handoffs, and would be done twice")
+        raise Broken("dispatching the same work twice created two handoffs")
     if at.lib.dispatch(at.store, "conform", {"a": 1, "b": 2}, key="two") == first:
-        raise Broken("another key is the same handoff")
+        raise Broken("a different key returned the same handoff")
 
 
 def inputs_changed(at: Stand) -> None:
@@ -33,7 +33,7 @@ def checkpoint_changed(at: Stand) -> None:
     work.release()
     changed = at.lib.altered(at.open(), b"1111", b"9999")
     at.refuses("a checkpoint that was changed", at.lib.last_checkpoint, changed, handoff)
-    at.refuses("to go on from it", at.lib.recover, changed, handoff, "w", wait_s=0)
+    at.refuses("resuming from it", at.lib.recover, changed, handoff, "w", wait_s=0)
 
 
 def nan_beside_others(at: Stand) -> None:
@@ -46,7 +46,7 @@ def nan_beside_others(at: Stand) -> None:
     try:
         work = at.takes(fine)
     except Exception as error:
-        raise Broken(f"one NaN keeps a dead worker's other handoffs from everybody: {error}"[:300]) from error
+        raise Broken(f"one NaN blocks recovery of a dead worker's other handoffs: {error}"[:300]) from error
     work.complete("done")
 
 
@@ -56,8 +56,8 @@ def odd_values(at: Stand) -> None:
     for _ in range(5000):
         deep = [deep]
     odd: Final[dict[str, Any]] = {
-        "a lone surrogate": "\ud800", "an integer key": {1: 2}, "5,000 lists in one another": deep,
-        "infinity": math.inf, "a set": {1, 2}, "2 to the 70th": 2**70, "U+2028 and a smile": "\u2028 \U0001f600",
+        "a lone surrogate": "\ud800", "an integer key": {1: 2}, "5,000 nested lists": deep,
+        "infinity": math.inf, "a set": {1, 2}, "2 to the 70th": 2**70, "U+2028 and an emoji": "\u2028 \U0001f600",
         "a negative zero": -0.0,
     }  # fmt: skip
     work = at.lib.claim(at.store, at.fresh(), "w")
@@ -68,7 +68,7 @@ def odd_values(at: Stand) -> None:
         except at.lib.REFUSED:
             continue
         except Exception as error:
-            raise Broken(f"{what}: answered with a raw {type(error).__name__}") from error
+            raise Broken(f"{what}: raised an untyped {type(error).__name__}") from error
         if at.lib.last_checkpoint(at.open(), work.handoff) != given:
-            raise Broken(f"{what}: taken, and something else was given back")
+            raise Broken(f"{what}: accepted, but a different value came back")
     work.complete({"done": True})

@@ -20,13 +20,15 @@ def no_result_is_lost(at: Stand) -> None:
     work = at.takes(handoff)
     state = at.lib.last_checkpoint(at.store, handoff)
     if state["n"] < told:
-        raise Broken(f"{told} checkpoints were acknowledged, and the standby begins after {state['n']}")
+        raise Broken(f"{told} checkpoints were acknowledged, but the standby resumes after {state['n']}")
     for number in range(state["n"] + 1, 21):
         work.checkpoint({"n": number})
     work.complete({"n": 20})
     found = at.state(handoff, at.open())
     if (found["status"], found["result"], found["checkpoints"]) != ("completed", {"n": 20}, 20):
-        raise Broken(f"it is {found['status']} with {found['result']} after {found['checkpoints']} checkpoints")
+        raise Broken(
+            f"the handoff is {found['status']} with {found['result']} after {found['checkpoints']} checkpoints"
+        )
 
 
 def no_inputs_are_crossed(at: Stand) -> None:
@@ -35,7 +37,7 @@ def no_inputs_are_crossed(at: Stand) -> None:
     for handoff, inputs in wanted.items():
         work = at.lib.claim(other, handoff, "w")
         if work.inputs != inputs:
-            raise Broken(f"dispatched with {inputs}, worked on with {work.inputs}")
+            raise Broken(f"dispatched with {inputs}, but the worker got {work.inputs}")
         work.complete(inputs)
 
 
@@ -46,7 +48,7 @@ def no_result_is_untyped(at: Stand) -> None:
         work = at.lib.claim(at.store, at.fresh("conform", {}, WHOLE), "w")
         at.refuses(f"the result {wrong}", work.complete, wrong)
         if at.state(work.handoff)["status"] == "completed":
-            raise Broken("it was refused, and the handoff is completed")
+            raise Broken("the result was refused, but the handoff is completed")
 
 
 def no_budget_is_overrun(at: Stand) -> None:
@@ -59,7 +61,7 @@ def no_budget_is_overrun(at: Stand) -> None:
         at.refuses(f"more than {cap}", note, 1)
         found = at.state(work.handoff)
         if found["status"] != "failed" or not found["reason"]:
-            raise Broken(f"beyond {cap} it is {found['status']}, and nothing says why")
+            raise Broken(f"after exceeding {cap} the handoff is {found['status']}, with no reason recorded")
 
 
 def no_runner_is_needed(at: Stand) -> None:
@@ -69,7 +71,7 @@ def no_runner_is_needed(at: Stand) -> None:
     work.checkpoint({"n": 1})
     work = at.lib.resume(other, work.suspend(), "there")
     if (work.inputs, at.lib.last_checkpoint(other, handoff)) != ({"n": 1}, {"n": 1}):
-        raise Broken("inputs or checkpoint did not travel")
+        raise Broken("the inputs or the checkpoint did not reach the other host")
     work.complete({"n": 2})
     if at.state(handoff, other)["result"] != {"n": 2}:
-        raise Broken("the result is not there")
+        raise Broken("the result is missing")

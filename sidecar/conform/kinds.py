@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from sidecar.conform import contents, guarantees, limits, owners, travels
 from sidecar.conform.stand import Stand
 
-_MCP: Final = "through the library that MCP sessions will stand on; over MCP once there is such a server"
-_TCP: Final = "with exports, which is how handoffs travel today; over TCP once there is that transport"
+_MCP: Final = "checked through the worker library; will be checked over MCP once there is an MCP server"
+_TCP: Final = "checked with exports; will be checked over TCP once there is a TCP transport"
 
 
 class Kind(NamedTuple):
@@ -30,37 +30,41 @@ class Kind(NamedTuple):
 
 
 KINDS: Final[Mapping[str, Kind]] = {
-    "G1": Kind("No lost results: a killed worker's handoff is ended by another", guarantees.no_result_is_lost),
-    "G2": Kind("No crossed inputs: a worker gets what was dispatched", guarantees.no_inputs_are_crossed),
-    "G3": Kind("No untyped results: what breaks the schema is refused", guarantees.no_result_is_untyped),
-    "G4": Kind("No silent overrun: a cap ends the work and says so", guarantees.no_budget_is_overrun),
-    "G5": Kind("No lock-in: suspended here, it ends at another host", guarantees.no_runner_is_needed),
-    "1": Kind("Of many that want a handoff one runs it, and its result stays", owners.wanted_by_many),
-    "2": Kind("A death inside a claim strands nothing", owners.killed_while_claiming),
-    "3": Kind("Nothing slips in between the check of a fence and the write", owners.written_late),
+    "G1": Kind("No lost results: another worker finishes a killed worker's handoff", guarantees.no_result_is_lost),
+    "G2": Kind(
+        "No crossed inputs: a worker gets the inputs that were dispatched", guarantees.no_inputs_are_crossed
+    ),
+    "G3": Kind(
+        "No untyped results: a result that violates the schema is refused", guarantees.no_result_is_untyped
+    ),
+    "G4": Kind(
+        "No silent overrun: exceeding a cap ends the work and records why", guarantees.no_budget_is_overrun
+    ),
+    "G5": Kind("No lock-in: a suspended handoff can finish on another host", guarantees.no_runner_is_needed),
+    "1": Kind("Of many competing workers one runs the handoff, and its result stays", owners.wanted_by_many),
+    "2": Kind("A crash during a claim does not strand the handoff", owners.killed_while_claiming),
+    "3": Kind("The fence check and the write are atomic", owners.written_late),
     "4": Kind(
-        "What was completed stays completed, whoever is replacing its worker", owners.completed_while_taken_over
+        "A completed handoff stays completed during a concurrent takeover", owners.completed_while_taken_over
     ),
-    "5": Kind("Standbys that poll at once strand nothing", owners.polled_by_many),
-    "6": Kind("Fences grow over releases: a former owner stays refused", owners.released_in_between),
-    "7": Kind("An old session is refused though the new one has its name", owners.named_alike, _MCP),
-    "8": Kind("Copies at two hosts have one result", travels.finished_at_two_hosts, _TCP),
-    "9": Kind("Results, receipts and spend travel along", travels.travels_whole, _TCP),
-    "10": Kind("The same dispatched twice is one handoff, another key another", contents.dispatched_twice),
-    "11": Kind("Inputs that were changed in the database are not worked on", contents.inputs_changed),
-    "12": Kind("A checkpoint that was changed is no resume point", contents.checkpoint_changed),
-    "13": Kind("A host that was away gets what it missed", travels.told_to_who_was_away, _TCP),
+    "5": Kind("Standbys that poll concurrently do not strand a handoff", owners.polled_by_many),
+    "6": Kind("Fences grow across releases: a former owner stays refused", owners.released_in_between),
+    "7": Kind("An old session is refused even if the new one has the same name", owners.named_alike, _MCP),
+    "8": Kind("Copies on two hosts have one result", travels.finished_at_two_hosts, _TCP),
+    "9": Kind("Results, receipts and spend move with a handoff", travels.travels_whole, _TCP),
+    "10": Kind("Dispatching twice creates one handoff; another key creates another", contents.dispatched_twice),
+    "11": Kind("Inputs that were modified in the database are refused", contents.inputs_changed),
+    "12": Kind("A modified checkpoint is not used as a resume point", contents.checkpoint_changed),
+    "13": Kind("A host that was offline catches up", travels.told_to_who_was_away, _TCP),
     "14": Kind("Two handoffs in one file do not mix", travels.sent_together, _TCP),
-    "15": Kind("What is taken in is whole, or refused as a whole", travels.arrives_whole, _TCP),
-    "16": Kind("One NaN harms no other handoff", contents.nan_beside_others),
-    "17": Kind("Caps hold over owners, and nothing is accepted after them", limits.caps),
-    "18": Kind("Thinking is not stalling", limits.thinks, _MCP),
-    "19": Kind("A bad result may be mended, a dead letter done again", limits.mended),
-    "20": Kind(
-        "A stranger cannot put a running handoff to rest; its owner can", travels.put_to_rest_by_a_stranger
-    ),
-    "21": Kind("The world's clock neither takes work away nor keeps it", limits.clock_jumps),
-    "22": Kind("Schemas fetch nothing, and nobody approves his own request", limits.outside, _TCP),
-    "23": Kind("Odd values are refused by a typed error, or come back equal", contents.odd_values),
+    "15": Kind("An import is accepted whole or refused whole", travels.arrives_whole, _TCP),
+    "16": Kind("A NaN in one handoff does not affect others", contents.nan_beside_others),
+    "17": Kind("Caps hold across owners, and nothing is accepted beyond them", limits.caps),
+    "18": Kind("A live but silent worker keeps its handoff", limits.thinks, _MCP),
+    "19": Kind("A bad result can be corrected, and a dead letter retried", limits.mended),
+    "20": Kind("Only the owner can suspend a running handoff", travels.put_to_rest_by_a_stranger),
+    "21": Kind("A wall-clock jump neither causes nor prevents a takeover", limits.clock_jumps),
+    "22": Kind("Schemas fetch nothing, and a requester cannot approve their own request", limits.outside, _TCP),
+    "23": Kind("Unusual values are refused with a typed error, or come back equal", contents.odd_values),
     "24": Kind("Twelve processes may open a fresh store at once, and one supervisor acts", limits.opened_by_many),
 }

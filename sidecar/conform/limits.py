@@ -21,10 +21,16 @@ def caps(at: Stand) -> None:
     once = at.fresh("conform", {}, None, {"max_attempts": 1})
     at.killed([once])
     if at.does(at.lib.recover, at.store, once, "w", wait_s=20):
-        raise Broken("a handoff with one attempt was begun twice")
+        raise Broken("a handoff limited to one attempt was started twice")
     once = at.fresh("conform", {}, None, {"max_attempts": 1})
     at.lib.claim(at.store, once, "w").release()
-    at.refuses("a second attempt, of one, by resuming what was not suspended", at.lib.resume, at.store, once, "w")
+    at.refuses(
+        "a second attempt, with a limit of one, by resuming a handoff that was not suspended",
+        at.lib.resume,
+        at.store,
+        once,
+        "w",
+    )
     work = at.lib.claim(at.store, at.fresh("conform", {}, None, {"max_spend_usd": 1.0}), "w")
     for usd in (-1.0, math.nan, math.inf):
         at.refuses(f"a spend of {usd}", work.note_spend, usd)
@@ -37,7 +43,7 @@ def caps(at: Stand) -> None:
         if owner == "first":
             work.note_spend(0.01)  # recording spend must not lose the working time
             work.release()
-    at.refuses("a result after 2.4 s of work, of 2 s", work.complete, {"late": True})
+    at.refuses("a result after 2.4 s of work with a cap of 2 s", work.complete, {"late": True})
 
 
 def thinks(at: Stand) -> None:
@@ -46,9 +52,9 @@ def thinks(at: Stand) -> None:
     work.checkpoint({"n": 1})
     pause(SILENCE_S)
     if at.does(lambda: at.lib.recover(at.open(), work.handoff, "standby", wait_s=1.0)):
-        raise Broken(f"it was taken from a worker that lives and was silent for {SILENCE_S:.0f} s")
+        raise Broken(f"the handoff was taken from a live worker that was silent for {SILENCE_S:.0f} s")
     if not at.does(work.complete, {"thought": True}):
-        raise Broken("a worker that lives was given up because it was silent")
+        raise Broken("a live worker was given up because it was silent")
 
 
 def mended(at: Stand) -> None:
@@ -56,13 +62,13 @@ def mended(at: Stand) -> None:
     work = at.lib.claim(at.store, at.fresh("conform", {}, WHOLE), "w")
     at.refuses("a result that breaks the schema", work.complete, {"n": "x"})
     if not at.does(work.complete, {"n": 1}):
-        raise Broken("after one bad result no good one is accepted")
+        raise Broken("after one bad result, a good one is refused")
     dead = at.fresh("conform", {}, WHOLE, {"max_attempts": 1})
     work = at.lib.claim(at.store, dead, "w")
     at.refuses("a result that breaks the schema", work.complete, {"n": "x"})
     found = at.state(dead)
     if (found["status"], found["reason"]) != ("failed", "max_attempts"):
-        raise Broken(f"a handoff without attempts is {found['status']}: {found['reason']}")
+        raise Broken(f"a handoff with no attempts left is {found['status']}: {found['reason']}")
     at.lib.claim(at.store, at.fresh("conform", {}, WHOLE, parent=dead), "w").complete({"n": 1})
 
 
@@ -70,12 +76,12 @@ def clock_jumps(at: Stand) -> None:
     """Sets a standby's wall clock an hour ahead, then an hour behind."""
     work = at.lib.claim(at.store, at.fresh(), "w")
     if at.start(actors.jumped, work.handoff, 3600.0).hear() == "taken":
-        raise Broken("a clock that was put forward took a handoff from a worker that lives")
+        raise Broken("a forward clock jump took a handoff from a live worker")
     work.complete({"done": True})
     left = at.fresh()
     at.killed([left])
     if (told := at.start(actors.jumped, left, -3600.0).hear()) != "taken":
-        raise Broken(f"a clock that was put back keeps a dead worker's handoff: {told}")
+        raise Broken(f"a backward clock jump blocks recovery of a dead worker's handoff: {told}")
 
 
 def outside(at: Stand) -> None:
@@ -98,7 +104,7 @@ def outside(at: Stand) -> None:
         finally:
             server.shutdown()
     if asked:
-        raise Broken("a schema's author can have this host call any address")
+        raise Broken("a schema can make this host call any address")
     work = at.lib.claim(at.store, at.fresh(), "w")
     asking = threading.Thread(target=lambda: at.does(lambda: work.require_approval("delete", wait_s=3.0)))
     asking.start()
@@ -118,14 +124,14 @@ def opened_by_many(at: Stand) -> None:
     for each in many:
         each.say("go")
     if failed := [told for told in (each.hear() for each in many) if told]:
-        raise Broken(f"{len(failed)} of 12 processes could not open it: {failed[0]}"[:300])
+        raise Broken(f"{len(failed)} of 12 processes could not open the store: {failed[0]}"[:300])
     _one_supervisor_acts(at)
 
 
 def _one_supervisor_acts(at: Stand) -> None:
     """Checks that one of two same-named supervisors is active, and that the other takes over when it dies."""
     if not at.is_place:
-        raise NotHere("twelve processes have opened it; dhp-supervisor looks after directories only")
+        raise NotHere("twelve processes opened the store; dhp-supervisor supports only directories")
     both = [at.start(actors.supervises, "supervisor") for _ in range(2)]
     for each in both:
         each.hear()
@@ -138,5 +144,5 @@ def _one_supervisor_acts(at: Stand) -> None:
     until = time.monotonic() + PATIENCE_S
     while not other.answers("look"):
         if time.monotonic() > until:
-            raise Broken("the supervisor that acted is dead, and the other one still stands by")
+            raise Broken("the acting supervisor is dead, but the other one still stands by")
         pause(0.05)

@@ -41,7 +41,7 @@ def killed_while_claiming(at: Stand) -> None:
                 break
     stranded = [each for each in left if not at.does(_finish, at, each)]
     if stranded:
-        raise Broken(f"{len(stranded)} of {len(left)} deaths left a handoff that nobody can have again")
+        raise Broken(f"{len(stranded)} of {len(left)} crashes left a handoff that no worker can claim")
 
 
 def written_late(at: Stand) -> None:
@@ -66,7 +66,7 @@ def written_late(at: Stand) -> None:
         new.checkpoint(NEW)
         first.finish()
         if at.lib.last_checkpoint(at.store, work.handoff) != NEW:
-            raise Broken("a checkpoint of the worker before has replaced the new owner's")
+            raise Broken("the previous worker's checkpoint replaced the new owner's")
         ended = at.does(new.complete, NEW)
         _one_end(at, work.handoff, old=(work, first) in ends and _done(at, first), new=ended)
 
@@ -122,8 +122,8 @@ def released_in_between(at: Stand) -> None:
     old.checkpoint(OLD)
     old.release()
     new = at.lib.claim(other, handoff, "w")
-    at.refuses("a checkpoint under the ownership that was released", old.checkpoint, {"by": "late"})
-    at.refuses("a result under the ownership that was released", old.complete, OLD)
+    at.refuses("a checkpoint from an owner that had released the handoff", old.checkpoint, {"by": "late"})
+    at.refuses("a result from an owner that had released the handoff", old.complete, OLD)
     if at.lib.last_checkpoint(at.store, handoff) != OLD:
         raise Broken("the last checkpoint is not the one that was written last")
     new.complete(NEW)
@@ -139,8 +139,8 @@ def named_alike(at: Stand) -> None:
     new = at.lib.tools(at.takes(handoff, standby, "w"))
     new.checkpoint(NEW)
     halts.wake()
-    at.refuses("a checkpoint of the session before", old.checkpoint, OLD)
-    at.refuses("a result of the session before", old.complete, OLD)
+    at.refuses("a checkpoint from the previous session", old.checkpoint, OLD)
+    at.refuses("a result from the previous session", old.complete, OLD)
     new.complete(NEW)
     _one_end(at, handoff, old=False, new=True)
 
@@ -152,7 +152,7 @@ def _finish(at: Stand, handoff: str) -> None:
 def _done(at: Stand, who: Halted) -> bool:
     """Returns whether the worker's call succeeded. Raises ``Broken`` if it failed with an untyped error."""
     if who.refused is not None and not isinstance(who.refused, at.lib.REFUSED):
-        raise Broken(f"a worker was told a raw {type(who.refused).__name__}: {who.refused}"[:200])
+        raise Broken(f"a worker got an untyped {type(who.refused).__name__}: {who.refused}"[:200])
     return who.refused is None
 
 
@@ -163,11 +163,11 @@ def _one_end(at: Stand, handoff: str, *, old: bool, new: bool) -> None:
     """
     found = at.state(handoff)
     if old and new:
-        raise Broken("two workers ran it and were both told that they have completed it")
+        raise Broken("two workers ran the handoff and both completions were acknowledged")
     if not old and not new:
         taken = at.does(_finish, at, handoff)
         if not taken:
-            raise Broken(f"nobody has completed it and nobody can: it is {found['status']}")
+            raise Broken(f"the handoff is not completed and no worker can complete it: it is {found['status']}")
         return
     if found["status"] != "completed" or found["result"] != (OLD if old else NEW):
-        raise Broken(f"a worker was told that it is completed; now it is {found['status']}: {found['result']}")
+        raise Broken(f"a completion was acknowledged, but the handoff is now {found['status']}: {found['result']}")

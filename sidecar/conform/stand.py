@@ -117,7 +117,7 @@ class Stand:
         except self.lib.REFUSED:
             return
         except Exception as error:
-            raise Broken(f"{what}: answered with a raw {type(error).__name__}: {error}"[:200]) from error
+            raise Broken(f"{what}: raised an untyped {type(error).__name__}: {error}"[:200]) from error
         raise Broken(f"{what}: accepted")
 
     def does(self, call: Callable[..., Any], *with_what: Any, **named: Any) -> bool:
@@ -137,7 +137,7 @@ class Stand:
         try:
             return self.lib.recover(store or self.store, handoff, worker, wait_s=PATIENCE_S)
         except self.lib.REFUSED as refused:
-            raise Broken(f"a standby can never have it: {refused}"[:300]) from refused
+            raise Broken(f"a standby can never claim the handoff: {refused}"[:300]) from refused
 
     def state(self, handoff: str, store: Any = None) -> Any:
         """Returns a handoff's status."""
@@ -170,7 +170,7 @@ class Stand:
 
     def _need_processes(self) -> None:
         if not self.start(actors.sees, self.fresh()).hear():
-            raise NotHere("what this Voter keeps is not seen by other processes")
+            raise NotHere("this Voter's data is not visible to other processes")
 
 
 class Actor:

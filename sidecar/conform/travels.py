@@ -13,13 +13,13 @@ def finished_at_two_hosts(at: Stand) -> None:
     copy = at.lib.export(at.store, handoff)
     there = at.does(lambda: at.lib.resume(other, copy, "there").complete("there"))
     if there and at.does(work.complete, "here"):
-        raise Broken("both hosts were told that they have completed it, with different results")
+        raise Broken("both hosts acknowledged a completion, with different results")
     given = work.suspend()
     at.lib.resume(other, given, "there").complete("there")
     at.lib.resume(at.store, given, "here").complete("here")
     at.refuses("the other host's result", lambda: at.lib.receive(at.store, at.lib.export(other, handoff)))
     if at.state(handoff)["result"] != "here":
-        raise Broken("a result from elsewhere has replaced the one that was there")
+        raise Broken("an imported result replaced the existing one")
 
 
 def travels_whole(at: Stand) -> None:
@@ -35,13 +35,13 @@ def travels_whole(at: Stand) -> None:
     work.effect("invoice", pay)
     work = at.lib.resume(other, work.suspend(), "there")
     if work.effect("invoice", pay) != "paid" or len(done) != 1:
-        raise Broken("the receipt did not travel: the other host has paid again")
+        raise Broken("the receipt was not transferred: the other host paid again")
     if at.state(handoff, other)["spend_usd"] != 0.75:
-        raise Broken("what was spent is forgotten at the other host")
+        raise Broken("the spend was not transferred to the other host")
     work.complete("there")
     at.lib.receive(at.store, at.lib.export(other, handoff))
     if at.state(handoff)["result"] != "there":
-        raise Broken("the result did not come home")
+        raise Broken("the result was not transferred back to the first host")
 
 
 def told_to_who_was_away(at: Stand) -> None:
@@ -89,7 +89,7 @@ def arrives_whole(at: Stand) -> None:
     for what, given in wrong.items():
         other = at.elsewhere()
         if at.does(at.lib.receive, other, given):
-            raise Broken(f"a journal was taken in although it was wrong: {what}")
+            raise Broken(f"a damaged journal was imported: {what}")
         at.lib.receive(other, right)
         _same(at, handoff, other)
 
@@ -101,7 +101,7 @@ def put_to_rest_by_a_stranger(at: Stand) -> None:
     work.checkpoint({"n": 1})
     at.does(lambda: at.lib.seize(at.open(), handoff))
     if not at.does(work.checkpoint, {"n": 2}):
-        raise Broken("a stranger has taken it away from a worker that lives")
+        raise Broken("a non-owner took the handoff from a live worker")
     work.suspend()
     work = at.lib.resume(at.store, handoff, "w")
     work.complete("done")
@@ -112,4 +112,4 @@ def _same(at: Stand, handoff: str, other: object) -> None:
     if here["checkpoints"] != there["checkpoints"]:
         raise Broken(f"{here['checkpoints']} checkpoints were written, the other host has {there['checkpoints']}")
     if at.lib.last_checkpoint(at.store, handoff) != at.lib.last_checkpoint(other, handoff):
-        raise Broken("the other host would go on from another checkpoint")
+        raise Broken("the other host would resume from a different checkpoint")

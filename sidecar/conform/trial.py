@@ -88,7 +88,7 @@ def _place(where: str) -> Iterator[Path]:
     try:
         place = Path(tempfile.mkdtemp(prefix="conform-", dir=beside))
     except OSError as error:
-        raise ConfigError(f"{beside}: nothing can be written there: {error.strerror}") from None
+        raise ConfigError(f"cannot write to {beside}: {error.strerror}") from None
     try:
         yield place
     finally:
@@ -101,7 +101,7 @@ def _beside(where: str) -> Path | None:
         return None
     named = where.removeprefix("sqlite:///")
     if "://" in named or "\0" in named:
-        told = f"{where!r}: no store for workers is there"
+        told = f"{where!r} is not a workers' store"
         raise ConfigError(told, "give a directory, sqlite:///FILE, or module:factory")
     if Path(named).is_file():
         from sidecar.store.engine import check_format  # noqa: PLC0415 - SQLAlchemy: not for --help
@@ -109,5 +109,5 @@ def _beside(where: str) -> Path | None:
         check_format(Path(named))  # rejects another program's file
     beside = Path(named) if Path(named).is_dir() else Path(named).parent
     if not beside.is_dir():
-        raise ConfigError(f"{beside} is no directory", "make it first; it will be left as it was")
+        raise ConfigError(f"{beside} is not a directory", "create it first; its contents will not be changed")
     return beside

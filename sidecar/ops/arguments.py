@@ -23,29 +23,31 @@ def add_cluster(commands: Actions, options: Sequence[Option], asking: Mapping[st
         options: the sidecar's options.
         asking: help texts, by name, for the options that select the sidecar to contact.
     """
-    text = "what a running sidecar knows of its cluster"
+    text = "inspect or change the cluster of a running sidecar"
     parser = commands.add_parser("cluster", help=text, description=manual.CLUSTER)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", parser_class=type(parser), required=True)
     rows = [replace(row, text=asking[row.name]) for row in options if row.name in asking]
     secret = [row for row in options if row.name == "cluster_secret_file"]
     showing = _action(
-        actions, "show", "members, sidecars, owners, and what is wrong", manual.CLUSTER_SHOW,
+        actions, "show", "show members, sidecars, owners and problems", manual.CLUSTER_SHOW,
         manual.CLUSTER_SHOW_EXAMPLES,
     )  # fmt: skip
-    showing.add_argument("--all", action="store_true", help="sessions that are over, too")
+    showing.add_argument("--all", action="store_true", help="include ended sessions")
     _ends(showing, rows)
     for action, (what, about) in manual.CLUSTER_CHANGES.items():
         changing = _action(actions, action, about.partition(".")[0].lower(), about, manual.CLUSTER_CHANGES_MORE)
         changing.add_argument("what", metavar=what, help="see below")
         _ends(changing, [*rows, *secret])
     forcing = _action(
-        actions, "force", "go on without members that are gone for good, where no majority is left",
+        actions, "force", "continue without permanently lost members when no majority is left",
         manual.CLUSTER_FORCE, manual.CLUSTER_FORCE_MORE,
     )  # fmt: skip
     forcing.add_argument(
-        "--lost", dest="what", metavar="HOST,HOST", required=True, help="every member that is gone for good"
+        "--lost", dest="what", metavar="HOST,HOST", required=True, help="all permanently lost members"
     )
-    forcing.add_argument("--yes", action="store_true", help="do it; without this it only says what is given up")
+    forcing.add_argument(
+        "--yes", action="store_true", help="apply the change; without this flag, only show what would be lost"
+    )
     _ends(forcing, [*rows, *secret])
 
 
@@ -60,4 +62,4 @@ def _action(actions: Actions, name: str, text: str, about: str, more: str) -> ar
 def _ends(parser: argparse.ArgumentParser, rows: Sequence[Option]) -> None:
     for row in rows:
         add(parser, row)
-    parser.add_argument("--json", action="store_true", help="answer with one JSON object")
+    parser.add_argument("--json", action="store_true", help="print one JSON object")

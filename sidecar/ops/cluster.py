@@ -33,7 +33,7 @@ def fetch(host: str, port: int) -> Report:
     if "detail" in report:
         raise ConfigError(f"{where} answers with {status}: {report['detail']}", WHERE)
     if status != HTTPStatus.OK or "members" not in report:
-        raise ConfigError(f"what answers at {where} is no control port of this release ({status})", WHERE)
+        raise ConfigError(f"the server at {where} is not a control port of this release ({status})", WHERE)
     return report
 
 
@@ -82,18 +82,19 @@ def force(screen: Screen, config: Config, lost: str, *, sure: bool) -> int:
         if sure:
             _done(screen, said)
         else:
-            screen.line(paint("NOTHING WAS DONE", _YELLOW, on=screen.colour) + "  --yes does it")
+            screen.line(paint("NOTHING WAS DONE", _YELLOW, on=screen.colour) + "  add --yes to apply it")
     return OK if sure and status == HTTPStatus.OK else WRONG
 
 
 def _given_up(said: Report) -> Iterable[str]:
-    yield f"declared lost, and never a member again: {', '.join(said['lost'])}"
+    yield f"declared lost, and permanently excluded: {', '.join(said['lost'])}"
     yield f"left: {', '.join(said['left'])}"
     yield (
-        f"given up: what only the lost had; of the {said['tasks']:,} tasks here {said['unsure']:,} may lack their "
-        "last entries" + (", and tasks that were kept by the lost alone are gone" if said["scattered"] else "")
+        f"given up: data that only the lost members had; of the {said['tasks']:,} tasks here {said['unsure']:,} "
+        "may lack their last entries"
+        + (", and tasks stored only on the lost members are gone" if said["scattered"] else "")
     )
-    yield "if one of the lost still runs, stop it first: what it does from now on is lost, and may be done twice"
+    yield "if a lost member is still running, stop it first: its work from now on is lost and may be done twice"
 
 
 def _ordered(config: Config, action: str, what: str) -> tuple[int, Report]:
@@ -108,7 +109,7 @@ def _done(screen: Screen, said: Report) -> None:
     now = ", ".join(each[:_ID_SHOWN] for each in said["members"])
     screen.line(f"done: version {said['list']} of the member list names {now}")
     if not said["settled"]:
-        screen.line("not everybody is known to hold it yet: dhp-sidecar cluster show says who")
+        screen.line("some members may not have the new list yet: dhp-sidecar cluster show lists them")
 
 
 def show(screen: Screen, report: Report, *, everything: bool = False) -> int:
@@ -139,14 +140,13 @@ def show(screen: Screen, report: Report, *, everything: bool = False) -> int:
     _table(screen, ("SIDECAR", "SESSION", "HEARD", "STATE", "ROLE", "GROUP", "URL"), map(_session, shown))
     over = len(report["sessions"]) - len(shown)
     if over:
-        screen.line(
-            paint(f"{over} that {'is' if over == 1 else 'are'} over: --all shows them", _DIM, on=screen.colour)
-        )
+        hidden = f"{over} ended {'session' if over == 1 else 'sessions'} hidden: use --all"
+        screen.line(paint(hidden, _DIM, on=screen.colour))
     screen.line()
     if report["owners"]:
         _table(screen, ("OWNER", "SESSION", "AT WORK", "WAITING"), map(_owner, report["owners"]))
     else:
-        screen.line("who owns what is asked at a voter" if report.get("joined") else "no task is open")
+        screen.line("ask a voter to see task owners" if report.get("joined") else "no task is open")
     if report.get("gossip"):
         screen.line()
         screen.line(f"gossip  {_heard(report['gossip'])}")
@@ -170,7 +170,7 @@ def _heard(gossip: Report) -> str:
         for each in members
         if each["state"] != "alive"
     ]
-    owners = f"{gossip['owners']} tasks with an owner that was heard of"
+    owners = f"{gossip['owners']} tasks with a known owner"
     return "; ".join([f"{alive} of {len(members)} alive", *others, owners])
 
 
@@ -181,7 +181,7 @@ def _member(each: Report, *, formed: bool) -> tuple[Row, str]:
     version = "-" if each["list"] is None else str(each["list"])
     row = (
         each["name"] or "?", each["voter"][:_ID_SHOWN] or "?", version, address,
-        f"{reached}, but is no member" if stranger else reached,
+        f"{reached}, but is not a member" if stranger else reached,
     )  # fmt: skip
     return row, _RED if stranger or not each["reached"] else ""
 

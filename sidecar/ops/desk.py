@@ -34,7 +34,9 @@ async def ordered(body: bytes, desk: Desk) -> Answer:
     """Parses and executes an authorised order about a task."""
     order = _order(body)
     if order is None:
-        text = f"an order is an object with task and action ({', '.join(ACTIONS)}), and what that needs"
+        text = (
+            f"an order must be a JSON object with task, action ({', '.join(ACTIONS)}) and the action's arguments"
+        )
         return problem(HTTPStatus.BAD_REQUEST, text, "malformed", changed=False)
     return await answered(desk.carry_out(order))
 

@@ -25,8 +25,8 @@ OK, WRONG = 0, 1
 PREFIX_SHORTEST = 4
 _LISTED_MAX = 10
 _UNFINISHED = (
-    "the file ends before the task does; whether entries are missing at its end cannot be told from it "
-    "(`dhp-sidecar verify TASK` tells, where the store is)"
+    "the file ends before the task does, so it cannot show whether later entries are missing (run `dhp-sidecar "
+    "verify TASK` against the store to check)"
 )
 _MOVED_TRIES = 20
 _LISTS = "`dhp-sidecar tasks` lists them"
@@ -118,7 +118,7 @@ def resolve(shelf: Shelf, prefix: str) -> str:
         raise NoSuchTask(f"no task's id begins with {prefix!r}", _LISTS)
     if len(found) > 1:
         listed = ", ".join(found[:_LISTED_MAX]) + (", …" if len(found) > _LISTED_MAX else "")
-        raise NoSuchTask(f"{prefix!r} begins {len(found)} task ids", listed)
+        raise NoSuchTask(f"{prefix!r} is ambiguous: it matches {len(found)} task ids", listed)
     return found[0]
 
 
@@ -132,8 +132,8 @@ def tasks(shelf: Shelf, screen: Screen, *, limit: int, state: str = "", idle_bef
     of_tasks = [_short(each) for each in TASK_STATES]
     if state and state not in (*handoffs, *of_tasks, *TASK_STATES):
         raise ConfigError(
-            f"--state {state!r} is no state",
-            f"a handoff is {', '.join(handoffs)}; a task is {', '.join(of_tasks)}",
+            f"--state {state!r} is not a known state",
+            f"handoff states: {', '.join(handoffs)}; task states: {', '.join(of_tasks)}",
         )
     shown = 0
     for view in shelf.views():
@@ -257,7 +257,7 @@ def verdict_of(shelf: Shelf, task: str) -> Verdict:
             return verify(task, (), unreadable=str(error))
         if shelf.tip(task) == tip:
             return verify(task, entries, Stored(view, tip, shown_seq))
-    return replace(verify(task, entries), note="it is being written: its rows were not compared")
+    return replace(verify(task, entries), note="the task is being written, so its rows were not compared")
 
 
 def _report(screen: Screen, verdicts: Iterable[Verdict], wrong: Sequence[str], praise: str) -> int:

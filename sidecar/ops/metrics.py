@@ -48,55 +48,56 @@ class Metric(NamedTuple):
 
 
 COUNTERS: tuple[Metric, ...] = (
-    Metric("front.requests", "requests of clients, by A2A method (none: not even JSON-RPC)", ("method",)),
-    Metric("front.answers", "answers to single requests, by how they ended", ("outcome",)),
-    Metric("front.streams", "event streams towards clients, by how they ended", ("outcome",)),
-    Metric("front.errors", "faults that clients were told, by kind", ("kind",)),
-    Metric("front.stale", "answers that were marked stale: the session had lapsed when they were read"),
+    Metric("front.requests", "client requests, by A2A method (none: the request was not JSON-RPC)", ("method",)),
+    Metric("front.answers", "non-streaming responses, by outcome", ("outcome",)),
+    Metric("front.streams", "event streams to clients, by outcome", ("outcome",)),
+    Metric("front.errors", "errors returned to clients, by kind", ("kind",)),
+    Metric("front.stale", "responses marked stale because the session had lapsed when they were read"),
     Metric("events_after_terminal", "agent events that came after the end of their task"),
     Metric("results_unread", "tasks that completed without a result while their agent's Task could not be read"),
     Metric("events_dropped", "agent events that were not journalled, by reason", ("reason",)),
     Metric("orphaned", "handoffs released by their owner, by reason", ("reason",)),
-    Metric("takeovers", "handoffs claimed that were then run, by what had shown that they could be", ("reason",)),
-    Metric("resumed", "runs begun again, from a checkpoint or from the start", ("cut",)),
+    Metric("takeovers", "handoffs taken over and run, by the evidence that allowed the takeover", ("reason",)),
+    Metric("resumed", "runs restarted, from a checkpoint or from the beginning", ("cut",)),
     Metric("conversations_forgotten", "runs at an agent process that had not seen the earlier turns", ("reason",)),
-    Metric("questions_asked_again", "questions of re-runs whose client had answered the earlier run"),
+    Metric(
+        "questions_asked_again", "questions from a re-run that the client had already answered in an earlier run"
+    ),
     Metric("reviews", "handoffs that wait for an operator, by reason", ("reason",)),
     Metric("credentials_refused", "tasks that wait because their agent refuses their client's credentials"),
     Metric("dead_letters", "handoffs that failed because their attempts were used up"),
     Metric("oversized", "runs that were stopped because their journal was over journal.task_bytes_max"),
-    Metric("purged", "finished tasks that were kept for their time and are deleted"),
-    Metric("adopted", "tasks taken in from the agent, which had them before this sidecar was there"),
+    Metric("purged", "finished tasks deleted after their retention period"),
+    Metric("adopted", "tasks adopted from the agent, which had them before this sidecar started"),
     Metric("bypassed", "requests that went to the agent unjournalled, because the journal could not be written"),
-    Metric("owner_failures", "faults of this program while it drove a task"),
-    Metric("moved", "handoffs that were given other voters, because the members are others"),
-    Metric("recovery_failures", "faults of this program while it recovered a task"),
-    Metric("sweep_failures", "sweeps of the supervisor that failed"),
-    Metric("claimed_anew", "handoffs that their owner claimed again: a voter had promised them to another"),
+    Metric("owner_failures", "internal errors while driving a task"),
+    Metric("moved", "handoffs assigned to other voters after a membership change"),
+    Metric("recovery_failures", "internal errors while recovering a task"),
+    Metric("sweep_failures", "failed scans for orphaned tasks"),
+    Metric(
+        "claimed_anew",
+        "handoffs that their owner claimed again because a voter had promised them to another candidate",
+    ),
     Metric("renewal_failures", "renewals of the session lease that failed"),
-    Metric("lapses", "times the session lapsed: for that long others may take over what this sidecar owns"),
+    Metric("lapses", "times the session lapsed, allowing other sidecars to take over this sidecar's tasks"),
     Metric("writes_refused", "entries that the voter refused: another session owns the handoff"),
     Metric("store_outages", "times the store could not be written"),
-    Metric("push.delivered", "events that were posted to a client's receiver and taken"),
-    Metric("push.failed", "events that a receiver did not take; they are posted again"),
-    Metric("push.given_up", "receivers that took nothing for too long and are posted nothing more"),
-    Metric("peers.connected", "connections to peers that were made"),
-    Metric("peers.frames", "frames of messages between sidecars, by direction (sent, received)", ("direction",)),
-    Metric("peers.bytes", "bytes of those frames, by direction (sent, received)", ("direction",)),
-    Metric(
-        "peers.refused", "connections between sidecars that were refused, by who dialled and why", ("side", "code")
-    ),
-    Metric("peers.malformed", "messages of peers that were not what they should be, by what was wrong", ("code",)),
-    Metric(
-        "peers.unfit", "asks of peers for another voter, by another member list or of another cluster", ("code",)
-    ),
-    Metric("gossip.messages", "messages of gossip, by side (sent, heard)", ("side",)),
-    Metric("peers.busy", "asks of peers that were put off because too much was unanswered"),
+    Metric("push.delivered", "push notifications that a webhook accepted"),
+    Metric("push.failed", "push notifications that a webhook did not accept; they are retried"),
+    Metric("push.given_up", "webhooks abandoned after failing for too long"),
+    Metric("peers.connected", "connections established to peers"),
+    Metric("peers.frames", "frames exchanged with peers, by direction (sent, received)", ("direction",)),
+    Metric("peers.bytes", "bytes of frames exchanged with peers, by direction (sent, received)", ("direction",)),
+    Metric("peers.refused", "refused connections between sidecars, by dialling side and reason", ("side", "code")),
+    Metric("peers.malformed", "invalid messages from peers, by kind of error", ("code",)),
+    Metric("peers.unfit", "peer requests meant for another voter, member list or cluster", ("code",)),
+    Metric("gossip.messages", "gossip messages, by side (sent, heard)", ("side",)),
+    Metric("peers.busy", "peer requests deferred because too many were outstanding"),
 )
 TIMES: tuple[Metric, ...] = (
-    Metric("append", "an append until it was durable, queueing included"),
-    Metric("push", "an event posted until its receiver had taken it"),
-    Metric("takeover", "an orphan seen until its next run was asked for"),
+    Metric("append", "time until an append is durable, including queueing"),
+    Metric("push", "time until a webhook accepts a push notification"),
+    Metric("takeover", "time from detecting an orphan to requesting its next run"),
 )
 
 
@@ -128,7 +129,9 @@ class Metrics:
             )
             for name, text, labels in TIMES
         }
-        built = Gauge(f"{PREFIX}build_info", "1, labelled with the release", ("version",), registry=self.registry)
+        built = Gauge(
+            f"{PREFIX}build_info", "always 1, labelled with the release", ("version",), registry=self.registry
+        )
         built.labels(sidecar.__version__).set(1)
 
     def count(self, name: str, value: int = 1, **labels: str) -> None:
@@ -168,4 +171,4 @@ class Metrics:
             raise LookupError(f"metric {name}: {error}") from error
         if name not in self._told:
             self._told.add(name)
-            log.warning("metric %s is not declared, or its labels are others: %s", name, error)
+            log.warning("metric %s is not declared, or has different labels: %s", name, error)

@@ -105,7 +105,9 @@ class StoreShelf:
             try:
                 page = self._runner.run(self._reads.entries(task, after, _PAGE))
             except StoreCorrupt as error:
-                raise BrokenChain(after + 1, f"it or a later one cannot be read: {error.message}") from error
+                raise BrokenChain(
+                    after + 1, f"this entry or a later one cannot be read: {error.message}"
+                ) from error
             entries.extend(page)
             if len(page) < _PAGE:
                 return entries or self._runner.run(left(self._reads, task))

@@ -39,16 +39,20 @@ def add_orders(
         parser.add_argument("task", metavar="TASK", help=_TASK)
         if name == "cancel":
             parser.add_argument(
-                "--force", action="store_true", help="end it at once, without asking its agent first"
+                "--force", action="store_true", help="end the task immediately, without asking its agent first"
             )
         if name == "erase":
-            parser.add_argument("--yes", action="store_true", help="do it; without this nothing is done")
+            parser.add_argument(
+                "--yes", action="store_true", help="confirm the erasure; without this flag nothing is changed"
+            )
         if name == "fail":
             parser.add_argument(
-                "--why", metavar="TEXT", required=True, type=reason, help="what its client is told"
+                "--why", metavar="TEXT", required=True, type=reason, help="the reason reported to the client"
             )
         if name == "move":
-            parser.add_argument("to", metavar="SIDECAR", type=said, help="name of the sidecar that is to have it")
+            parser.add_argument(
+                "to", metavar="SIDECAR", type=said, help="name of the sidecar that should take the task"
+            )
 
 
 def _settling(parser: argparse.ArgumentParser, action: str) -> None:
@@ -57,14 +61,17 @@ def _settling(parser: argparse.ArgumentParser, action: str) -> None:
     if action == "resolve":
         parser.add_argument(
             "--done", metavar="STEP[=JSON]", type=said, action="append", default=[],
-            help="it happened; what came of it",
+            help="the effect happened, with this result",
         )  # fmt: skip
         parser.add_argument(
-            "--not-done", metavar="STEP", type=said, action="append", default=[], help="it did not happen"
+            "--not-done", metavar="STEP", type=said, action="append", default=[], help="the effect did not happen"
         )
     if action == "retry":
         parser.add_argument(
-            "--deadline", metavar="MOMENT", type=moment, help="of the new one, where a worker's has passed"
+            "--deadline",
+            metavar="MOMENT",
+            type=moment,
+            help="deadline of the new handoff; required if a worker's handoff is past its deadline",
         )
 
 
@@ -77,8 +84,8 @@ def _command(
     )  # fmt: skip
     for row in rows:
         add(parser, row)
-    parser.add_argument("--json", action="store_true", help="answer in JSON, one object a line")
+    parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
     return parser
 
 
-_TASK = "a task id, or a unique beginning of one"
+_TASK = "a task id, or a unique prefix of one"

@@ -256,17 +256,21 @@ def _step(body: Body) -> str:
 
 def _push(body: Body) -> str:
     if "set" in body:
-        return f"{visible(body['set']['host'], 40)} is told from here on ({visible(body['set']['id'], 40)})"
+        return f"webhook {visible(body['set']['host'], 40)} added ({visible(body['set']['id'], 40)})"
     if "deleted" in body:
-        return f"{visible(body['deleted'], 40)} is told no more"
+        return f"webhook {visible(body['deleted'], 40)} deleted"
     if body.get("lost"):
-        until = "for good" if body.get("final") else "until the end"
-        return f"{visible(body['id'], 40)} is given up {until}: {visible(body['lost'])}"
-    return f"{visible(body['id'], 40)} has everything up to {body['after']}" if body else "everybody was told"
+        until = "permanently" if body.get("final") else "until the task ends"
+        return f"webhook {visible(body['id'], 40)} is given up {until}: {visible(body['lost'])}"
+    return (
+        f"webhook {visible(body['id'], 40)} has received events up to {body['after']}"
+        if body
+        else "all notifications delivered"
+    )
 
 
 def _resolved(body: Body) -> str:
-    return f"everything else is erased, by {visible(str(body['by']))}" if body.get("erased") else _nothing(body)
+    return f"content erased by {visible(str(body['by']))}" if body.get("erased") else _nothing(body)
 
 
 def _nothing(body: Body) -> str:

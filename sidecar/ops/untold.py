@@ -47,7 +47,7 @@ def untold(shelf: Shelf, screen: Screen) -> int:
                 found += 1
                 _write(screen, task, receiver, outbox)
     if not found and not screen.json:
-        screen.line("everybody was told of everything")
+        screen.line("no undelivered notifications")
     return OK
 
 
@@ -68,5 +68,5 @@ def _write(screen: Screen, task: str, receiver: Receiver, outbox: Outbox) -> Non
         return
     word = paint("waits   ", "33", on=screen.colour) if waits else paint("given up", "31", on=screen.colour)
     why = f": {visible(receiver.lost)}" if receiver.lost else ""
-    has = f"has everything up to {receiver.after} of {outbox.shown}"
+    has = f"has received events up to {receiver.after} of {outbox.shown}"
     screen.line(f"{task}  {word}  {visible(receiver.host, 40)} ({visible(receiver.id, 40)}) {has}{why}")

@@ -150,7 +150,10 @@ def _given_up(entries: Sequence[Entry]) -> str:
     for entry in entries:
         if entry.kind is Kind.VOTERS and (body := parse_stored(entry.body or b"{}")).get("forced"):
             who = visible(str(body["forced"]))
-            return f"entry {entry.seq} was forced by {who}: a majority was lost, and last entries before it may be"
+            return (
+                f"entry {entry.seq} was forced by {who}: a majority was lost, so entries just before it may be "
+                "missing"
+            )
     return ""
 
 
@@ -162,7 +165,7 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
         for entry in entries:
             handoff.apply(entry)
         if not entries and stored is not None and stored.tip == genesis(task):
-            return replace(_found(handoff), note="promised to a candidate, not known to have begun")
+            return replace(_found(handoff), note="promised to a candidate, but no entry is stored here")
         if not entries:
             return _found(handoff, "the journal is empty")
         if handoff.cut and handoff.step is None:
@@ -174,7 +177,9 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
     except BridgeError as error:
         return _found(handoff, str(error))
     except (TypeError, ValueError, KeyError, AttributeError) as error:
-        return _found(handoff, f"entry {handoff.tip.seq} or one before it folds to no task: {error!r}")
+        return _found(
+            handoff, f"the journal up to entry {handoff.tip.seq} does not fold to a valid task: {error!r}"
+        )
     if stored is None:
         return _found(handoff)
     wrong = _cut_off(handoff, stored)
@@ -200,12 +205,12 @@ def _cut_off(handoff: Handoff, stored: Stored) -> list[str]:
     if stored.tip == handoff.tip:
         return []
     known = f"entry {stored.tip.seq} with hash {stored.tip.hash[:12]}…" if stored.tip else "nothing"
-    return [f"the journal ends at entry {handoff.tip.seq}, the store remembers {known}"]
+    return [f"the journal ends at entry {handoff.tip.seq}, but the store records {known}"]
 
 
 def _differences(handoff: Handoff, fold: TaskFold, view: TaskView | None) -> list[str]:
     if view is None:
-        return ["the row that reads use is missing"]
+        return ["the task's view row is missing"]
     key = handoff.dispatched["key"]
     context = fold.task().get("contextId") if fold.exists else None
     context = context or handoff.dispatched.get("context") or ""
@@ -222,11 +227,11 @@ def _finished_differences(made: bytes | None, stored: bytes | None) -> list[str]
     if made is None and stored is None:
         return []
     if made is None:
-        return ["a finished task is stored, but nothing ended"]
+        return ["a finished task is stored, but the journal has no terminal entry"]
     if stored is None:
         return ["the finished task is missing"]
     try:
         same = parse(stored) == parse(made)
     except BridgeError as error:
         return [f"the finished task cannot be read: {error}"]
-    return [] if same else ["the finished task is not the one that the journal folds to"]
+    return [] if same else ["the stored finished task differs from the one that the journal folds to"]

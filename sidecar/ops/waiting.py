@@ -63,10 +63,10 @@ def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct:
             entries = shelf.entries(task)
             workers, review = of_a_worker(entries), _in_review(entries) or {}
         except BridgeError as error:
-            raise StoreCorrupt(f"task {task}: {error}", "restore the store from a copy") from error
+            raise StoreCorrupt(f"task {task}: {error}", "restore the store from a backup") from error
     if action == "erase" and not given.yes:
-        asked = f"task {task}: what its client and its agent said would be erased for ever, on all hosts"
-        unsure = {"code": "not_sure", "detail": asked, "hint": "--yes does it", "changed": False}
+        asked = f"task {task}: this would permanently erase its content on all hosts"
+        unsure = {"code": "not_sure", "detail": asked, "hint": "add --yes to confirm", "changed": False}
         return _answer(screen, task, http.client.CONFLICT, unsure)
     said = {name: value for name in _SAID if (value := getattr(given, name, None))}
     if done := getattr(given, "done", None):
@@ -76,7 +76,9 @@ def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct:
             screen, TaskOrder(action, task, whoever(), **said), _of_erased if erased(entries) else direct
         )
     if "deadline" in said:
-        raise ConfigError("--deadline is for workers' handoffs: a task of a client has none", "leave it out")
+        raise ConfigError(
+            "--deadline applies only to workers' handoffs, not to a client's task", "remove --deadline"
+        )
     return order(screen, config, action, task, said)
 
 
@@ -98,7 +100,7 @@ def purge(screen: Screen, config: Config, days: float, delete: Callable[[int], t
         return OK
     screen.line(f"{paint('done', _GREEN, on=screen.colour)}  finished handoffs deleted: {gone}")
     if waiting:
-        screen.line(f"  dead letters that wait for somebody: {waiting} (dhp-sidecar dlq list)")
+        screen.line(f"  unresolved dead letters kept: {waiting} (dhp-sidecar dlq list)")
     return OK
 
 
@@ -109,7 +111,7 @@ def reviews(shelf: Shelf, screen: Screen) -> int:
 
 def letters(shelf: Shelf, screen: Screen) -> int:
     """Lists the dead letters that have been neither retried nor discarded."""
-    return _list(shelf, screen, {State.FAILED, State.EXPIRED}, _dead_letter, "no dead letter waits for anybody")
+    return _list(shelf, screen, {State.FAILED, State.EXPIRED}, _dead_letter, "no unresolved dead letters")
 
 
 def order(screen: Screen, config: Config, action: str, task: str, said: Mapping[str, Any]) -> int:
@@ -136,8 +138,8 @@ def _directly(screen: Screen, given: TaskOrder, direct: Direct) -> int:
 def _of_erased(given: TaskOrder) -> Json:
     """Handles an order about an erased worker handoff: ``erase`` succeeds, and every other order is refused."""
     if given.action != "erase":
-        text = f"task {given.task}: it is over, and its content was erased"
-        raise OrderRefused("ended", text, "dhp-sidecar show tells what is left")
+        text = f"task {given.task}: it has ended and its content was erased"
+        raise OrderRefused("ended", text, "dhp-sidecar show prints the remaining entries")
     return {"task": given.task, "state": "erased"}
 
 
@@ -151,7 +153,7 @@ def _answer(screen: Screen, task: str, status: int, answer: Json) -> int:
         done = paint("done", _GREEN, on=screen.colour)
         screen.line(f"{done}  task {task} is {visible(str(answer.get('state')))}{again}")
         for host in answer.get("away") or ():
-            screen.line(f"  {visible(str(host))} does not answer: it erases its copy when it is back")
+            screen.line(f"  {visible(str(host))} does not answer: it will erase its copy when it returns")
     return OK if status == http.client.OK else WRONG
 
 
@@ -171,11 +173,11 @@ def results(given: Sequence[str], asked: Iterable[str]) -> Json:
         step = meant or each.partition("=")[0]
         equals, text = each[len(step) :][:1], each[len(step) + 1 :]
         if step in found:
-            raise ConfigError(f"--done says twice what came of {step}", "say it once")
+            raise ConfigError(f"--done gives the result of {step} twice", "give it once")
         try:
             found[step] = orjson.loads(text) if equals else None
         except orjson.JSONDecodeError:
-            hint = f"""a text stands in quotes: --done '{step}="{text}"'"""
+            hint = f"""put a string in double quotes: --done '{step}="{text}"'"""
             raise ConfigError(f"the result of {step} is not JSON: {text}", hint) from None
     return found
 
@@ -220,7 +222,7 @@ def _bad_evidence(shelf: Shelf, view: TaskView) -> Json | None:
     """
     if view.principal != PRINCIPAL or not (wrong := inspect.verdict_of(shelf, view.task_id).wrong):
         return None
-    return {"reason": "bad_evidence", "detail": f"{wrong[0]}; restore the store from a copy"}
+    return {"reason": "bad_evidence", "detail": f"{wrong[0]}; restore the store from a backup"}
 
 
 def _in_review(entries: Sequence[Entry]) -> Json | None:

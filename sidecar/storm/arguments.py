@@ -8,30 +8,30 @@ from typing import Any
 from sidecar.console import directory, duration, file, positive, whole
 
 ABOUT = """\
-Tries to break it: agents, sidecars and whole hosts are killed, stopped, filled up and drained, as a seed has it,
-while stock A2A clients stream, wait, answer and cancel. Then everything is started again and has to come to its
-end, and a judge that shares no code with the sidecar goes through all that clients saw and hosts have kept.
+Runs a chaos test. Agents, sidecars and whole hosts are killed, stopped, drained or given a full disk on a seeded
+schedule, while stock A2A clients stream, wait, answer and cancel. Then everything is restarted and every task must
+finish. A checker that shares no code with the sidecar examines all that the clients saw and the hosts stored.
 
-Everything runs here, in processes of its own on ports of its own: your agents and stores are not touched. The
-agents are the command's own and say what can be judged word for word."""
+Everything runs on this machine, in its own processes and on its own ports: your agents and stores are not touched.
+The command uses its own scripted agents, so their output can be checked word for word."""
 
 EXAMPLES = """\
-what is asked for
-  lost      a task that was accepted and did not end, is missing from a list or lacks a part of its text
-  repeated  a part, a message or an end that is there twice
-  forked    two hosts, two gateways or two streams that say different things of one task
-  and that no client sees an error that is not foreseen at that moment, and that nothing grows
+the checker looks for
+  lost      an accepted task that did not end, is missing from a list or lacks a part of its text
+  repeated  a part, a message or a terminal event that appears twice
+  forked    two hosts, two gateways or two streams that disagree about one task
+  and also for client errors that no current fault explains, and for resource leaks
 
 examples:
-  dhp-sidecar chaos                                    a minute on three hosts and a gateway, seed by chance
-  dhp-sidecar chaos --seed 7 --minutes 5               the same seed is the same schedule of faults
-  dhp-sidecar chaos --rounds 10 --seed 1               ten storms, seeds 1 to 10; ends at the first bad one
-  dhp-sidecar chaos --hosts 5 --net                    hosts in network namespaces, whose network fails as well
-  dhp-sidecar chaos --host-kills 300 --seed 1          until 300 hosts were killed, agent and sidecar at one moment
+  dhp-sidecar chaos                                    a minute on three hosts and a gateway, with a random seed
+  dhp-sidecar chaos --seed 7 --minutes 5               the same seed gives the same schedule of faults
+  dhp-sidecar chaos --rounds 10 --seed 1               ten storms, seeds 1 to 10; stops at the first failure
+  dhp-sidecar chaos --hosts 5 --net                    hosts in network namespaces, with network faults as well
+  dhp-sidecar chaos --host-kills 300 --seed 1          until 300 hosts were killed, agent and sidecar together
   dhp-sidecar chaos --shared --gateways 2              two sidecars and two gateways on one store
 
-exit codes: 0 every promise was kept, 1 one was broken (logs, stores and history are kept, and where is said),
-2 usage"""
+exit codes: 0 all guarantees held, 1 one was violated (logs, stores and history are kept, and their directory is
+printed), 2 usage error"""
 
 SECONDS = 60.0
 KILL_EVERY_S = 4.0
@@ -40,7 +40,7 @@ KILL_EVERY_S = 4.0
 def add(commands: argparse._SubParsersAction[Any]) -> None:
     """Adds the ``chaos`` subcommand."""
     parser = commands.add_parser(
-        "chaos", help="kill agents, sidecars and hosts under load, and judge what clients saw", description=ABOUT,
+        "chaos", help="kill agents, sidecars and hosts under load, and check what clients saw", description=ABOUT,
         epilog=EXAMPLES, allow_abbrev=False, formatter_class=argparse.RawDescriptionHelpFormatter,
     )  # fmt: skip
     _what(parser)
@@ -48,35 +48,47 @@ def add(commands: argparse._SubParsersAction[Any]) -> None:
 
 
 def _what(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--seed", type=whole, metavar="S", help="of the first round (default: by chance)")
-    parser.add_argument("--rounds", type=positive, default=1, metavar="N", help="storms, one after another (1)")
-    long = parser.add_mutually_exclusive_group()
-    long.add_argument("--seconds", type=duration, metavar="T", help="how long one blows (default: 60)")
-    long.add_argument("--minutes", type=duration, metavar="M", help="the same in minutes")
-    where = parser.add_mutually_exclusive_group()
-    where.add_argument("--hosts", type=int, choices=(3, 5), help="hosts with a store each (default: 3)")
-    where.add_argument(
-        "--pair", dest="as_pair", action="store_true", help="two hosts that are a pair, and no gateway"
+    parser.add_argument("--seed", type=whole, metavar="S", help="seed of the first round (default: random)")
+    parser.add_argument(
+        "--rounds", type=positive, default=1, metavar="N", help="number of storms to run in sequence (default: 1)"
     )
-    where.add_argument("--shared", action="store_true", help="two agents and sidecars on one store instead")
-    parser.add_argument("--gateways", type=int, choices=(1, 2), help="where clients are (default: 1)")
-    parser.add_argument("--clients", type=positive, default=20, metavar="N", help="how many (default: 20)")
+    long = parser.add_mutually_exclusive_group()
+    long.add_argument(
+        "--seconds", type=duration, metavar="T", help="duration of one storm in seconds (default: 60)"
+    )
+    long.add_argument("--minutes", type=duration, metavar="M", help="duration of one storm in minutes")
+    where = parser.add_mutually_exclusive_group()
+    where.add_argument(
+        "--hosts", type=int, choices=(3, 5), help="number of hosts, each with its own store (default: 3)"
+    )
+    where.add_argument("--pair", dest="as_pair", action="store_true", help="use a pair of hosts and no gateway")
+    where.add_argument("--shared", action="store_true", help="use two agents and sidecars that share one store")
+    parser.add_argument(
+        "--gateways", type=int, choices=(1, 2), help="number of gateways that clients connect to (default: 1)"
+    )
+    parser.add_argument(
+        "--clients", type=positive, default=20, metavar="N", help="number of clients (default: 20)"
+    )
     parser.add_argument(
         "--host-kills", type=positive, default=0, metavar="N",
-        help=f"so many hosts killed besides; without a time, {KILL_EVERY_S:.0f} s for each",
+        help=f"also kill this many whole hosts; without a duration, the storm lasts {KILL_EVERY_S:.0f} s per kill",
     )  # fmt: skip
     parser.add_argument(
         "--net", action="store_true",
-        help="hosts in network namespaces, with a network that fails; over loopback where that is not permitted",
+        help="run hosts in network namespaces and inject network faults; falls back to loopback if that is not "
+        "permitted",
     )  # fmt: skip
-    parser.add_argument("--undeclared", action="store_true", help="agents that do not declare durability")
+    parser.add_argument("--undeclared", action="store_true", help="use agents that do not declare durability")
 
 
 def _how(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--schedule", action="store_true", help="print the schedule of faults and stop")
-    parser.add_argument("--json", type=file, metavar="FILE", help="write everything that is reported there")
-    parser.add_argument("--keep", action="store_true", help="keep the directory in any case")
+    parser.add_argument("--json", type=file, metavar="FILE", help="write the full report to this file")
+    parser.add_argument("--keep", action="store_true", help="keep the working directory even after a clean run")
     parser.add_argument(
-        "--directory", type=directory, metavar="DIR", help="where to make it (default: among temporary files)"
+        "--directory",
+        type=directory,
+        metavar="DIR",
+        help="where to create the working directory (default: a temporary directory)",
     )
     parser.add_argument("--entered", action="store_true", help=argparse.SUPPRESS)

@@ -39,7 +39,7 @@ def every_task_ends(record: Record) -> list[str]:
         if state not in TERMINAL:
             wrong.append(f"task {task} ({record.scripts[task].kind}) is {state} at the end")
         elif (late := ended.get(task, 0.0) - record.calm) > BOUND_S:
-            wrong.append(f"task {task} ended {late:.1f} s after everything was at work again")
+            wrong.append(f"task {task} ended {late:.1f} s after all processes had recovered")
     return wrong
 
 
@@ -59,7 +59,7 @@ def ids_grow(record: Record) -> list[str]:
             and (op.events[0][1] or 0) <= after
             and len(op.events) == len(op.frames)
         ):
-            wrong.append(f"{_name(op)}: repeats what is before Last-Event-ID {after}")
+            wrong.append(f"{_name(op)}: repeats events before Last-Event-ID {after}")
     return wrong
 
 
@@ -138,7 +138,9 @@ def reads_never_go_back(record: Record) -> list[str]:
                 most = tuple(map(max, most, shown[at][1]))  # type: ignore[assignment]
                 at += 1
             if any(a < b for a, b in zip(size, most, strict=True)):
-                wrong.append(f"{_name(op)}: shows {size} of task {task}, {most} had been seen before it was asked")
+                wrong.append(
+                    f"{_name(op)}: shows {size} of task {task}, but {most} had been seen before the request"
+                )
     return wrong
 
 
@@ -211,7 +213,7 @@ def cancels_hold(record: Record) -> list[str]:
         if any(not op.error for op in mine) and state != "CANCELED":
             wrong.append(f"task {task}: a cancel was answered with success, it is {state}")
         if state == "CANCELED" and not mine:
-            wrong.append(f"task {task}: canceled, and nobody wished it")
+            wrong.append(f"task {task}: canceled without a cancel request")
         if state in {"FAILED", "REJECTED"}:
             wrong.append(f"task {task} ({script.kind}): {state}: {final and final.said[-1:]}")
     return wrong
@@ -224,7 +226,7 @@ def messages_count_once(record: Record) -> list[str]:
     for op in record.ops:
         if op.first and op.task:
             begun.setdefault(op.note["message"], set()).add(op.task)
-    wrong += [f"message {message} began {tasks}" for message, tasks in begun.items() if len(tasks) > 1]
+    wrong += [f"message {message} created the tasks {tasks}" for message, tasks in begun.items() if len(tasks) > 1]
     sent = Counter(op.note["message"] for op in record.ops if op.method.startswith("Send") and op.error[:1] == "-")
     for task in record.scripts:
         for op in record.gets.get(task, []):

@@ -64,11 +64,11 @@ def topology_of(given: argparse.Namespace) -> Topology:
         ConfigError: the options conflict.
     """
     if given.shared and given.net:
-        raise ConfigError("--shared and --net do not go together", "one store is on one host")
+        raise ConfigError("--shared cannot be combined with --net", "a shared store is on a single host")
     if given.shared and given.host_kills:
-        raise ConfigError("--shared and --host-kills do not go together", "one store is on one host")
+        raise ConfigError("--shared cannot be combined with --host-kills", "a shared store is on a single host")
     if given.as_pair and given.gateways:
-        raise ConfigError("--pair has no gateways", "clients are at both hosts of the pair")
+        raise ConfigError("--pair has no gateways", "clients connect directly to both hosts of the pair")
     if given.as_pair:
         return Topology(PAIR, 2, 0)
     return Topology(
@@ -91,7 +91,10 @@ def _networked(given: argparse.Namespace, arguments: Sequence[str]) -> bool:
     if given.entered:
         hosts.entered()
     elif why := hosts.permitted():
-        _say(f"no hosts of their own here, so they are processes on loopback, whose network does not fail: {why}")
+        _say(
+            "network namespaces are unavailable, so hosts run as processes on loopback, without network faults: "
+            f"{why}"
+        )
         return False
     else:
         hosts.enter("sidecar.cli", ["chaos", *arguments, "--entered"])
@@ -104,7 +107,7 @@ def _round(plan: Plan, given: argparse.Namespace, *, colour: bool) -> Json:
     try:
         told = asyncio.run(storm(plan, directory, loud=True))
     except KeyboardInterrupt:
-        _say(f"interrupted; everything that was started is gone, and what there is stands in {directory}")
+        _say(f"interrupted; all started processes were stopped, and their files are in {directory}")
         raise
     _say(report.text(told, colour=colour))
     if report.clean(told) and not given.keep:

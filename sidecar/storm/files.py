@@ -87,10 +87,10 @@ def _wrong(lines: list[Line]) -> Iterator[str]:
         if (b.n, b.session) != (a.n, a.session) and b.n <= a.n:
             yield f"fence {b.n} of {b.session} stands after fence {a.n} of {a.session}"
         if (b.n, b.session) != (a.n, a.session) and b.kind != "claimed":
-            yield f"entry {b.seq} ({b.kind}) begins fence {b.n}, and is no claim"
+            yield f"entry {b.seq} ({b.kind}) begins fence {b.n} but is not a claim"
     ends = [each for each in lines if each.kind in TERMINAL]
     if len(ends) > 1:
         yield f"it has {len(ends)} ends"
     for each in lines[ends[0].seq :] if ends else ():
         if each.kind not in AFTER_THE_END:
-            yield f"entry {each.seq} ({each.kind}) stands after the end"
+            yield f"entry {each.seq} ({each.kind}) follows the terminal entry"

@@ -133,7 +133,7 @@ class Samples:
         """Returns a violation if tasks need much more disk space at the end of the storm than at its start."""
         two = self.bytes_a_task(begun)
         more = bool(two) and two[1] > two[0] * DISK_MORE
-        return [f"the hosts' files grow: {two} bytes a task in the first and last third"] if more else []
+        return [f"the hosts' files grow: {two} bytes per task in the first and last third"] if more else []
 
     def wrong(self) -> list[str]:
         """Returns a description of every resource that grew beyond its limit."""

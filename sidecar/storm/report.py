@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from sidecar.storm import errors
-from sidecar.storm.checker import final_task
+from sidecar.storm.checker import effects_count_once, final_task
 from sidecar.storm.record import STREAMS, Record
 
 Json = dict[str, Any]
@@ -73,20 +73,21 @@ def text(told: Json, *, colour: bool = False) -> str:
     kinds = _counted(_by_action(faults))
     silences = _longest(told["longest_silences_s"])
     lost, repeated, forked = (len(told["harms"][each]) for each in ("lost", "repeated", "forked"))
+    keys = f"{'NOT ' if effects_count_once.__name__ in told['broken'] else ''}each under one key"
     rows = [
         f"storm: seed {plan['seed']}, {plan['seconds']:.0f} s, {plan['clients']} clients, {place}",
         f"  harm        lost {lost}, repeated {repeated}, forked {forked} of {told['tasks']} tasks",
         f"  tasks       {told['tasks']}, echoes {told['echoes']}: {_counted(told['states'])}",
-        f"  effects     {told['payments']} payments, each under one key",
+        f"  effects     {told['payments']} payments, {keys}",
         f"  operations  {_counted(told['operations'])}; {told['events']} events",
-        f"  faults      {sum(faults.values())} ({told['faults_skipped']} found nobody): {kinds}",
-        f"  host kills  {host_kills(faults)}: agent and sidecar by SIGKILL at one moment",
+        f"  faults      {sum(faults.values())} ({told['faults_skipped']} had no target): {kinds}",
+        f"  host kills  {host_kills(faults)}: agent and sidecar together, by SIGKILL",
         f"  clocks      {_clocks(plan)}",
         f"  frames      {_counted(told['frames']) or 'over loopback, whose network does not fail'}",
         f"  takeovers   {sum(told['takeovers'].values())}: {_counted(told['takeovers'])}",
         f"  errors      {_counted(told['errors']) or 'none'}",
         f"  gaps        longest between events {_longest(told['longest_gaps_s'])}, p99 {told['gap_p99_s']} s",
-        f"  silence     longest without a byte from a gateway that was well {silences}",
+        f"  silence     longest without a byte from a healthy gateway {silences}",
         *_growth(told["growth"]),
     ]
     for name, wrong in told["broken"].items():
@@ -113,7 +114,7 @@ def _growth(growth: Json) -> list[str]:
     rows = [f"  log         bytes by quarters {growth['wal_bytes']}, most {growth['wal_bytes_max']}"]
     if growth["bytes_a_task"]:
         first, last = growth["bytes_a_task"]
-        rows.append(f"  disk        bytes a task, all hosts: {first} in the first third, {last} in the last")
+        rows.append(f"  disk        bytes per task, all hosts: {first} in the first third, {last} in the last")
     for name, two in growth["thirds"].items():
         (kb, then_kb), (files, then_files) = two["memory_kb"], two["files"]
         rows.append(f"  {name:<12}first third to last: {kb} to {then_kb} KiB, {files} to {then_files} files")

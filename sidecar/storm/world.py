@@ -203,7 +203,7 @@ class World:
 
     async def _ready(self, process: Process, *, wholly: bool = False) -> None:
         async def answers() -> bool:
-            assert process.alive, f"{process.name} ended at its start: {process.lines()[-5:]}"
+            assert process.alive, f"{process.name} exited during startup: {process.lines()[-5:]}"
             answer = await self._web.get(process.probe)
             if wholly or answer.status_code != httpx.codes.SERVICE_UNAVAILABLE:
                 return answer.status_code == httpx.codes.OK

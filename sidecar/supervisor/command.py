@@ -26,29 +26,29 @@ AT_ONCE: Final = 4
 TROUBLE: Final = "trouble"
 
 _ABOUT = """\
-Looks after a workers' store, the directory that sidecar.worker's Store was given. Nobody needs it to go on with a
-dead worker's handoffs: whoever claims one finds out himself whether its owner lives. It does what nobody else
-would do in time:
+Supervises a workers' store: the directory given to sidecar.worker's Store. A supervisor is optional, because a
+worker that claims a handoff checks for itself whether the owner is alive. The supervisor handles the cases that
+no worker would handle in time:
 
-  orphaned      a worker has died, hangs or gave up, and nobody went on at once: it is written down, and told
-  dead_letter   no attempt is left, or the deadline has passed, and nobody claims it: it is ended
+  orphaned      a worker died, hung or gave up, and no other worker took over: this is recorded and reported
+  dead_letter   an unclaimed handoff has no attempt left or is past its deadline: it is ended
   started       with --start, a worker is started for every orphan
 
-Any number may run. The eldest acts, the others stand by, and the kernel tells them of its death. Killing one at
-any moment does no harm."""
+Any number of supervisors may run. The oldest acts; the others stand by and learn of its death from the kernel.
+It is safe to kill a supervisor at any time."""
 
 _EXAMPLES = """\
 examples:
   dhp-supervisor ./demo-dhp sup1                                   until it is stopped
   dhp-supervisor ./demo-dhp sup1 3600                              for an hour
-  dhp-supervisor ./demo-dhp sup1 --start "python worker.py"        runs: python worker.py ID, the handoff's
-  dhp-supervisor ./demo-dhp sup1 --start "sh -c 'work {} >> log'"  {} is where the id goes
+  dhp-supervisor ./demo-dhp sup1 --start "python worker.py"        runs: python worker.py HANDOFF_ID
+  dhp-supervisor ./demo-dhp sup1 --start "sh -c 'work {} >> log'"  {} is replaced by the handoff's id
   dhp-supervisor ./demo-dhp sup1 --json | jq 'select(.event == "dead_letter")'
 
-What was started claims the handoff itself, and goes on when the supervisor ends; it writes to standard error.
-Where it ends without having claimed, it is started again ever more seldom, at last once a minute.
+A started worker claims the handoff itself and outlives the supervisor; its output goes to standard error.
+If it exits without claiming, it is restarted with a growing delay of up to one minute.
 
-exit codes: 0 the time is over, or it was stopped; 2 usage; 3 the store cannot be opened"""
+exit codes: 0 the time is up or the supervisor was stopped; 2 usage error; 3 the store cannot be opened"""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -62,14 +62,22 @@ def build() -> Parser:
         prog=NAME, description=_ABOUT, epilog=_EXAMPLES, allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )  # fmt: skip
-    parser.add_argument("root", metavar="ROOT", type=place, help="the store's directory; made if it is not there")
-    parser.add_argument("id", metavar="ID", help="name of this supervisor, for people")
-    parser.add_argument("seconds", metavar="SECONDS", nargs="?", type=duration, help="how long (until stopped)")
-    parser.add_argument("--start", metavar="COMMAND", type=_words, help="to be run for every orphan")
     parser.add_argument(
-        "--at-once", metavar="N", type=positive, default=AT_ONCE, help=f"how many of those ({AT_ONCE})"
+        "root", metavar="ROOT", type=place, help="the store's directory; created if it does not exist"
     )
-    parser.add_argument("--json", action="store_true", help="say everything in JSON, one object a line")
+    parser.add_argument("id", metavar="ID", help="display name of this supervisor")
+    parser.add_argument(
+        "seconds", metavar="SECONDS", nargs="?", type=duration, help="how long to run (default: until stopped)"
+    )
+    parser.add_argument("--start", metavar="COMMAND", type=_words, help="command to run for every orphan")
+    parser.add_argument(
+        "--at-once",
+        metavar="N",
+        type=positive,
+        default=AT_ONCE,
+        help=f"maximum number of started workers at once (default: {AT_ONCE})",
+    )
+    parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
     return parser
 
 
@@ -144,7 +152,7 @@ def _words(text: str) -> list[str]:
     except ValueError as error:
         raise argparse.ArgumentTypeError(f"{text!r}: {error}") from None
     if not words:
-        raise argparse.ArgumentTypeError("there is no command in it")
+        raise argparse.ArgumentTypeError("the command is empty")
     return words
 
 

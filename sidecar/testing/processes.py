@@ -146,7 +146,7 @@ class Process:
 
     def start(self, failpoints: str = "") -> None:
         """Starts or restarts the process, with failpoints (``sidecar.failpoints``) for this start only."""
-        assert not self.alive, f"{self.name} runs already"
+        assert not self.alive, f"{self.name} is already running"
         # Sidecar settings in the developer's shell must not affect a test.
         env = {name: value for name, value in os.environ.items() if not name.startswith("DHP_")}
         if failpoints:

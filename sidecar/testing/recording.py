@@ -152,7 +152,7 @@ class Recording:
             known = artifact["artifactId"] in self.texts
             # A resumed stream has no initial Task and may append to artifacts from the earlier stream.
             whole = "task" in self.frames[0].event
-            assert known or not update.get("append") or not whole, f"a chunk for no artifact: {event}"
+            assert known or not update.get("append") or not whole, f"a chunk for an unknown artifact: {event}"
             self.replaced += known and not update.get("append")
             before = self.texts.get(artifact["artifactId"], "") if update.get("append") else ""
             self.texts[artifact["artifactId"]] = before + _text(artifact)

@@ -223,7 +223,7 @@ class Stage:
 
     async def _ready(self, process: Process) -> None:
         async def answers() -> bool:
-            assert process.alive, f"{process.name} ended at its start: {process.lines()[-5:]}"
+            assert process.alive, f"{process.name} exited during startup: {process.lines()[-5:]}"
             return (await self.web.get(process.probe)).status_code == 200
 
         await wait_for(answers, READY_S, f"{process.name} is ready")

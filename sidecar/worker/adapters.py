@@ -98,7 +98,7 @@ def _address(url: object) -> str:
             parts = urlsplit(url)
             if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
                 return url
-    raise BadInput(f"url: {given.shown(url)} is no address over HTTP")
+    raise BadInput(f"url: {given.shown(url)} is not an HTTP or HTTPS URL")
 
 
 def _word(what: str, value: object) -> str:
@@ -129,14 +129,17 @@ class SqlEffect:
         self, connection: Any, change: Callable[[Any], Any], *, table: str = "dhp_receipts", placeholder: str = "?"
     ) -> None:
         if not all(callable(getattr(connection, name, None)) for name in ("cursor", "commit", "rollback")):
-            raise BadInput(f"connection: {given.shown(connection)} is none of the Python database API")
+            raise BadInput(f"connection: {given.shown(connection)} is not a Python DB-API connection")
         given.function("change", change)
         self._sqlite = hasattr(connection, "total_changes")
         # Only in sqlite3 does isolation_level None mean autocommit; in psycopg it means the server's default.
         if getattr(connection, "autocommit", None) is True or (
             self._sqlite and connection.isolation_level is None
         ):
-            raise BadInput("connection: in autocommit mode a receipt is no part of the change", "switch it off")
+            raise BadInput(
+                "connection: in autocommit mode the receipt cannot be committed together with the change",
+                "turn autocommit off",
+            )
         _word("table", table)
         if placeholder not in ("?", "%s"):
             raise BadInput(f"placeholder: {given.shown(placeholder)} cannot be used", "give ? or %s")
@@ -188,7 +191,7 @@ class SqlEffect:
 
 def _file(path: object) -> Path:
     if not isinstance(path, str | Path) or not Path(path).name or "\0" in str(path):
-        raise BadInput(f"path: {given.shown(path)} names no file")
+        raise BadInput(f"path: {given.shown(path)} is not a file path")
     given.json("path", str(path))  # the path is stored in the receipt
     return Path(path)
 
@@ -197,7 +200,7 @@ def _bytes(content: object) -> bytes:
     if isinstance(content, bytes):
         return content
     if not isinstance(content, str):
-        raise BadInput(f"content: {type(content).__name__} is none of a file", "give text or bytes")
+        raise BadInput(f"content: a {type(content).__name__} cannot be written to a file", "give text or bytes")
     try:
         return content.encode()
     except UnicodeEncodeError as error:

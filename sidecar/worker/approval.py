@@ -67,7 +67,8 @@ class Request:
             return False
         if word["phase"] != DONE:
             raise ApprovalDenied(
-                f"{self.action}: denied by {word['by']}", "do without it, or ask for something else"
+                f"{self.action}: denied by {word['by']}",
+                "continue without this action, or request approval for another one",
             )
         return True
 
@@ -146,14 +147,14 @@ def answer(store: Store, handoff: str, by: str, request: str, *, approved: bool)
         if not work.handoff.tip.seq:
             raise unknown(handoff)
         if (question := question_of(work.handoff)) is None:
-            raise NotNow(f"{name} asks for no approval", "`status` says how it stands")
+            raise NotNow(f"{name} has no pending approval request", "call `status` to see the handoff's state")
         objection = question.objection(request, by, now_ms(), approved=approved)
         if objection is Objection.OWN_REQUEST:
-            raise BadInput(f"approver: {by!r} is who asks", "somebody else has to answer")
+            raise BadInput(f"approver: {by!r} is the requester", "a different person must answer the request")
         if objection is not None:
-            raise NotNow(f"{name}: {objection}", "`status` says how it stands")
+            raise NotNow(f"{name}: {objection}", "call `status` to see the handoff's state")
         if not _written(store, work, by, approved=approved):
-            raise Held(f"{name}: somebody else is answering", "see what the answer was")
+            raise Held(f"{name}: another approver is answering", "check the recorded answer")
     finally:
         store.remember(work)
 

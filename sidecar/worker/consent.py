@@ -93,15 +93,20 @@ class Approvals:
             return False
         word = self._known[_ANSWERED + request]
         if not word["approved"]:
-            raise ApprovalDenied(f"{action}: denied by {word['by']}", "do without it, or ask for something else")
+            raise ApprovalDenied(
+                f"{action}: denied by {word['by']}",
+                "continue without this action, or request approval for another one",
+            )
         return True
 
     def _requester(self, action: str) -> str:
         if not self._run.info.supervised:
-            raise ApprovalDenied(f"{action}: no sidecar would keep the request", "see declare_durable(card)")
+            raise ApprovalDenied(
+                f"{action}: there is no sidecar to store the approval request", "see declare_durable(card)"
+            )
         earlier = (asked["requester"] for step, asked in self._known.items() if step.startswith(_ASKED))
         if not (requester := next(earlier, self._caller)):
-            raise ApprovalDenied(f"{action}: nobody knows who asks for it", "callers have to say who they are")
+            raise ApprovalDenied(f"{action}: the requester is unknown", "callers must identify themselves")
         return requester
 
     async def _judge(self, request: str) -> str:
@@ -110,10 +115,10 @@ class Approvals:
         by, approved = NOBODY, False
         if not question.expired(now):
             if self._said is None:
-                return "it is no answer"
+                return "it is not an answer to the request"
             by, approved = self._caller, self._said[1] == "approve"
             if not by:
-                return "nobody knows who has said it"
+                return "the sender is unknown"
             if objection := question.objection(self._said[2], by, now, approved=approved):
                 return objection
         marks = self._receipt(_ANSWERED + request, {"by": by, "approved": approved})

@@ -255,8 +255,10 @@ class TaskContext:
             if not needed(self.hold.work, action_class) or request.answered(self.hold.work):
                 return
             if self.hold.effects:
-                told = f"handoff {self.handoff[:12]}: effect {min(self.hold.effects)!r} is under way"
-                raise NotNow(told, "ask before it begins: while a handoff waits, no receipt can be written")
+                told = f"handoff {self.handoff[:12]}: effect {min(self.hold.effects)!r} is still running"
+                raise NotNow(
+                    told, "request approval before the effect starts: a waiting handoff cannot store a receipt"
+                )
             request.put(self.hold, wait_s)
         wait(self._store, self.handoff, until)
         again = self._again()
@@ -284,7 +286,7 @@ class TaskContext:
             allowed = self.hold.work.intent["contract"].get("capabilities", {}).get(domain, ())
         if resource not in allowed and "*" not in allowed:
             told = f"handoff {self.handoff[:12]}: {domain} {resource!r} is not among its capabilities"
-            raise CapabilityDenied(told, "name it when the handoff is dispatched")
+            raise CapabilityDenied(told, "add the capability when you dispatch the handoff")
 
     def _note(self, noted: dict[str, Any]) -> None:
         self.hold.write(Kind.SPEND, noted, noted=noted)

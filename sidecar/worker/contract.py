@@ -24,13 +24,13 @@ def check_schema(schema: Any) -> None:
         BadInput: the schema is unusable; the message says why.
     """
     if not isinstance(schema, dict | bool):
-        raise BadInput(f"output_schema: {type(schema).__name__} is no schema", "give a JSON Schema, or None")
+        raise BadInput(f"output_schema: a {type(schema).__name__} is not a schema", "give a JSON Schema, or None")
     try:
         _validator(write(schema))
     except (BadInput, ImportError):
         raise
     except Exception as error:  # noqa: BLE001 - regex and URI libraries raise their own error types
-        raise BadInput(f"output_schema: it cannot be used: {error}"[:_SAID_MAX]) from None
+        raise BadInput(f"output_schema: the schema is invalid: {error}"[:_SAID_MAX]) from None
 
 
 def problem(schema: Any, result: Any) -> str:
@@ -41,7 +41,7 @@ def problem(schema: Any, result: Any) -> str:
     try:
         found = next(validator.iter_errors(result), None)
     except Exception as error:  # noqa: BLE001 - a validator crash is reported as a rejection
-        return f"it cannot be checked: {type(error).__name__}"
+        return f"the result cannot be validated: {type(error).__name__}"
     if found is None:
         return ""
     where = found.json_path.removeprefix("$").lstrip(".")
@@ -58,7 +58,7 @@ def _validator(text: bytes) -> Any:
     schema = parse(text)
     dialect = schema.get("$schema") if isinstance(schema, dict) else None
     if dialect not in (None, DRAFT202012_URI, DRAFT202012_URI + "#"):
-        raise BadInput(f"output_schema: {dialect} is not understood here", f"write it for {DRAFT202012_URI}")
+        raise BadInput(f"output_schema: the dialect {dialect} is not supported", f"write it for {DRAFT202012_URI}")
     _check_form("", schema)
     resource = DRAFT202012.create_resource(schema)
     registry = EMPTY_REGISTRY.with_resource(resource.id() or "", resource)
@@ -67,7 +67,7 @@ def _validator(text: bytes) -> Any:
     try:
         validator.is_valid(None)
     except RecursionError:
-        raise BadInput("output_schema: it refers to itself without an end") from None
+        raise BadInput("output_schema: the schema refers to itself endlessly") from None
     return validator
 
 
@@ -117,8 +117,8 @@ def _references(resource: Any, resolver: Any, seen: set[int]) -> Iterator[tuple[
                 TypeError,
                 ValueError,
             ):  # the built-in errors come from a pointer into a scalar
-                told = f"output_schema: the reference {reference!r} leads nowhere in it"[:_SAID_MAX]
-                raise BadInput(told, "nothing is fetched: put it under $defs") from None
+                told = f"output_schema: the reference {reference!r} does not resolve within the schema"[:_SAID_MAX]
+                raise BadInput(told, "remote references are not fetched: put the definition under $defs") from None
             yield reference, found
     for inner in resource.subresources():
         yield from _references(inner, resolver.in_subresource(inner), seen)

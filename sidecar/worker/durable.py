@@ -189,7 +189,7 @@ class DurableRun(TaskUpdater):
             ValueError: the state is None, is not JSON or would not survive a round trip.
         """
         if state is None:
-            raise ValueError("checkpoint: None says that there is no checkpoint; use {} or []")
+            raise ValueError("checkpoint: None is reserved for 'no checkpoint'; use {} or []")
         await self._carry(self._checkpoint_marks(state))
 
     async def effect(

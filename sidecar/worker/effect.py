@@ -56,7 +56,10 @@ def check_settled(hold: Hold, inherited: int) -> None:
         UnknownOutcome: an earlier run left an effect without a receipt. The handoff goes to review.
     """
     if step := min(hold.effects, default=""):
-        raise NotNow(f"effect {step!r} is under way", "wait for it: behind the end no receipt can be written")
+        raise NotNow(
+            f"effect {step!r} is still running",
+            "wait for it to finish: a receipt cannot be written after the handoff ends",
+        )
     if steps := hold.work.left_open(inherited):
         with Effect(hold, steps[0], None) as effect:
             effect.review()
@@ -82,7 +85,7 @@ class Effect:
         with hold.lock:
             hold.check()
             if step in hold.effects:
-                raise BadInput(f"effect {step!r}: another thread is at it", "give each effect its own name")
+                raise BadInput(f"effect {step!r}: another thread is running it", "give each effect its own name")
             receipts = Receipts(hold.work.marks)
             begun = receipts.begun(step)
             self.known, self.open, self.key = receipts.done(step), begun is not None, begun or chosen

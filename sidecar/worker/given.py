@@ -35,28 +35,32 @@ def shown(value: object) -> str:
 def identity(value: object) -> str:
     """Validates a handoff id."""
     if not isinstance(value, str) or _ID.fullmatch(value) is None:
-        raise BadInput(f"{shown(value)} is no id of a handoff", "give the 64 hex digits that dispatch returned")
+        raise BadInput(f"{shown(value)} is not a handoff id", "give the 64 hex digits that dispatch returned")
     return value
 
 
 def name(what: str, value: object) -> str:
     """Validates a short, printable, non-empty name."""
     if not isinstance(value, str) or not value or len(value) > NAME_MAX or not value.isprintable():
-        raise BadInput(f"{what}: {shown(value)} is no name", f"give printable text of up to {NAME_MAX} characters")
+        raise BadInput(
+            f"{what}: {shown(value)} is not a valid name", f"give printable text of up to {NAME_MAX} characters"
+        )
     return value
 
 
 def text(what: str, value: object, *, empty: bool = False) -> str:
     """Validates free text, such as a reason."""
     if not isinstance(value, str) or not (value or empty) or len(value) > REASON_MAX:
-        raise BadInput(f"{what}: {shown(value)} is no text of up to {REASON_MAX} characters")
+        raise BadInput(f"{what}: {shown(value)} is not a string of up to {REASON_MAX} characters")
     return str(parse(json(what, value)))
 
 
 def seconds(what: str, value: object) -> float:
     """Validates a duration in seconds."""
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= SECONDS_MAX:
-        raise BadInput(f"{what}: {shown(value)} is no number of seconds", f"give one from 0 to {SECONDS_MAX}")
+        raise BadInput(
+            f"{what}: {shown(value)} is not a valid number of seconds", f"give a number from 0 to {SECONDS_MAX}"
+        )
     return float(value)
 
 
@@ -89,7 +93,7 @@ def function(what: str, value: object, *, awaited: bool = False) -> None:
     if not callable(value):
         raise BadInput(f"{what}: {shown(value)} cannot be called", "give a function of one argument")
     if not awaited and (iscoroutinefunction(value) or iscoroutinefunction(value.__call__)):
-        raise BadInput(f"{what}: nobody here awaits a coroutine function", "use sidecar.worker.aio")
+        raise BadInput(f"{what}: the synchronous API cannot await a coroutine function", "use sidecar.worker.aio")
     try:
         taken = signature(value)
     except (TypeError, ValueError):  # some built-ins have no signature
@@ -97,13 +101,13 @@ def function(what: str, value: object, *, awaited: bool = False) -> None:
     try:
         taken.bind("")
     except TypeError as error:
-        raise BadInput(f"{what}: {shown(value)}: {error}", "it is called with one argument") from None
+        raise BadInput(f"{what}: {shown(value)}: {error}", "the function must accept one argument") from None
 
 
 def checkpoint(value: object) -> bytes:
     """Validates a checkpoint and returns it serialized."""
     if value is None:
-        raise BadInput("checkpoint: None says that there is none", "use {} or []")
+        raise BadInput("checkpoint: None is reserved for 'no checkpoint'", "use {} or []")
     return json("checkpoint", value)
 
 
@@ -112,14 +116,14 @@ def mapping(what: str, value: object) -> dict[Any, Any]:
     if isinstance(value, dict):
         return value
     if not isinstance(value, Mapping):
-        raise BadInput(f"{what}: {type(value).__name__} is no JSON object", "give a dict")
+        raise BadInput(f"{what}: a {type(value).__name__} is not a JSON object", "give a dict")
     return dict(value)
 
 
 def names(what: str, value: object) -> list[str]:
     """Validates a list of names and returns it sorted and deduplicated."""
     if not isinstance(value, Sequence) or isinstance(value, str | bytes):
-        raise BadInput(f"{what}: {shown(value)} is no list of names", "give one, [] for none")
+        raise BadInput(f"{what}: {shown(value)} is not a list of names", "give a list of strings, or [] for none")
     return sorted({name(what, each) for each in value})
 
 
@@ -130,6 +134,6 @@ def json(what: str, value: object) -> bytes:
     except MalformedJson as error:
         raise BadInput(f"{what}: {error}", "give JSON: dicts with string keys, lists, strings, numbers") from None
     if len(written) > BYTES_MAX:
-        told = f"{what}: {len(written)} bytes are more than {BYTES_MAX}"
-        raise BadInput(told, "keep it elsewhere, and its name here")
+        told = f"{what}: {len(written)} bytes exceed the limit of {BYTES_MAX}"
+        raise BadInput(told, "store the data elsewhere and pass a reference to it")
     return written

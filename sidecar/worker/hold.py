@@ -151,7 +151,9 @@ class Hold:
             last = self._voter.read(handoff.task_id, handoff.tip.seq - 1)
             if not last or last[-1].fence != self._fence:
                 with self.lock:
-                    self.over = self._over or ("somebody else has claimed it" if last else "it was purged")
+                    self.over = self._over or (
+                        "another worker or an operator has claimed it" if last else "it was purged"
+                    )
 
     def confirm(self) -> None:
         """Refreshes from the store and runs ``check``; for calls that may write nothing."""
@@ -254,8 +256,12 @@ class Hold:
         self._unsure = None
         if isinstance(answer, Refused):
             self.unheard.clear()
-            self.over = "it was purged" if answer.reason is Refusal.PURGED else "somebody else has claimed it"
-            raise Fenced(f"handoff {self._name}: {self.over}", "what was written before that stands")
+            self.over = (
+                "it was purged"
+                if answer.reason is Refusal.PURGED
+                else "another worker or an operator has claimed it"
+            )
+            raise Fenced(f"handoff {self._name}: {self.over}", "earlier writes are kept")
         for entry, body in zip(append.entries, bodies, strict=True):
             self.work.apply(entry, body, trusted=True)
         if drafts[-1].kind in _LEFT:
@@ -281,7 +287,7 @@ class Hold:
     def _check_owner(self) -> None:
         self._settle()
         if self.over:
-            raise Fenced(f"handoff {self._name}: this worker owns it no more: {self.over}", "claim it again")
+            raise Fenced(f"handoff {self._name}: this worker no longer owns it: {self.over}", "claim it again")
         if self.work.handoff.terminal is not None:
             raise ended(self.work)
 

@@ -48,7 +48,7 @@ class NoReceipt(WorkError):
 
     def __init__(self, step: str, key: str, wrong: str) -> None:
         told = f"effect {step!r} (key {key!r}) was called and may have happened, but has no receipt: {wrong}"
-        super().__init__(told, "call effect again, with a reconcile= that returns as JSON what was done")
+        super().__init__(told, "call effect again with a reconcile= function that returns the outcome as JSON")
         self.step = step
         self.key = key
 
@@ -65,7 +65,9 @@ class UnknownOutcome(WorkError, RuntimeError):
 
     def __init__(self, step: str, key: str) -> None:
         told = f"effect {step!r} (key {key!r}) was begun but has no receipt: it may or may not have happened"
-        hint = "pass reconcile= to ask the other side, or settle it by hand and resolve the handoff's review"
+        hint = (
+            "pass reconcile= to query the external system, or check it yourself and resolve the handoff's review"
+        )
         super().__init__(told, hint)
         self.step = step
         self.key = key
@@ -201,7 +203,7 @@ def to_wire(value: Any, where: str) -> Any:
         return value
     if isinstance(value, int):
         if abs(value) > INTEGER_MAX:
-            raise ValueError(f"{where}: {value} does not survive as a JSON number here; write it as a string")
+            raise ValueError(f"{where}: {value} cannot be stored exactly as a JSON number; write it as a string")
         return value
     if isinstance(value, float):
         if value != value or value in (float("inf"), float("-inf")):  # noqa: PLR0124 - the test for NaN
@@ -209,7 +211,7 @@ def to_wire(value: Any, where: str) -> Any:
         return value
     if isinstance(value, Mapping):
         if not all(isinstance(k, str) for k in value):
-            raise ValueError(f"{where}: JSON objects have string keys")
+            raise ValueError(f"{where}: the keys of a JSON object must be strings")
         return {k: to_wire(v, where) for k, v in value.items()}
     if isinstance(value, list | tuple):
         return [to_wire(v, where) for v in value]

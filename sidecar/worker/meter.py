@@ -82,5 +82,5 @@ def ended(work: Work, cap: str = "") -> Ended | BudgetExhausted:
     name, end = work.handoff.handoff_id[:12], used_up(cap) if cap else work.end
     if end.get("reason") in (*CAPS, DEADLINE):
         told = f"handoff {name} was given up: {end.get('detail') or end['reason']}"
-        return BudgetExhausted(end["reason"], told, "it is kept whole as a dead letter")
-    return Ended(f"handoff {name} is {work.handoff.state}", "dispatch it with another key= to have it done again")
+        return BudgetExhausted(end["reason"], told, "it is kept as a dead letter")
+    return Ended(f"handoff {name} is {work.handoff.state}", "dispatch it with another key= to run it again")

@@ -30,7 +30,9 @@ def moment(given: datetime | str | None) -> str | None:
             raise ValueError("it has no time zone")
         text = when.astimezone(UTC).isoformat(timespec="milliseconds")
     except (TypeError, ValueError, OverflowError) as error:
-        raise BadInput(f"deadline: {shown(given)} is no moment: {error}", "say 2030-01-31T12:00:00Z") from None
+        raise BadInput(
+            f"deadline: {shown(given)} is not a valid timestamp: {error}", "use a form like 2030-01-31T12:00:00Z"
+        ) from None
     return text.removesuffix("+00:00") + "Z"
 
 

@@ -59,15 +59,18 @@ def receive(store: Store, exported: bytes) -> str:
     known = store.voter.read(task)
     common = min(len(known), len(entries))
     if common and known[common - 1].hash != entries[common - 1].hash:
-        told = f"handoff {work.handoff.handoff_id[:12]}: it went on here and elsewhere, with different results"
-        raise BadInput(told, "compare both with `dhp-sidecar show`; this store keeps what it has")
+        told = (
+            f"handoff {work.handoff.handoff_id[:12]}: it continued both here and in another store, with different "
+            "results"
+        )
+        raise BadInput(told, "compare both with `dhp-sidecar show`; this store is unchanged")
     if len(known) >= len(entries):
         return work.handoff.handoff_id
     if work.handoff.terminal is None and work.handoff.state not in _AT_REST:
         told = (
             f"handoff {work.handoff.handoff_id[:12]}: worker {work.handoff.owner!r} owned it when it was exported"
         )
-        raise NotNow(told, "have it suspended there, and take that export")
+        raise NotNow(told, "suspend it in the source store, then export it again")
     _append(store, task, known, entries)
     return work.handoff.handoff_id
 
@@ -94,16 +97,16 @@ def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float
 
 def _read(exported: object) -> tuple[str, list[Entry], Work]:
     if not isinstance(exported, bytes):
-        raise BadInput(f"an export is bytes, not {type(exported).__name__}")
+        raise BadInput(f"an export must be bytes, not {type(exported).__name__}")
     try:
         read = [from_line(line) for line in exported.splitlines() if line.strip()]
         tasks = {task for task, _ in read}
         if len(tasks) != 1:
-            raise BadInput(f"the export holds {len(tasks)} journals", "give one at a time")
+            raise BadInput(f"the export holds {len(tasks)} journals", "import one journal at a time")
         task, entries = tasks.pop(), [entry for _, entry in read]
         return task, entries, Work.fold(task, entries)
     except BridgeError as error:
-        raise BadInput(f"the export is no journal as it was written: {error}", "export it again") from None
+        raise BadInput(f"the export is damaged or was modified: {error}", "export it again") from None
 
 
 def _append(store: Store, task: str, known: Sequence[Entry], entries: Sequence[Entry]) -> None:
@@ -119,5 +122,5 @@ def _append(store: Store, task: str, known: Sequence[Entry], entries: Sequence[E
         answer = store.voter.claim(Claim(task, fence, fence.session, begun.handoff.fence), append, view)
     if isinstance(answer, Refused):
         if answer.reason is Refusal.PURGED:
-            raise NotNow(f"task {task} was purged or erased here", "this store never takes it in again")
-        raise Held(f"task {task}: it is being written here", "take it in again in a moment")
+            raise NotNow(f"task {task} was purged or erased here", "it cannot be imported into this store again")
+        raise Held(f"task {task}: it is being written here", "retry the import shortly")

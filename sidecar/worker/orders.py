@@ -47,22 +47,29 @@ def carry_out(store: Store, order: TaskOrder) -> Json:
     """
     work = store.take(order.task)
     if not work.handoff.tip.seq:
-        raise OrderRefused("no_such_task", f"no journal here is of task {order.task}", "dhp-sidecar tasks")
+        raise OrderRefused("no_such_task", f"task {order.task} is not in this store", "dhp-sidecar tasks")
     done = _ORDERS[order.action](store, work, order)
     return {"task": order.task, "state": str(work.handoff.state), **done}
 
 
 def _resolve(store: Store, work: Work, order: TaskOrder) -> Json:
     if (review := work.handoff.review) is None:
-        raise _refused("no_review", work, "it is not in review", "dhp-sidecar review list shows those that are")
+        raise _refused(
+            "no_review", work, "it is not in review", "dhp-sidecar review list shows the tasks in review"
+        )
     try:
         found = resolution(review, order.by, order.done, {*order.not_done})
     except Unsettled as error:
-        hint = "say of each effect in question: --done STEP=RESULT or --not-done STEP"
+        hint = "give the outcome of each open effect: --done STEP=RESULT or --not-done STEP"
         raise _refused("unsettled", work, str(error), hint) from error
     question = question_of(work.handoff)  # the order names the request: its id is part of the step's name
     if question and (why := question.objection(question.request, order.by, now_ms(), approved=bool(order.done))):
-        raise _refused(why.name.lower(), work, why, "a yes is somebody else's, and comes in time")
+        raise _refused(
+            why.name.lower(),
+            work,
+            why,
+            "an approval must come from someone other than the requester, before the request expires",
+        )
     return _write(store, work, Kind.RESOLVED, found)
 
 
@@ -79,13 +86,16 @@ def _fail(store: Store, work: Work, order: TaskOrder) -> Json:
 def _release(store: Store, work: Work, order: TaskOrder) -> Json:
     _not_over(work)
     if work.handoff.state not in _AT_WORK:
-        raise _refused("not_owned", work, "nobody has it who could let go of it", "any worker may claim it")
+        raise _refused("not_owned", work, "cannot release it because it has no owner", "any worker may claim it")
     return _write(store, work, Kind.ORPHANED, {"reason": OPERATOR, "by": order.by})
 
 
 def _move(store: Store, work: Work, order: TaskOrder) -> Json:  # noqa: ARG001
     raise _refused(
-        "no_such_host", work, "workers claim for themselves", "release it, and have another one claim it"
+        "no_such_host",
+        work,
+        "cannot move a worker's handoff, because workers claim handoffs themselves",
+        "release it, then let another worker claim it",
     )
 
 
@@ -99,7 +109,7 @@ def _retry(store: Store, work: Work, order: TaskOrder) -> Json:
         intent: Intent = {**work.intent, "contract": {**contract, "deadline": deadline}, "key": key}
         again = dispatched(store, intent, work.handed_on(order.by))
     except BadInput as error:
-        hint = "give the new one a deadline of its own: --deadline 2030-01-31T12:00:00Z"
+        hint = "give the new handoff its own deadline: --deadline 2030-01-31T12:00:00Z"
         raise _refused("no_retry", work, error.message, hint) from error
     retried = task_of_work(again)
     _write(store, work, Kind.RESOLVED, {"by": order.by, "retried": retried})
@@ -116,7 +126,9 @@ def _erase(store: Store, work: Work, order: TaskOrder) -> Json:
         raise _refused("not_ended", work, f"it is {work.handoff.state}", "end it first: dhp-sidecar cancel")
     erase = getattr(store.voter, "erase", None)
     if erase is None:
-        raise _refused("no_erasure", work, "its store erases nothing", "it is not one of this package's")
+        raise _refused(
+            "no_erasure", work, "its store does not support erasure", "a custom store needs an erase method"
+        )
     _write(store, work, Kind.RESOLVED, {**word(order.by), "group": GROUP})  # the group must survive erasure
     erase(Tombstone(order.task, work.handoff.tip))
     return {"state": "erased"}
@@ -130,16 +142,25 @@ _ORDERS: Final[Mapping[str, Callable[[Store, Work, TaskOrder], Json]]] = {
 
 def _not_over(work: Work) -> None:
     if work.handoff.state in FINAL:
-        raise _refused("ended", work, f"it is over: {work.handoff.state}", "dhp-sidecar show tells more")
+        raise _refused(
+            "ended", work, f"it has already ended: {work.handoff.state}", "see dhp-sidecar show for details"
+        )
 
 
 def _dead_letter(store: Store, work: Work) -> None:
     entries = store.voter.read(work.handoff.task_id)
     if given_up(entries) is None:
-        raise _refused("no_dead_letter", work, "it was not given up", "dhp-sidecar dlq list shows those that were")
+        raise _refused(
+            "no_dead_letter", work, "it is not a dead letter", "dhp-sidecar dlq list shows the dead letters"
+        )
     if (said := settled_by(entries)) is not None:
         what = f"retried as {said['retried']}" if "retried" in said else "discarded"
-        raise _refused("settled", work, f"it was {what} by {said['by']}", "dhp-sidecar dlq list shows the others")
+        raise _refused(
+            "settled",
+            work,
+            f"it was already {what} by {said['by']}",
+            "dhp-sidecar dlq list shows the unresolved dead letters",
+        )
 
 
 def _refused(code: str, work: Work, why: str, hint: str) -> OrderRefused:
@@ -168,7 +189,7 @@ def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
     ready = made()  # do most of the reading before other writers are blocked
     seize = getattr(store.voter, "seize", None)
     if isinstance(seize(made) if seize else store.voter.claim(*ready), Refused):
-        raise _refused("busy", work, "it changed at this moment", "give the order again")
+        raise _refused("busy", work, "its owner or state changed while the command ran", "run the command again")
     for entry in entries:
         work.apply(entry, trusted=True)
     return {}

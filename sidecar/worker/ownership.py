@@ -149,7 +149,7 @@ def _claimed(store: Store, handoff: str, worker_id: str, *, resuming: State | No
         fresh, n = True, answer.promised.n + 1
         store.catch_up(work)
     store.remember(work)
-    raise Held(f"handoff {handoff[:12]}: another worker was faster", "wait for it with recover(…, wait_s=…)")
+    raise Held(f"handoff {handoff[:12]}: another worker claimed it first", "wait for it with recover(…, wait_s=…)")
 
 
 def _owned(store: Store, work: Work, entries: list[Entry]) -> Work:
@@ -166,7 +166,7 @@ def _may_claim(store: Store, handoff: str, work: Work, *, resuming: bool) -> str
     suspended = resuming and work.handoff.state is State.SUSPENDED
     reason, refused = ("resumed", None) if suspended else _judged(store, handoff, work)
     if refused is None and not resuming and awaited(store, work):
-        told = f"handoff {handoff[:12]}: worker {work.handoff.owner!r} has its answer and lives"
+        told = f"handoff {handoff[:12]}: worker {work.handoff.owner!r} has received its answer and is alive"
         refused = Held(told, "wait for it with recover(…, wait_s=…)")
     if refused is not None:
         store.remember(work)
@@ -189,16 +189,18 @@ def _judged(store: Store, handoff: str, work: Work) -> tuple[str, WorkError | No
         case State.REVIEW:
             said = (folded.review or {}).get("reason")
             refusal = _Asking if work.asker else NotNow
-            return "", refusal(f"{name} waits for an operator: {said}", "`dhp-sidecar show` tells more")
+            return "", refusal(f"{name} waits for an operator: {said}", "see `dhp-sidecar show` for details")
         case State.SUSPENDED:
-            return "", NotNow(f"{name} is suspended", "go on with resume(…)")
+            return "", NotNow(f"{name} is suspended", "continue it with resume(…)")
         case _:
             pass
     # If this session is the holder, no thread here still owns the handoff: ``Store.claiming`` checked that.
     reason = "released" if holder == store.voter.session else store.voter.gone(holder)
     if reason:
         return reason, None
-    return "", Held(f"{name}: worker {folded.owner!r} has it and lives", "wait for it with recover(…, wait_s=…)")
+    return "", Held(
+        f"{name}: worker {folded.owner!r} owns it and is alive", "wait for it with recover(…, wait_s=…)"
+    )
 
 
 def _beginning(work: Work, worker_id: str, reason: str, *, resuming: bool) -> list[Draft]:

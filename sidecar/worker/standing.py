@@ -107,6 +107,6 @@ def _status(store: Store, work: Work) -> Status:
 def unknown(handoff: str) -> UnknownHandoff:
     """Returns the error for a handoff that is not in the store."""
     told = (
-        f"handoff {handoff[:12]}… is not at this store: nobody has dispatched it here, or it was purged or erased"
+        f"handoff {handoff[:12]}… is not in this store: it was never dispatched here, or it was purged or erased"
     )
-    return UnknownHandoff(told, "is it another store?")
+    return UnknownHandoff(told, "check that you opened the right store")

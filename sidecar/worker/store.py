@@ -87,7 +87,7 @@ class Store:
                 hold = self._holds[task]
                 if hold is None or not (hold.over or hold.work.handoff.terminal):
                     who = f"worker {hold.work.handoff.owner!r}" if hold else "another thread"
-                    raise Held(f"task {task}: {who} of this process has it", "let go of it there first")
+                    raise Held(f"task {task}: {who} of this process holds it", "release it there first")
             self._holds[task] = None
         try:
             yield
@@ -142,7 +142,7 @@ class Store:
         try:
             work.read_on(self.voter.read(task, work.handoff.tip.seq))
         except BridgeError as error:
-            hint = "`dhp-sidecar verify` says what else is wrong; restore the store from a copy"
+            hint = "run `dhp-sidecar verify` to find other damage; restore the store from a backup"
             raise StoreCorrupt(f"task {task}: its journal was changed: {error}", hint) from error
 
     def remember(self, work: Work) -> None:
@@ -159,9 +159,9 @@ class Store:
             try:
                 lived, lives = lives, self.voter.renew()
                 if lived and not lives:
-                    log.error("this process is taken for dead by the store: others may claim what it owns")
+                    log.error("the store considers this process dead: other workers may claim its handoffs")
             except SidecarError as error:
-                log.warning("the store was not told that this process lives: %s", error)
+                log.warning("could not renew this process's session in the store: %s", error)
             # Only timed holds are polled. The others enqueue themselves when needed, so idle ones cost nothing.
             told = [self._to_see.popleft() for _ in range(len(self._to_see))]
             for task in dict.fromkeys([*told, *self._timed]):
@@ -187,7 +187,7 @@ class Store:
 def _opened(where: str | Path | Voter) -> Voter:
     if not isinstance(where, str | Path):
         if not callable(getattr(where, "claim", None)):
-            raise BadInput(f"{where!r} is no store", "give a directory, sqlite:///FILE, or a Voter")
+            raise BadInput(f"{where!r} is not a valid store", "give a directory, sqlite:///FILE, or a Voter")
         return where
     try:
         voter: Voter = importlib.import_module(_OPENS).DirectVoter.open(file_of(where))
@@ -203,7 +203,7 @@ def check_store(store: object) -> None:
         BadInput: it is not a ``Store``.
     """
     if not isinstance(store, Store):
-        raise BadInput(f"store: {shown(store)} is none", "open one: Store(directory)")
+        raise BadInput(f"store: {shown(store)} is not a Store", "open one: Store(directory)")
 
 
 def file_of(where: str | Path) -> str:
@@ -214,7 +214,7 @@ def file_of(where: str | Path) -> str:
     """
     text = str(where)
     if not text or "\0" in text:
-        raise BadInput(f"{text!r} names no directory", "say where the handoffs are to be kept")
+        raise BadInput(f"{text!r} does not name a directory", "give the directory in which to store handoffs")
     there = False
     with suppress(OSError):  # opening it will report the error
         there = Path(text).is_file()

@@ -68,7 +68,7 @@ def dispatch(  # noqa: PLR0913 - each argument is part of the intent
     """
     check_store(store)
     if given.name("task_kind", task_kind).startswith(OF_CLIENTS):
-        raise BadInput(f"task_kind: {task_kind!r} is what clients send to agents", "name it otherwise")
+        raise BadInput(f"task_kind: {task_kind!r} is reserved for A2A clients' tasks", "choose another task_kind")
     contract = Contract(output_schema=_schema(output_schema), budget=_caps(budget), deadline=moment(deadline))
     if capabilities is not None:
         contract["capabilities"] = _capabilities(capabilities)
@@ -93,7 +93,7 @@ def dispatched(store: Store, intent: Intent, receipts: Sequence[Mapping[str, Any
     if hold is not None and not hold.over and hold.work.handoff.terminal is None:
         return handoff  # only while it is live: an ended handoff may have been purged
     if passed(deadline) and not store.voter.read(task):
-        raise BadInput(f"deadline: {deadline} has passed", "nothing could be accepted any more")
+        raise BadInput(f"deadline: {deadline} has passed", "give a deadline in the future")
     work = Work(task)
     start, now_ms = work.handoff.tip, time.time_ns() // 1_000_000
     entries = chain(start, NO_FENCE, now_ms, [Draft(Kind.DISPATCHED, write(body))])
@@ -105,8 +105,8 @@ def dispatched(store: Store, intent: Intent, receipts: Sequence[Mapping[str, Any
         store.remember(work)
     elif answer.reason is Refusal.PURGED:
         raise NotNow(
-            f"handoff {handoff[:12]} was done, and purged or erased since",
-            "give another key= to have it done again",
+            f"handoff {handoff[:12]} has already finished and was purged or erased",
+            "give another key= to run it again",
         )
     return handoff
 

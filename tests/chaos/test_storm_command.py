@@ -82,5 +82,5 @@ def test_an_interrupted_storm_says_so_and_no_more(tmp_path: Path) -> None:
     storm.send_signal(signal.SIGINT)
     out, err = storm.communicate(timeout=60)
     assert storm.returncode == 130
-    assert "interrupted; everything that was started is gone" in out
+    assert "interrupted; all started processes were stopped" in out
     assert err == ""

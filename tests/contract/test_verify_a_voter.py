@@ -51,7 +51,7 @@ async def test_what_is_not_committed_is_neither_there_nor_missed(tmp_path: Path)
     connection.close()
     code, said = await found(path)
     assert code == inspect.WRONG
-    assert "the store remembers entry 13" in said
+    assert "the store records entry 13" in said
 
 
 async def test_a_copy_that_was_erased_before_it_heard_of_the_order_holds(tmp_path: Path) -> None:

@@ -128,6 +128,7 @@ async def test_a_pair_is_shown_as_one(stage: Stage) -> None:
     assert status == 0
     assert "  a pair of hosts, as a sees it at " in out.splitlines()[0]
     assert "no member" not in out
+    assert "not a member" not in out
     b.kill()
 
     async def alone() -> bool:

@@ -34,9 +34,9 @@ async def test_requests_and_answers_outlive_a_takeover(stage: Stage) -> None:
     for who, text, why in (
         ("bob", f"approve {second}", "who asks cannot"),
         ("bob", f"approve {second}", "who asks cannot"),
-        ("", f"approve {second}", "nobody knows who"),
+        ("", f"approve {second}", "the sender is unknown"),
         ("ada", f"approve {first}", "another request"),
-        ("ada", "yes", "no answer"),
+        ("ada", "yes", "not an answer"),
     ):
         assert request_in(await say(b, who, text, wanted), why) == second
     for task, text, outcome in (

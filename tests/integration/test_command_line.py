@@ -156,9 +156,9 @@ def test_exit_codes(store: Path, capsys: pytest.CaptureFixture[str], monkeypatch
         (["run", "--por", "5"], "the nearest is --port"),
         (["tasks", "--limit", "none"], "above 0"),
         (["tasks", "--jsn"], "the nearest is --json"),
-        (["tasks", "--state", "bogus"], "a handoff is dispatched"),
-        (["run", "--agent", "http://a:1", "--host", "203.0.113.7", "--insecure"], "give another --host"),
-        (["run", "--agent", "http://a:1", "--host", "no-such-host.invalid", "--insecure"], "give another --host"),
+        (["tasks", "--state", "bogus"], "handoff states: dispatched"),
+        (["run", "--agent", "http://a:1", "--host", "203.0.113.7", "--insecure"], "set --host to"),
+        (["run", "--agent", "http://a:1", "--host", "no-such-host.invalid", "--insecure"], "set --host to"),
     ],
 )
 def test_a_slip_is_answered_with_what_to_do(

@@ -270,7 +270,7 @@ async def test_a_port_that_cannot_be_had_is_not_in_the_card_until_it_can(stage: 
     await stage.ready()
     card = (await stage.web.get(f"{second.url}/.well-known/agent-card.json")).json()
     assert GRPC not in [one["protocolBinding"] for one in card["supportedInterfaces"]]
-    assert sum("give another port" in line for line in second.lines()) == 1
+    assert sum("choose another port" in line for line in second.lines()) == 1
     assert await address(stage, first) == f"127.0.0.1:{port}"
     first.kill()
     seen = await wait_for(lambda: _offered(stage, second), 20)

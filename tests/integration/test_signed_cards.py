@@ -109,7 +109,7 @@ def test_what_is_no_usable_key_is_told(tmp_path: Path) -> None:
         FrontOptions(card_key_file=str(secret)): "is encrypted",
         FrontOptions(card_key_file=str(curve.with_suffix(".pub"))): "no private key",
         FrontOptions(card_key_file=str(tmp_path)): "cannot be read",
-        FrontOptions(card_key_file=str(curve), card_signatures="strip"): "leave one of them out",
+        FrontOptions(card_key_file=str(curve), card_signatures="strip"): "remove one of the two",
         FrontOptions(card_signatures="resign"): "there is no key",
     }
     for options, told in wrong.items():

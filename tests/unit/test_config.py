@@ -125,23 +125,23 @@ def test_one_source_may_not_say_an_option_twice() -> None:
         ({"DHP_SIDECAR_NAME": "two\nlines"}, "expected text"),
         ({"DHP_SIDECAR_FRONT__REQUEST_BYTES_MAX": "16 MB"}, "16MiB is accepted"),
         ({"DHP_SIDECAR_CONFIG": "/no/such/file.toml"}, "/no/such/file.toml cannot be read"),
-        ({"DHP_SIDECAR_LEASE__MARGIN_MS": "1500"}, "leaves nothing"),
+        ({"DHP_SIDECAR_LEASE__MARGIN_MS": "1500"}, "is too large for lease.ttl_ms"),
         ({"DHP_SIDECAR_CONTROL_PORT": "8470"}, "port and control_port are both 8470"),
         ({"DHP_SIDECAR_GRPC_PORT": "8472"}, "control_port and grpc_port are both 8472"),
         ({"DHP_SIDECAR_PUBLIC_GRPC": "http://a.example:8474"}, "HOST:PORT, without a scheme"),
         ({"DHP_SIDECAR_PUBLIC_GRPC": "a.example"}, "HOST:PORT"),
         ({"DHP_SIDECAR_PUBLIC_GRPC": "a.example:8474/x"}, "HOST:PORT"),
-        ({}, "no agent is named"),
-        ({"DHP_SIDECAR_PEERS": ","}, "several with commas"),
-        ({"DHP_SIDECAR_PEERS": "http://a:1,b:2"}, "several with commas"),
+        ({}, "no agent is configured"),
+        ({"DHP_SIDECAR_PEERS": ","}, "several separated by commas"),
+        ({"DHP_SIDECAR_PEERS": "http://a:1,b:2"}, "several separated by commas"),
         ({"DHP_SIDECAR_PEERS": "http://a:1", "DHP_SIDECAR_PEER_PORT": "8470"}, "port and peer_port are both 8470"),
         (
             {"DHP_SIDECAR_PAIR": "http://a:1,http://b:1", "DHP_SIDECAR_PEER_PORT": "8470"},
             "port and peer_port are both 8470",
         ),
-        ({"DHP_SIDECAR_PAIR": "http://a:1"}, "--pair names 1 addresses"),
-        ({"DHP_SIDECAR_PAIR": "http://a:1,http://a:1/"}, "--pair names 1 addresses"),
-        ({"DHP_SIDECAR_PAIR": "http://a:1,http://b:1,http://c:1"}, "--pair names 3 addresses"),
+        ({"DHP_SIDECAR_PAIR": "http://a:1"}, "--pair needs 2 addresses but names 1"),
+        ({"DHP_SIDECAR_PAIR": "http://a:1,http://a:1/"}, "--pair needs 2 addresses but names 1"),
+        ({"DHP_SIDECAR_PAIR": "http://a:1,http://b:1,http://c:1"}, "--pair needs 2 addresses but names 3"),
         ({"DHP_SIDECAR_PAIR": "http://a:1,http://b:1", "DHP_SIDECAR_PEERS": "http://a:1"}, "both given"),
     ],
 )
@@ -159,13 +159,13 @@ def test_wrong_files_are_named(tmp_path: Path) -> None:
         ("insecure = 2", "true or false"),
         ("host = 1", "expected text"),
         ('config = "other.toml"', "config is not an option"),
-        ("port = ", "is not TOML"),
-        ("port = 1\nport = 2", "is not TOML"),
+        ("port = ", "is not valid TOML"),
+        ("port = 1\nport = 2", "is not valid TOML"),
     ):
         file.write_text(text)
         assert said in refusal({"config": str(file)}), text
     file.write_bytes(b"\xff\xfe")
-    assert "is not TOML" in refusal({"config": str(file)})
+    assert "is not valid TOML" in refusal({"config": str(file)})
 
 
 def test_an_empty_variable_is_unset_and_others_are_not_ours() -> None:
@@ -235,8 +235,10 @@ def test_peers_are_told_apart_and_named_once() -> None:
 
 
 def test_peers_on_other_machines_need_a_secret(tmp_path: Path) -> None:
-    assert "nothing would authenticate" in refusal(PEERS)
-    assert "nothing would authenticate" in refusal({**AGENT, "name": "a", "pair": "http://10.0.0.1:1,http://b:1"})
+    assert "no cluster secret to authenticate" in refusal(PEERS)
+    assert "no cluster secret to authenticate" in refusal(
+        {**AGENT, "name": "a", "pair": "http://10.0.0.1:1,http://b:1"}
+    )
     assert "no cluster secret" in refusal({**LOCAL, "peer_host": "0.0.0.0"})
     assert "has 5 characters" in refusal({**LOCAL, "cluster_secret": "short"})
     file = tmp_path / "secret"
@@ -268,7 +270,7 @@ def test_the_name_is_kept_per_port(tmp_path: Path) -> None:
 def test_a_name_that_cannot_be_kept_is_the_stores_fault(tmp_path: Path) -> None:
     """Another name would not help: the store stands in the same directory."""
     (tmp_path / "file").write_text("")
-    with pytest.raises(StoreError, match=r"the directory of the store .*give another --store"):
+    with pytest.raises(StoreError, match=r"the directory of the store .*use another --store"):
         kept_name(tmp_path / "file" / "journal.db", 8470)
     (tmp_path / "journal.db-8470.name").write_bytes(b"\xff")
     with pytest.raises(ConfigError, match="give --name"):
@@ -300,3 +302,9 @@ def test_no_colour_where_no_color_is_set() -> None:
 def test_a_configuration_cannot_be_changed() -> None:
     with pytest.raises(dataclasses.FrozenInstanceError):
         Config().port = 1  # type: ignore[misc]
+
+
+def test_a_secret_with_a_line_break_is_refused_without_being_shown() -> None:
+    with pytest.raises(ConfigError, match="DHP_SIDECAR_CLUSTER_SECRET contains a line break") as refused:
+        load({}, {"DHP_SIDECAR_CLUSTER_SECRET": "s3cret-s3cret-s3cret\n"})
+    assert "s3cret" not in str(refused.value)

@@ -13,9 +13,11 @@ def test_who_joins_has_no_vote() -> None:
     config = ready_to_run(load(joined, HOME))
     assert (config.peer_urls, config.peers) == (("http://10.0.0.1:8473",), "")
     assert config.peer_host == "0.0.0.0"
-    assert "a sidecar has a vote or has none" in refusal({**joined, "peers": "http://10.0.0.1:8473"})
+    assert "a sidecar is either a voter or a non-voter" in refusal({**joined, "peers": "http://10.0.0.1:8473"})
     assert "--pair and --join" in refusal({**joined, "pair": "http://10.0.0.1:8473,http://10.0.0.2:8473"})
-    assert "nothing would authenticate" in refusal({k: v for k, v in joined.items() if k != "cluster_secret"})
+    assert "no cluster secret to authenticate" in refusal(
+        {k: v for k, v in joined.items() if k != "cluster_secret"}
+    )
     standby = ready_to_run(load({"name": "b", "join": "http://127.0.0.1:1", **AGENT}, HOME))
     assert (standby.peer_host, standby.gateway) == ("127.0.0.1", False)
     assert "--peer-port" in refusal({**joined, "peer_port": "8470"})
@@ -28,4 +30,4 @@ def test_what_no_peer_could_take_is_not_accepted_from_anybody(kind: str) -> None
     among = {kind: "http://127.0.0.1:1,http://127.0.0.1:2"}
     load({**among, name: "64MiB"}, HOME)
     assert name in (told := refusal({**among, name: "65MiB"}))
-    assert "peers take 67,108,864 bytes" in told
+    assert "peers accept at most 67,108,864 bytes" in told

@@ -40,14 +40,14 @@ def test_nothing_is_armed_by_default_or_without_consent() -> None:
     ("text", "said"),
     [
         ("accept.before_comit=kill", "nearest is accept.before_commit"),
-        ("accept.before_commit", "no action"),
-        ("accept.before_commit=kill:0", "no action"),
-        ("accept.before_commit=kill:", "no action"),
-        ("accept.before_commit=sleep", "no action"),
-        ("accept.before_commit=exit", "no action"),
-        ("accept.before_commit=fail:0", "no action"),
-        ("accept.before_commit=fail-while:", "no action"),
-        ("accept.before_commit=hold-while:beside", "no action"),
+        ("accept.before_commit", "not a valid failpoint action"),
+        ("accept.before_commit=kill:0", "not a valid failpoint action"),
+        ("accept.before_commit=kill:", "not a valid failpoint action"),
+        ("accept.before_commit=sleep", "not a valid failpoint action"),
+        ("accept.before_commit=exit", "not a valid failpoint action"),
+        ("accept.before_commit=fail:0", "not a valid failpoint action"),
+        ("accept.before_commit=fail-while:", "not a valid failpoint action"),
+        ("accept.before_commit=hold-while:beside", "not a valid failpoint action"),
     ],
 )
 def test_what_is_not_known_is_an_error_that_names_the_nearest(text: str, said: str) -> None:

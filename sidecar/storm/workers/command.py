@@ -26,26 +26,26 @@ NAME: Final = "dhp-chaos"
 TOLD_EVERY_S, TOLD_ON_A_TERMINAL_S = 10.0, 0.5
 
 _ABOUT = """\
-Tries to break a workers' store: workers and supervisors are killed with SIGKILL, as a seed has it, while they
-claim, keep checkpoints and pay. Some kill themselves right before, in or after a commit. Then everything has to
-come to its end, and a judge that shares no rule with the product compares what workers said, what was paid, and
-what is kept.
+Runs a chaos test of a workers' store. Workers and supervisors are killed with SIGKILL on a seeded schedule while
+they claim, checkpoint and pay. Some kill themselves just before, during or after a commit. Then every handoff must
+finish, and a checker that shares no rule with the product compares the workers' notes, the payments and the
+store's contents.
 
-Everything runs here, in processes and a directory of its own: your stores are not touched."""
+Everything runs on this machine, in its own processes and directory: your stores are not touched."""
 
 _EXAMPLES = """\
-what is asked for
-  lost      a handoff, an acknowledged checkpoint, a result or a receipt that is not there
-  repeated  a step done again that was on the disk, a second payment or end, more than one step for a kill
-  stuck     a handoff without an end a minute after the last kill
+the checker looks for
+  lost      a missing handoff, acknowledged checkpoint, result or receipt
+  repeated  a stored step that was run again, a second payment or end, or more than one step redone per kill
+  stuck     a handoff that has not ended a minute after the last kill
 
 examples:
-  dhp-chaos                               a hundred kills, seed by chance
-  dhp-chaos --seed 7 --kills 300          the same seed is the same schedule of kills
-  dhp-chaos --rounds 10 --seed 1          ten stores, seeds 1 to 10; ends at the first that breaks
+  dhp-chaos                               a hundred kills, with a random seed
+  dhp-chaos --seed 7 --kills 300          the same seed gives the same schedule of kills
+  dhp-chaos --rounds 10 --seed 1          ten stores, seeds 1 to 10; stops at the first failure
   dhp-sidecar chaos                       the same for agents, sidecars and hosts
 
-exit codes: 0 every promise was kept, 1 one was broken (the directory is kept, and named), 2 usage"""
+exit codes: 0 all guarantees held, 1 one was violated (the directory is kept and printed), 2 usage error"""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -60,18 +60,23 @@ def build() -> Parser:
         prog=NAME, description=_ABOUT, epilog=_EXAMPLES, allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )  # fmt: skip
-    parser.add_argument("--rounds", type=positive, default=1, metavar="N", help="storms, one after another (1)")
-    parser.add_argument("--seed", type=whole, metavar="S", help="of the first round (default: by chance)")
+    parser.add_argument(
+        "--rounds", type=positive, default=1, metavar="N", help="number of storms to run in sequence (default: 1)"
+    )
+    parser.add_argument("--seed", type=whole, metavar="S", help="seed of the first round (default: random)")
     for name, default, text in (
-        ("kills", plan.kills, "processes killed in a round"),
-        ("workers", plan.workers, "workers at once"),
-        ("supervisors", plan.supervisors, "supervisors at once"),
+        ("kills", plan.kills, "number of processes killed per round"),
+        ("workers", plan.workers, "number of concurrent workers"),
+        ("supervisors", plan.supervisors, "number of concurrent supervisors"),
     ):
         parser.add_argument(f"--{name}", type=positive, default=default, metavar="N", help=f"{text} ({default})")
-    parser.add_argument("--json", type=file, metavar="FILE", help="write everything that is reported there")
-    parser.add_argument("--keep", action="store_true", help="keep the directory in any case")
+    parser.add_argument("--json", type=file, metavar="FILE", help="write the full report to this file")
+    parser.add_argument("--keep", action="store_true", help="keep the working directory even after a clean run")
     parser.add_argument(
-        "--directory", type=directory, metavar="DIR", help="where to make it (default: among temporary files)"
+        "--directory",
+        type=directory,
+        metavar="DIR",
+        help="where to create the working directory (default: a temporary directory)",
     )
     return parser
 
@@ -122,7 +127,7 @@ def _round(plan: Plan, given: argparse.Namespace) -> Json:
     try:
         told = storm(plan, where, loud=True)
     except KeyboardInterrupt:
-        _say(f"interrupted; everything that was started is gone, and what there is stands in {where}")
+        _say(f"interrupted; all started processes were stopped, and their files are in {where}")
         raise
     _say(report.text(told, colour=sys.stdout.isatty()))
     if report.clean(told) and not given.keep:

@@ -111,16 +111,16 @@ def _of_the_end(job: Job, journal: Journal) -> Iterator[tuple[str, str]]:
 
 def _of_steps(job: Job, journal: Journal, run: Runs) -> Iterator[tuple[str, str]]:
     if run.again:
-        yield REPEATED, f"steps {run.again} were done again, and were on the disk"
+        yield REPEATED, f"steps {run.again} were run again although they were stored"
     if run.done > max(journal.steps, default=0):
-        yield LOST, f"step {run.done} was acknowledged, and is not in the journal"
+        yield LOST, f"step {run.done} was acknowledged but is not in the journal"
     if len(set(journal.steps)) < len(journal.steps):
         yield REPEATED, f"checkpoints {journal.steps}"
     if job.kind not in _ENDS and journal.ends and {*journal.steps} != {*range(1, job.steps + 1)}:
         yield LOST, f"checkpoints {journal.steps} of {job.steps}"
     for steps in run.rework:
         if steps > REWORK_MAX:
-            yield REPEATED, f"a death has cost {steps} steps"
+            yield REPEATED, f"one crash cost {steps} steps"
 
 
 def _of_payments(job: Job, journal: Journal, paid: Mapping[str, list[str]]) -> Iterator[tuple[str, str]]:

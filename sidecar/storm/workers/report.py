@@ -52,10 +52,10 @@ def text(told: Json, *, colour: bool = False) -> str:
         f"  harm         lost {lost}, repeated {repeated}, stuck {stuck} of {sum(handoffs.values())} handoffs",
         f"  kills        {sum(kills.values())} by SIGKILL: {killed}; {told['at_commits']} around a commit",
         f"  rework       {rework['steps']} of {told['steps']} steps begun twice, at most {rework['most']} a kill",
-        f"  effects      {told['payments']} payments, each with one receipt",
+        f"  effects      {told['payments']} payments{_receipts(told['broken'])}",
         f"  goes on      after {_times(told['pauses_s'])}",
         f"               after {_times(told['pauses_with_eldest_s'])}, the acting supervisor killed with it",
-        f"  supervisors  {told['orphans']} orphans written down; ended: {ended}",
+        f"  supervisors  {told['orphans']} orphans recorded; ended: {ended}",
     ]
     rows += [f"  BROKEN {each[:700]}" for each in told["broken"][:30]]
     rows += [f"  WRONG {each[:1000]}" for each in told["wrong"][:20]]
@@ -67,6 +67,13 @@ def text(told: Json, *, colour: bool = False) -> str:
 def clean(told: Json) -> bool:
     """Returns whether the storm found no violation."""
     return not told["broken"] and not told["wrong"]
+
+
+def _receipts(broken: Sequence[str]) -> str:
+    """Returns the verdict on receipts. Another violation can end a job's check before its payments."""
+    if any(" was paid " in each for each in broken):
+        return ", NOT each with one receipt"
+    return "" if broken else ", each with one receipt"
 
 
 def _times(seconds: Sequence[float]) -> str:

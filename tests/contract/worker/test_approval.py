@@ -41,7 +41,7 @@ def test_a_worker_waits_for_somebody_elses_word(opened: OpenStore) -> None:
         def say_yes(request: str) -> None:
             asked = status(office, handoff)
             assert (asked["reason"], asked["detail"]) == ("approval", "w1 asks: delete the table")
-            with pytest.raises(BadInput, match="who asks"):
+            with pytest.raises(BadInput, match="is the requester"):
                 approve(office, handoff, "w1", request)
             with pytest.raises(NotNow):
                 claim(office, handoff, "w2")
@@ -99,7 +99,7 @@ def test_silence_is_a_no(store: Store) -> None:
     with claim(store, dispatch(store, "clean"), "w1") as work:
         with pytest.raises(ApprovalDenied, match="nobody"):
             work.require_approval("pay", wait_s=0.05)
-        with pytest.raises(NotNow, match="asks for no approval"):
+        with pytest.raises(NotNow, match="has no pending approval request"):
             approve(store, work.handoff, "ada", "r")
         work.complete("not paid")
 

@@ -94,6 +94,6 @@ def test_a_result_does_not_pass_over_what_an_earlier_attempt_began(store: Store)
 
 
 def test_a_result_waits_for_an_effect_and_not_for_one_that_its_worker_saw_fail(work: TaskContext) -> None:
-    with pytest.raises(NotNow, match="under way"):
+    with pytest.raises(NotNow, match="is still running"):
         work.effect("pay", work.complete)
     work.complete("not paid")

@@ -72,7 +72,7 @@ def test_a_sidecar_without_a_vote_is_no_member() -> None:
     assert status == 0
     assert "(this sidecar)" not in text
     assert "all members are reached" in text
-    assert "who owns what is asked at a voter" in text
+    assert "ask a voter to see task owners" in text
 
 
 def test_what_is_wrong_is_said_and_is_the_exit_status() -> None:
@@ -86,7 +86,7 @@ def test_what_is_wrong_is_said_and_is_the_exit_status() -> None:
     status, text = printed(found)
     assert status == 1
     assert line(text, "c", "cccccccc").endswith("- http://c:8473 no: cannot be reached: connection refused")
-    assert line(text, "d", "dddddddd").endswith("yes, but is no member")
+    assert line(text, "d", "dddddddd").endswith("yes, but is not a member")
     assert line(text, "?", "eeeeeeee") == "? eeeeeeee - - no: no address leads to it"
     assert text.splitlines()[-2:] == ["WRONG  peer c is away", "WRONG  d is no member"]
 
@@ -111,7 +111,7 @@ def test_states_of_sidecars() -> None:
     assert "no agent" in line(text, "a", "01234567", "0.4")
     assert "draining" in line(text, "b", "01234567")
     assert "9.0 s silent" in line(text, "c", "01234567")  # a host that is lost is shown, whatever else is left out
-    assert "2 that are over: --all shows them" in text
+    assert "2 ended sessions hidden: use --all" in text
     _, text = printed(report(sessions=rows), everything=True)
     assert "released" in line(text, "d", "01234567")
     assert "replaced" in line(text, "e", "01234567")
@@ -154,9 +154,9 @@ DONE = {"list": 4, "members": ["a" * 32], "settled": True}
             False,
             200,
             PLAN,
-            ("of the 1,200 tasks here 7 may lack", "kept by the lost alone are gone", "NOTHING WAS DONE"),
+            ("of the 1,200 tasks here 7 may lack", "stored only on the lost members are gone", "NOTHING WAS DONE"),
         ),
-        (True, 200, PLAN | DONE, ("declared lost, and never a member again: b at", "done: version 4", "aaaaaaaa")),
+        (True, 200, PLAN | DONE, ("declared lost, and permanently excluded: b at", "done: version 4", "aaaaaaaa")),
         (True, 409, {"code": "still_answers", "detail": "d", "hint": "h", "changed": False}, ("NOT CHANGED", "h")),
         (True, 504, {"code": "outcome_unknown", "detail": "d", "changed": None}, ("UNKNOWN",)),
     ],
@@ -222,9 +222,9 @@ def answering(status: int, body: bytes) -> Iterator[int]:
     ("status", "body", "told"),
     [
         (404, b'{"detail": "this sidecar has no peers: it was started without --peers"}', "has no peers"),
-        (200, b"<html>", "no control port of this release"),
-        (500, b"[]", "no control port of this release"),
-        (200, b'{"status": "ok"}', "no control port of this release"),
+        (200, b"<html>", "not a control port of this release"),
+        (500, b"[]", "not a control port of this release"),
+        (200, b'{"status": "ok"}', "not a control port of this release"),
     ],
 )
 def test_what_answers_is_no_sidecar_with_peers(status: int, body: bytes, told: str) -> None:

@@ -69,7 +69,7 @@ def test_what_was_erased_is_told_as_such_and_the_rest_holds() -> None:
     out = io.StringIO()
     assert show(shelf, Screen(out, io.BytesIO()), TASK) == 0
     assert "content erased" in out.getvalue()
-    assert "everything else is erased, by ada" in out.getvalue()
+    assert "content erased by ada" in out.getvalue()
 
     shelf.journals[TASK] = [*left[:4], left[4]._replace(at=1), *left[5:]]
     assert said(evidence, shelf)[0] == 1

@@ -46,7 +46,7 @@ def test_a_unique_beginning_is_enough(shelf: MemoryShelf) -> None:
 def test_an_ambiguous_beginning_lists_what_it_may_mean() -> None:
     shelf = MemoryShelf()
     shelf.journals = {"abcd-1": [], "abcd-2": [], "abcd": []}
-    with pytest.raises(NoSuchTask, match=r"begins 2 task ids \(abcd-1, abcd-2\)"):
+    with pytest.raises(NoSuchTask, match=r"matches 2 task ids \(abcd-1, abcd-2\)"):
         resolve(shelf, "abcd-")
     assert resolve(shelf, "abcd") == "abcd"
 
@@ -77,7 +77,7 @@ def test_tasks_by_state_limit_and_in_json(shelf: MemoryShelf) -> None:
 
 
 def test_a_state_that_there_is_not_is_answered_with_those_that_there_are(shelf: MemoryShelf) -> None:
-    with pytest.raises(ConfigError, match=r"'bogus' is no state.*running.*input-required"):
+    with pytest.raises(ConfigError, match=r"'bogus' is not a known state.*running.*input-required"):
         tasks(shelf, screen(), limit=50, state="bogus")
     for known in ("orphaned", "auth-required", "TASK_STATE_WORKING"):
         assert tasks(shelf, screen(), limit=50, state=known) == 0
@@ -145,7 +145,9 @@ def test_an_export_is_verified_alone(shelf: MemoryShelf) -> None:
     assert "the file ends before" not in text(found)
     cut_off = screen()
     assert verify_export(cut_off, lines[:9]) == 0
-    assert "the file ends before the task does; whether entries are missing" in text(cut_off)
+    assert "the file ends before the task does, so it cannot show whether later entries are missing" in text(
+        cut_off
+    )
     changed = [lines[0].replace(b"pages", b"dimes"), *lines[1:]]
     assert verify_export(screen(), changed) == 1
     assert verify_export(screen(), [*lines, b"not a line\n"]) == 1

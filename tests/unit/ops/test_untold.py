@@ -44,8 +44,11 @@ def test_case_85_who_waits_and_who_was_given_up_is_listed_with_the_reason() -> N
     begin = [push.setting(id_, f"{id_}.example", "sealed") for id_ in ids]
     shelf = told(*begin, END, push.delivery("has", last + 4), push.loss("lost", "HTTP status 500", final=True))
     assert said(shelf) == [
-        f"{TASK}  waits     waits.example (waits) has everything up to {last + 2} of {last + 4}",
-        f"{TASK}  given up  lost.example (lost) has everything up to {last + 3} of {last + 4}: HTTP status 500",
+        f"{TASK}  waits     waits.example (waits) has received events up to {last + 2} of {last + 4}",
+        (
+            f"{TASK}  given up  lost.example (lost) has received events up to {last + 3} of {last + 4}: "
+            "HTTP status 500"
+        ),
     ]
     waits, lost = (json.loads(line) for line in said(shelf, json=True))
     assert (waits["receiver"], waits["given_up"], waits["reason"]) == ("waits", False, None)
@@ -54,7 +57,7 @@ def test_case_85_who_waits_and_who_was_given_up_is_listed_with_the_reason() -> N
 
 def test_nothing_to_tell_is_said_and_a_broken_journal_hides_no_other() -> None:
     everybody = told(push.setting("r", "host", "sealed"))
-    assert said(everybody) == ["everybody was told of everything"]
+    assert said(everybody) == ["no undelivered notifications"]
     broken: list[Entry] = ENTRIES[1:]
     waiting = told(push.setting("r", "host", "sealed"), END)
     waiting.journals = {"broken": broken, **waiting.journals}

@@ -57,7 +57,7 @@ def test_entries_cut_off_at_the_end_are_missed_by_the_stored_tip() -> None:
     short = ENTRIES[:-1]
     assert verify(TASK, short).wrong == ()
     (wrong,) = verify(TASK, short, Stored(row(TASK, short), STORED.tip)).wrong
-    assert f"the store remembers entry {len(ENTRIES)}" in wrong
+    assert f"the store records entry {len(ENTRIES)}" in wrong
     assert verify(TASK, short, Stored(row(TASK, short), None)).wrong
 
 
@@ -75,7 +75,7 @@ def test_an_illegal_transition_with_right_hashes_is_found() -> None:
         ({"principal": "eve"}, "principal"),
         ({"listed": False}, "listed"),
         ({"finished": None}, "the finished task is missing"),
-        ({"finished": b'{"id":"x"}'}, "not the one that the journal folds to"),
+        ({"finished": b'{"id":"x"}'}, "differs from the one that the journal folds to"),
         ({"finished": b"{"}, "cannot be read"),
     ],
 )
@@ -89,8 +89,10 @@ def test_a_finished_task_without_an_end_and_a_missing_row_are_found() -> None:
     task, entries = killed_and_finished(ended=False)
     tip = MemoryShelf((task, entries)).tips[task]
     view = replace(row(task, entries), finished=b"{}")
-    assert verify(task, entries, Stored(view, tip)).wrong == ("a finished task is stored, but nothing ended",)
-    assert verify(task, entries, Stored(None, tip)).wrong == ("the row that reads use is missing",)
+    assert verify(task, entries, Stored(view, tip)).wrong == (
+        "a finished task is stored, but the journal has no terminal entry",
+    )
+    assert verify(task, entries, Stored(None, tip)).wrong == ("the task's view row is missing",)
 
 
 def test_the_row_of_a_voter_among_several_may_be_behind_or_missing_but_not_wrong() -> None:
@@ -104,7 +106,7 @@ def test_the_row_of_a_voter_among_several_may_be_behind_or_missing_but_not_wrong
         Stored(replace(done, finished=b"{}"), tip, 12),
     ):
         assert verify(task, entries, drifted).wrong
-    assert "the store remembers entry" in verify(task, entries[:-1], Stored(asked, tip, 4)).wrong[0]
+    assert "the store records entry" in verify(task, entries[:-1], Stored(asked, tip, 4)).wrong[0]
 
 
 def test_a_journal_that_went_on_without_a_majority_says_so() -> None:
