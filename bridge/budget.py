@@ -70,10 +70,10 @@ def amount(name: str, value: object, *, whole: bool = False) -> Any:
         BadBudget: the value is not a number from 0 to ``NUMBER_MAX``, or ``whole`` is set and it is not an int.
     """
     if type(value) is not int and (whole or type(value) not in (float, LongDecimal)):
-        raise BadBudget(f"{name}: {value!r} is no {'whole ' if whole else ''}number")
+        raise BadBudget(f"{name}: {value!r} is not a {'whole ' if whole else ''}number")
     assert isinstance(value, int | float)
     if not 0 <= value <= NUMBER_MAX:  # also rejects NaN; the message omits the value, which may be huge
-        raise BadBudget(f"{name}: it is not between 0 and {NUMBER_MAX}")
+        raise BadBudget(f"{name}: the value is not between 0 and {NUMBER_MAX}")
     return value
 
 
@@ -87,13 +87,13 @@ def read_budget(given: object) -> Budget:
         BadBudget: ``given`` is not a mapping, names an unknown cap, or has an invalid value.
     """
     if not isinstance(given, Mapping):
-        raise BadBudget(f"{given!r} is no budget: name caps, of {', '.join(CAPS)}")
+        raise BadBudget(f"{given!r} is not a budget: give a mapping with any of the caps {', '.join(CAPS)}")
     strange = [str(name) for name in given if name not in CAPS]
     if strange:
-        raise BadBudget(f"{', '.join(strange)}: no such cap; there are {', '.join(CAPS)}")
+        raise BadBudget(f"{', '.join(strange)}: no such cap; the caps are {', '.join(CAPS)}")
     caps = {name: amount(name, value, whole=name in _WHOLE) for name, value in given.items()}
     if caps.get("max_attempts") == 0:
-        raise BadBudget("max_attempts: with 0 it could never begin")
+        raise BadBudget("max_attempts: must be at least 1, or the work could never begin")
     seconds = caps.get("max_wallclock_s")
     return Budget(
         caps.get("max_attempts", ATTEMPTS_MAX),

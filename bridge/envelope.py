@@ -143,7 +143,7 @@ def verify_envelope(dispatched: Mapping[str, Any]) -> None:
     if found[0] != expected[0]:
         raise BrokenChain(1, "the handoff id is not the hash of the intent")
     if found[1] != expected[1]:
-        raise BrokenChain(1, "the task id is not the one of this message key")
+        raise BrokenChain(1, "the task id does not match the message key")
 
 
 _RANDOM_UUID = re.compile(

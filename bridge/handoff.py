@@ -142,7 +142,7 @@ class Handoff:
         change = _CHANGES.get(kind)
         if change is None:
             if entry.body is None and body is None:
-                raise BrokenChain(entry.seq, f"the body of a {kind} is missing")
+                raise BrokenChain(entry.seq, f"the body of the {kind} entry is missing")
             if kind is Kind.REWOUND and self.rewound_run != self.attempts:
                 self.exempt, self.rewound_run = max(self.exempt, self.size), self.attempts
             elif self.tally.phase is Phase.SOUGHT and kind is Kind.EVENT:
@@ -181,13 +181,13 @@ def _body_of(entry: Entry) -> Body:
         return parse_stored(entry.body)
     if entry.kind == Kind.STEP:
         return {}
-    raise BrokenChain(entry.seq, f"the body of a {entry.kind} is missing")
+    raise BrokenChain(entry.seq, f"the body of the {entry.kind} entry is missing")
 
 
 def _text(entry: Entry, body: Body, name: str) -> str:
     value = body.get(name)
     if type(value) is not str or not value:
-        raise BrokenChain(entry.seq, f"a {entry.kind} without {name}")
+        raise BrokenChain(entry.seq, f"the {entry.kind} entry has no {name}")
     return value
 
 

@@ -170,14 +170,14 @@ def check_link(tip: Tip, entry: Entry) -> Tip:
     if entry.seq != tip.seq + 1:
         raise BrokenChain(entry.seq, f"follows entry {tip.seq}: an entry is missing or repeated")
     if entry.prev != tip.hash:
-        raise BrokenChain(entry.seq, "its predecessor's hash is another one")
+        raise BrokenChain(entry.seq, "its prev hash does not match the previous entry")
     if entry.fence < tip.fence:
         raise BrokenChain(entry.seq, f"fence {entry.fence.n} after fence {tip.fence.n}")
     if entry.body is not None and sha256(entry.body).hexdigest() != entry.body_hash:
-        raise BrokenChain(entry.seq, "the body is not the one that was hashed")
+        raise BrokenChain(entry.seq, "the body does not match its hash")
     digest = entry_hash(entry.seq, entry.fence, entry.kind, entry.at, entry.body_hash, entry.prev)
     if digest != entry.hash:
-        raise BrokenChain(entry.seq, "the header is not the one that was hashed")
+        raise BrokenChain(entry.seq, "the header does not match its hash")
     return Tip(entry.fence, entry.seq, entry.hash)
 
 
@@ -238,7 +238,7 @@ def from_line(line: bytes) -> tuple[str, Entry]:
         fields = orjson.loads(head)
         if not isinstance(fields, dict) or fields.keys() != _LINE_MEMBERS:
             # A renamed member, especially `body`, must not be mistaken for an omitted one.
-            raise ValueError("its members are not those of an entry")
+            raise ValueError("its fields are not those of a journal entry")
         named = fields["fence"]
         if not isinstance(named, dict) or named.keys() != {"n", "session"}:
             raise ValueError("its fence is not {n, session}")

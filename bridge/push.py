@@ -164,7 +164,7 @@ def note(handoff: Told, entry: Entry, body: Body) -> None:
     try:
         handoff.push = (handoff.push or Outbox()).changed(entry.seq, entry.kind, body)
     except (KeyError, TypeError, ValueError):
-        raise BrokenChain(entry.seq, f"a {entry.kind} that says nothing of a receiver") from None
+        raise BrokenChain(entry.seq, f"the {entry.kind} entry does not describe a push receiver") from None
 
 
 def setting(id_: str, host: str, sealed: str) -> Body:

@@ -52,11 +52,11 @@ def resolution(review: Mark, by: str, done: Mapping[str, Any], not_done: Abstrac
     """
     asked = {str(each["step"]): each for each in review.get("effects") or ()}
     if both := sorted(not_done & done.keys()):
-        raise Unsettled(both, "said to have happened, and not to have")
+        raise Unsettled(both, "marked as both done and not done")
     if strange := sorted((not_done | done.keys()) - asked.keys()):
-        raise Unsettled(strange, "not in question")
+        raise Unsettled(strange, "not under review")
     if left := sorted(asked.keys() - not_done - done.keys()):
-        raise Unsettled(left, "still in question")
+        raise Unsettled(left, "still needs a decision")
     effects = [
         {**each, "phase": NOT_DONE} if step in not_done else {**each, "phase": DONE, "result": done[step]}
         for step, each in asked.items()

@@ -71,6 +71,6 @@ def continued(tip: Tip, fence: Fence, event: Opened) -> list[Entry]:
     for entry in event.ready:
         seq += 1
         if entry.seq != seq or entry.prev != prev or entry.fence != fence:
-            raise BrokenChain(entry.seq, f"fence {fence.n} does not continue entry {seq - 1} with it")
+            raise BrokenChain(entry.seq, f"the entry does not follow entry {seq - 1} under fence {fence.n}")
         prev = entry.hash
     return list(event.ready)

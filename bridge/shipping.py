@@ -66,7 +66,9 @@ class Shipping:
         """
         known = answer.seq <= len(self._log) and self._hash_at(answer.seq) == answer.hash
         if answer.fence != self._fence or not known:
-            raise InvariantViolation(f"{self._task}: {voter} acknowledged entry {answer.seq}, which is not ours")
+            raise InvariantViolation(
+                f"{self._task}: {voter} acknowledged entry {answer.seq}, which this owner did not write"
+            )
         copy = self._copies[voter]
         copy.acked, copy.heard = max(copy.acked, answer.seq), max(copy.heard, answer.committed)
         copy.sent = max(copy.sent, copy.acked)

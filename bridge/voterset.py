@@ -61,7 +61,7 @@ def named_by(kind: Kind, body: bytes | None) -> Voters | None:
             return voters
     if kind is Kind.DISPATCHED:
         return None  # the sets that the candidate was given still apply
-    raise BrokenChain(0, "a change of voters that names no set")
+    raise BrokenChain(0, "the voter change names no voter set")
 
 
 class VoterSets:
@@ -114,7 +114,9 @@ class VoterSets:
         """
         changes = [named_by(each.kind, each.body) for each in drafts if each.kind is Kind.VOTERS]
         if changes and (len(changes) > 1 or not owning or self.since > committed):
-            raise InvariantViolation(f"a change of voters behind entry {self.since}, committed to {committed}")
+            raise InvariantViolation(
+                f"cannot change voters now: the last change is at entry {self.since}, committed to {committed}"
+            )
 
 
 def alone(entries: Iterable[Entry], committed: int, me: str) -> bool:

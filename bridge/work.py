@@ -185,7 +185,7 @@ class Work:
         kind, handoff, ended = entry.kind, self.handoff, self.handoff.terminal is not None
         if body is None:
             if entry.body is None and kind is not Kind.STEP:
-                raise BrokenChain(entry.seq, f"the body of a {kind} is missing")
+                raise BrokenChain(entry.seq, f"the body of the {kind} entry is missing")
             body = NOTHING_TO_PARSE if entry.body is None else parse_stored(entry.body)
         budget = self._begun(handoff.task_id, body, trusted=trusted) if kind is Kind.DISPATCHED else self.budget
         marks = body.get("receipts") or ()
@@ -215,7 +215,7 @@ class Work:
         if not trusted:
             verify_envelope(body)
         if body["task"] != task or body.get("group") != GROUP:
-            raise BrokenChain(1, "it is no handoff of a worker's")
+            raise BrokenChain(1, "the journal does not belong to a worker handoff")
         return read_budget(body["intent"]["contract"]["budget"])
 
 

@@ -56,7 +56,7 @@ def adopted(task_id: str, task: Json, endpoint: str) -> Adopted:
     """
     settle_task(task)
     if task.get("id") != task_id:
-        raise IdConflict(f"the agent was asked for task {task_id!r} and answers with {task.get('id')!r}")
+        raise IdConflict(f"the agent was asked for task {task_id!r} but returned task {task.get('id')!r}")
     extension.take({"task": task})
     context = task.get("contextId") or ""
     IdMap(task_id, context, task_id, context).task_to_public(task)

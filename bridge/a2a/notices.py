@@ -18,7 +18,9 @@ Json = dict[str, Any]
 
 OTHER_AGENT, AGENT_RESTARTED = "other_agent", "agent_restarted"
 FORGOTTEN_TEXT = "This turn ran at an agent process that has not seen all earlier turns of its context."
-ASKED_AGAIN_TEXT = "The task was run again and asks anew, although its client had answered the earlier run."
+ASKED_AGAIN_TEXT = (
+    "The task was run again and repeats a question that the client had already answered in the earlier run."
+)
 
 
 class Notices:

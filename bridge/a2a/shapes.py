@@ -253,7 +253,7 @@ def _settle_odd(value: Json, name: str, shape: Shape) -> None:
         if json_name not in shape:
             return
         if json_name in value:
-            raise _Misfit(json_name, f"is there twice, also as {name}")
+            raise _Misfit(json_name, f"appears twice, also as {name}")
         _settle(renamed := {json_name: value.pop(name)}, shape)
         value.update(renamed)
     elif value[name] is None:

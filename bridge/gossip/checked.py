@@ -24,7 +24,7 @@ def whole(value: object, what: str, most: int = WHOLE_MAX) -> int:
     """Checks for an integer from 0 to ``most``."""
     # Not isinstance, which would accept True and False.
     if type(value) is not int or not 0 <= value <= most:
-        raise MalformedGossip(f"{what} is no whole number from 0 to {most}")
+        raise MalformedGossip(f"{what} is not a whole number from 0 to {most}")
     return value
 
 
@@ -38,7 +38,7 @@ def flag(value: object, what: str) -> bool:
 def text(value: object, what: str, most: int = NAME_LETTERS_MAX) -> str:
     """Checks for printable text that is safe to display: no control characters, line breaks or surrogates."""
     if type(value) is not str or len(value) > most or not value.isprintable():
-        raise MalformedGossip(f"{what} is no printable text of at most {most} letters")
+        raise MalformedGossip(f"{what} is not printable text of at most {most} characters")
     return value
 
 
@@ -52,26 +52,26 @@ def name(value: object, what: str) -> str:
 def address(value: object, what: str) -> str:
     """Checks for an http or https URL, or an empty string."""
     if text(value, what, URL_LETTERS_MAX) and not str(value).startswith(("http://", "https://")):
-        raise MalformedGossip(f"{what} is no http URL")
+        raise MalformedGossip(f"{what} is not an http URL")
     return str(value)
 
 
 def one_of(kind: type[Named], value: object, what: str) -> Named:
     """Checks for a value of the enum ``kind`` and returns its member."""
     if type(value) is not str or value not in kind.__members__.values():
-        raise MalformedGossip(f"{what} is none of {', '.join(kind)}")
+        raise MalformedGossip(f"{what} is not one of {', '.join(kind)}")
     return kind(value)
 
 
 def row(value: object, what: str, least: int) -> Sequence[Any]:
     """Checks for a record encoded as a list of at least ``least`` fields; newer releases may append more."""
     if type(value) is not list or len(value) < least:
-        raise MalformedGossip(f"{what} is no list of at least {least}")
+        raise MalformedGossip(f"{what} is not a list of at least {least} items")
     return value
 
 
 def listed(value: object, what: str, most: int) -> Sequence[Any]:
     """Checks for a list of at most ``most`` items."""
     if type(value) is not list or len(value) > most:
-        raise MalformedGossip(f"{what} is no list of at most {most}")
+        raise MalformedGossip(f"{what} is not a list of at most {most} items")
     return value

@@ -129,15 +129,15 @@ def parse(value: object, me: str, cluster: str = "") -> Message:
         ForeignGossip: the message has an unsupported version, or is for another cluster or member.
     """
     if type(value) is not dict:
-        raise MalformedGossip("a message is no object")
+        raise MalformedGossip("the message is not an object")
     version = checked.whole(value.get("v"), "v")
     if not 1 <= version <= VERSION:
-        raise ForeignGossip(f"a message of version {version}; this release reads version {VERSION}")
+        raise ForeignGossip(f"the message has version {version}; this release reads version {VERSION}")
     if checked.text(value.get("cluster"), "cluster") != cluster:
-        raise ForeignGossip("a message of another cluster")
+        raise ForeignGossip("the message is from another cluster")
     to = checked.text(value.get("to"), "to")
     if to not in ("", me):
-        raise ForeignGossip(f"a message for {to}, and this is {me}")
+        raise ForeignGossip(f"the message is addressed to {to}, but this member is {me}")
     kind = checked.one_of(Kind, value.get("kind"), "kind")
     fields = {field: _FIELDS[field](value.get(field), kind) for field in HAS[kind]}
     return Message(kind, checked.name(value.get("from"), "from"), to, _news(value), **fields)

@@ -177,12 +177,12 @@ def read_card(card: Any, ways: Sequence[tuple[str, str]] = ASKED) -> CardView:
                 try:
                     view = _view(card, interface)
                 except ValueError as fault:
-                    raise UnusableCard(f"the agent card has an address that is none: {fault}") from fault
+                    raise UnusableCard(f"the agent card has an invalid address: {fault}") from fault
                 check_servable(card)
                 return view
     wanted = ", ".join(" ".join(way) for way in ways)
     found = ", ".join(f"{each.binding} {each.version}" for each in offered) or "none"
-    raise UnusableCard(f"the agent card offers no interface by which a sidecar can ask ({wanted}), only: {found}")
+    raise UnusableCard(f"the agent card offers no interface that the sidecar can call ({wanted}), only: {found}")
 
 
 def check_servable(card: Json) -> None:

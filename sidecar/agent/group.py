@@ -81,11 +81,13 @@ class GroupLink:
             if view.card is not None and view.card != self.card:
                 self.card = view.card
             self._url = view.url
-            self.reason = "" if view.url else view.problem or "no sidecar of the group has an agent at the moment"
+            self.reason = (
+                "" if view.url else view.problem or "no sidecar of the group has a reachable agent at the moment"
+            )
             if self.reason != told:
                 told = self.reason
                 if told:
-                    log.warning("%s; new messages wait for one or are refused", told)
+                    log.warning("%s; new messages wait for an agent or are refused", told)
                 else:
                     log.info("a sidecar of the group has an agent: %s", view.url)
             if news:

@@ -44,7 +44,7 @@ _KEY = re.compile(r"(?!grpc-)[0-9a-z_.-]+(?<!-bin)\Z")
 _TEXT = re.compile(r"[\x20-\x7e]*\Z")
 #: grpcio's message when it rejects an oversized answer. That error does not come from the agent.
 _TOO_LARGE = re.compile(r"(?i)received message larger than max")
-_EMPTY = RunEnd(EndKind.CLEAN, "its stream has no event", empty=True)
+_EMPTY = RunEnd(EndKind.CLEAN, "the agent's stream had no event", empty=True)
 #: Headers of HTTP with JSON that are not sent as metadata; grpcio sets its own.
 _NOT_OURS = frozenset({"accept", "accept-encoding", "content-type", "user-agent"})
 #: The HTTP status for a gRPC failure that has no A2A details.
@@ -121,7 +121,7 @@ class GrpcBinding:
         try:
             request = json_format.ParseDict(params, kind(), ignore_unknown_fields=True)
         except _MISFITS as error:
-            told = f"The agent has gRPC alone, which cannot carry this: {error}"
+            told = f"The agent supports only gRPC, which cannot carry this request: {error}"
             return RunEnd(EndKind.RPC_FAILURE, told, error=error_object("InvalidParams", told))
         if not await self.reached():
             return RunEnd(EndKind.REFUSED, f"no connection to {self._target}")

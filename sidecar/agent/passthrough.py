@@ -83,7 +83,7 @@ async def forward(
         return _problem(502, "Bad Gateway", f"the agent gave no answer ({end.kind}): {end.detail}")
     if response.status not in _STATUSES:
         response.close()
-        return _problem(502, "Bad Gateway", f"the agent answered with the status {response.status}, which is none")
+        return _problem(502, "Bad Gateway", f"the agent answered with the invalid HTTP status {response.status}")
     pairs = [(_text(name), _text(value)) for name, value in response.raw_headers]
     answered = end_to_end(pair for pair in pairs if printable(pair[1]))
     kept = {name.lower() for name, _ in answered}

@@ -111,7 +111,7 @@ class AgentPresence:
                 chosen = await self._choose(await self._search.find())
                 if self._unreached and not await self._reached(chosen.view):
                     url = without_queries(self._wire.settings.endpoint or chosen.view.interface.url)
-                    raise AgentUnavailable(f"its card can be read, and {url} takes no connection")
+                    raise AgentUnavailable(f"the agent's card is readable, but {url} accepts no connections")
             except AgentBusy as fault:
                 if not self.ready:
                     self._lose(str(fault), type(fault).__name__)
@@ -194,7 +194,8 @@ class AgentPresence:
         if kind != self._told:  # log once per kind of failure
             self._told = kind
             log.warning(
-                "no agent at %s: %s; new messages are handed to others of the group or refused until it answers",
+                "no agent at %s: %s; until it answers, new messages go to other sidecars of the group or are "
+                "refused",
                 self.endpoint, reason,
             )  # fmt: skip
         if lost and self._on_lost is not None:

@@ -174,7 +174,9 @@ class StreamRun(Run):
         if self._first_frame:
             self._ended = RunEnd(EndKind.MALFORMED, f"not a StreamResponse: {self._first_frame}")
         else:
-            self._ended = replace(self._ended, detail=self._ended.detail or "its stream has no event", empty=True)
+            self._ended = replace(
+                self._ended, detail=self._ended.detail or "the agent's stream had no event", empty=True
+            )
 
     async def _understood(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
         return await understood(self._wording.events, payloads, sum(map(len, payloads)))

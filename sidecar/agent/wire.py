@@ -224,12 +224,12 @@ def gauges(wires: Collection[AgentWire]) -> list[Gauge]:
     def pools() -> list[Pool]:
         return [wire.pool for wire in wires if wire.pool is not None]
 
-    busy = "HTTP connections towards the agent with a request on them, or an answer that is not read to its end"
+    busy = "HTTP connections to the agent with a request in flight or a response not yet fully read"
     return [
         Gauge("agent_connections_in_use", busy, lambda: sum(pool.in_use for pool in pools())),
         Gauge(
             "agent_connections_idle",
-            "HTTP connections towards the agent that wait for the next request",
+            "idle HTTP connections to the agent",
             lambda: sum(pool.idle for pool in pools()),
         ),
     ]

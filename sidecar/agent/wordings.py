@@ -73,7 +73,7 @@ class LegacyHttpJson(HttpJson):
         """Encodes a request with the paths of 0.3, which have a prefix and no tenant."""
         row = _ROWS.get(operation)
         if row is None:
-            raise Unsayable(f"The agent has HTTP+JSON of A2A 0.3 alone, which has no {operation}")
+            raise Unsayable(f"The agent supports only HTTP+JSON of A2A 0.3, which has no {operation}")
         path = path_of(row.path, params)
         body = write(_said(self._agents.for_rest, params)) if row.kind == "send" else None
         return Request(row.verbs, path, body)
@@ -96,4 +96,4 @@ def _said(convert: Callable[..., Json], *given: Any) -> Json:
     try:
         return convert(*given)
     except ValueError as fault:
-        raise Unsayable(f"The agent has A2A 0.3 alone, which cannot carry this: {fault}") from fault
+        raise Unsayable(f"The agent supports only A2A 0.3, which cannot carry this request: {fault}") from fault

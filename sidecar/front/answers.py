@@ -23,7 +23,8 @@ from sidecar.ports import Observer
 from sidecar.records import Frame, Sent
 
 DRAINED = RpcError(
-    -32603, "The sidecar is shutting down and the outcome is unknown: send the same messageId again, elsewhere"
+    -32603,
+    "The sidecar is shutting down and the outcome is unknown: send the same messageId again to another sidecar",
 )
 
 

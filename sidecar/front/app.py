@@ -90,7 +90,7 @@ class Front:
             return
         path = scope["path"]
         if not path.startswith("/"):  # "*", which addresses the server as a whole
-            await problem(send, 400, "Bad request target", "a request names a path")
+            await problem(send, 400, "Bad request target", "the request target must be a path")
             return
         query, method = scope["query_string"], scope["method"]
         if method == "POST" and (binding := places.undeclared(path)):
@@ -103,7 +103,7 @@ class Front:
         elif is_preflight(scope) and header(scope, b"origin") is not None and places.knows(path):
             await self._origins.preflight(places.at_agent(scope), send)
         elif places.disguised(scope):
-            told = "this path means an A2A endpoint to some servers: write it as it stands in the agent's card"
+            told = "some servers would treat this path as an A2A endpoint: write it exactly as in the agent's card"
             await problem(send, 400, "Ambiguous path", told)
         else:
             call = method == "POST" and places.bypass.fullmatch(path) is not None

@@ -43,7 +43,7 @@ class BypassGate:
         except ClientGone:
             return None
         except BodyTooLarge:
-            await problem(send, 413, "Payload too large", f"a request may have {self._bytes_max} bytes")
+            await problem(send, 413, "Payload too large", f"a request may have at most {self._bytes_max} bytes")
             return None
         again = replayed(body, receive)
         named = self._named(places, scope, body)

@@ -104,7 +104,7 @@ class CardDesk:
             return self._unusable
         if places is None:
             return "the agent's card was never seen: the agent has not been reached yet"
-        return None if places.usable else "the agent's card has no interface that is served here"
+        return None if places.usable else "the agent's card has no interface that the sidecar can serve"
 
     @property
     def places(self) -> Places | None:
@@ -116,7 +116,7 @@ class CardDesk:
                 self._take(card)
             except Exception as fault:
                 self._unusable = f"the agent's newest card cannot be used: {fault!r}"
-                log.exception("%s; the one before it stays", self._unusable)
+                log.exception("%s; keeping the previous card", self._unusable)
             else:
                 self._unusable = ""
         return self._places
@@ -296,9 +296,13 @@ class CardDesk:
         self._card = card
         self._signatures.tell(rewritten)
         for each in rewritten.dropped:
-            log.info("not served through the sidecar and left out of the card: %s %s", each.binding, each.version)
+            log.info(
+                "the sidecar does not serve this interface and leaves it out of the card: %s %s",
+                each.binding,
+                each.version,
+            )
         if not self._places.usable:
-            log.error("the agent's card has no interface that is served here: nothing can be made durable")
+            log.error("the agent's card has no interface that the sidecar can serve: no task can be made durable")
         if body != self.text:
             self.text = body
             self._served = {self._public_url: Served.of(body)}

@@ -71,7 +71,7 @@ def error_of(error: Exception) -> Json:
         log.warning("request failed: %s", error)
         metadata = {"code": error.code, "retryable": str(error.retryable).lower()}
         return error_object("Internal", f"Internal error: {error.message}", metadata)
-    log.error("request failed in an unforeseen way", exc_info=error)
+    log.error("request failed with an unexpected error", exc_info=error)
     return error_object("Internal")
 
 
@@ -102,4 +102,4 @@ def unusable(status: int) -> A2AFault:
 
 def too_large(bytes_max: int) -> A2AFault:
     """Returns the error for a request above the size limit. The HTTP status is 413 on every binding."""
-    return A2AFault("InvalidRequest", f"Payload too large: a request may have {bytes_max} bytes")
+    return A2AFault("InvalidRequest", f"Payload too large: a request may have at most {bytes_max} bytes")

@@ -58,7 +58,13 @@ class Origins:
         asked = [each for each in scope["headers"] if each[0] in (b"origin", _METHOD, _HEADERS)]
         said = await self._ask({**scope, "headers": asked}, (scope["path"], *map(str, asked)))
         if said.status in _AWAY:
-            await problem(send, 503, "The agent is away", "it says what web pages may do here", [RETRY])
+            await problem(
+                send,
+                503,
+                "The agent is unavailable",
+                "only the agent can answer a CORS preflight request",
+                [RETRY],
+            )
         elif said.status == HTTPStatus.NO_CONTENT:  # a 204 has no Content-Length
             await send({"type": "http.response.start", "status": said.status, "headers": said.headers})
             await send({"type": "http.response.body", "body": b""})

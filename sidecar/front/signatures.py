@@ -45,10 +45,10 @@ class Signatures:
     def tell(self, rewritten: Rewritten) -> None:
         """Logs a warning if a signed card is served without a valid signature."""
         if rewritten.signature_stripped and self.sign is None:
-            told = "with signatures that no longer fit" if self.leave else "without signatures"
+            told = "with signatures that no longer verify" if self.leave else "without signatures"
             log.warning(
-                "the agent's card is signed; its URLs had to change, so clients get it %s. To sign it anew, "
-                "give --front-card-key-file",
+                "the agent's card is signed; its URLs had to change, so clients get it %s. To re-sign it, give "
+                "--front-card-key-file",
                 told,
             )
 

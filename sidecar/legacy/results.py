@@ -126,7 +126,7 @@ def _older(row: _Row, value: bytes) -> Any:
     try:
         return row.older(ParseDict(_with_content(parse(value)), row.newer(), ignore_unknown_fields=True))
     except (Error, ValueError, TypeError, OverflowError) as fault:
-        told = f"A2A 0.3, in which it was asked for, cannot carry what the agent has made: {fault}"
+        told = f"The request used A2A 0.3, which cannot carry the agent's result: {fault}"
         raise A2AFault("InvalidAgentResponse", told) from fault
 
 

@@ -101,7 +101,7 @@ class Behind:
         try:
             behind = await self._open_ones() | await self._unheard_of()
         except StoreError as error:
-            log.warning("what this host has missed could not be looked for: %s", error)
+            log.warning("could not check for entries that this host has missed: %s", error)
             return True
         # Claim only what was also behind in the last round. Entries in flight are no gap, and a claim would take
         # the handoff from its rightful owner.
@@ -155,7 +155,7 @@ def _answering(link: PeerLink) -> Iterator[None]:
     try:
         yield
     except PeerUnavailable as error:  # the peer may run an older version; a reconnect starts a new round
-        log.debug("peer at %s has not said what this host lacks: %s", link.url, error)
+        log.debug("could not ask the peer at %s for entries that this host lacks: %s", link.url, error)
 
 
 def _parts(stands: Sequence[Stand]) -> Iterator[Sequence[Stand]]:

@@ -104,7 +104,7 @@ class Calls:
         if size > MESSAGE_BYTES_MAX:
             return failed(PeerUnavailable(f"{self._who}: {kind.name} of {size} bytes cannot be sent"))
         if len(self._pending) >= UNANSWERED_MAX or self._bytes >= UNANSWERED_BYTES_MAX:
-            return failed(PeerUnavailable(f"{self._who} leaves too much unanswered"))
+            return failed(PeerUnavailable(f"{self._who} has too many unanswered requests"))
         self._last_id += 1
         if kind.bulky:
             timeout_s *= self._growth()
@@ -161,7 +161,7 @@ class Calls:
                 case Pushed():
                     self._pushed(message)
                 case _:
-                    raise Rejected(Rejection.MALFORMED, f"{type(message).__name__} from the answering side")
+                    raise Rejected(Rejection.MALFORMED, f"unexpected {type(message).__name__} from the server")
 
     def end(self, why: str) -> None:
         """Fails all pending requests and subscriptions after a disconnect. Their outcome is unknown."""
@@ -198,7 +198,7 @@ class Calls:
             answer = pending.kind.answered.read(message.body)
         except Malformed as error:
             self._malformed(error.code)
-            fail(pending.future, PeerUnavailable(f"{self._who}: an answer to {pending.kind.name} with {error}"))
+            fail(pending.future, PeerUnavailable(f"{self._who}: invalid reply to {pending.kind.name}: {error}"))
             return
         if not pending.future.done():
             pending.future.set_result(answer)
@@ -214,14 +214,14 @@ class Calls:
             return
         kind, subscription = known
         if len(subscription.pieces) >= PIECES_AHEAD:
-            raise Rejected(Rejection.MALFORMED, "more was pushed than was asked for")
+            raise Rejected(Rejection.MALFORMED, "the peer sent more stream items than were requested")
         try:
             subscription.pieces.append(kind.answered.read(message.body))
         except Malformed as error:
             self._malformed(error.code)
             self._subscriptions.pop(message.id)
             self._channel.send(frames.stop(message.id), urgent=True)
-            subscription.end(PeerUnavailable(f"{self._who}: a piece of {kind.name} with {error}"))
+            subscription.end(PeerUnavailable(f"{self._who}: invalid stream item of {kind.name}: {error}"))
         subscription.news.set()
 
     def _told(self, message: Failed) -> PeerUnavailable:

@@ -68,7 +68,9 @@ async def met_first(circle: Circle, task: str, fence: Fence, sets: Sequence[Vote
     """
     first = circle.voters.get(min(everyone(sets)))
     if first is None:
-        raise PeerUnavailable(f"task {task}: one of its voters was not met yet", "try again later")
+        raise PeerUnavailable(
+            f"task {task}: this sidecar has not yet connected to one of the task's voters", "try again later"
+        )
     claim = Claim(task, fence, fence.session)
     for ask in (first.claim,) if fence.n == 1 else (first.pre_vote, first.claim):
         answer = await ask(claim)

@@ -39,7 +39,7 @@ async def no_list(order: Order) -> Json:  # noqa: ARG001
         MembersUnchanged: always.
     """
     raise MembersUnchanged(
-        "no_vote_here", "this sidecar has no vote in a member list", "ask on the host of a member"
+        "no_vote_here", "this sidecar has no vote in a member list", "run the command on a member's host"
     )
 
 
@@ -50,9 +50,9 @@ async def of_a_pair(order: Order) -> Json:  # noqa: ARG001
         MembersUnchanged: always.
     """
     raise MembersUnchanged(
-        "pair", "two hosts have no member list: whoever answers at the other address of --pair is the other one",
-        "if that host is lost with its disk, start another one there, with an empty store; if it is to be "
-        "somewhere else, restart this one with its new address in --pair",
+        "pair", "a pair has no member list: its other host is the sidecar at the other address of --pair",
+        "if that host and its disk are lost, start a new sidecar there with an empty store; to use another "
+        "address, restart this sidecar with that address in --pair",
     )  # fmt: skip
 
 
@@ -103,7 +103,7 @@ class Changing:
         self._check_majorities(wanted)
         body: Json = {"voters": [*wanted]}
         await self._members.listing.change(means.voter, order.list, body, means.reads.entries)
-        log.warning("the member list is changed by an operator (%s %s): %s", action, what, ", ".join(wanted))
+        log.warning("an operator is changing the member list (%s %s): %s", action, what, ", ".join(wanted))
         return await self._settled(order.list)
 
     async def _check(self, cluster: str, version: int) -> None:
@@ -116,9 +116,9 @@ class Changing:
                 "other_cluster", f"this sidecar belongs to cluster {members.cluster[:ID_SHOWN]}"
             )
         if not members.formed:
-            raise MembersUnchanged("no_vote_here", members.problem, "ask on the host of a member")
+            raise MembersUnchanged("no_vote_here", members.problem, "run the command on a member's host")
         if version != members.list.version:
-            seen = f"the member list is at version {members.list.version}, and not at {version} any more"
+            seen = f"the member list is now at version {members.list.version}, not {version}"
             raise MembersUnchanged("list_changed", f"{seen}; nothing was changed", _LOOK)
 
     async def _check_last(self) -> None:
@@ -126,9 +126,9 @@ class Changing:
         row = await self._means.reads.handoff_row(MEMBERS)
         if not members.used.settled or row is None or row.voter.committed < row.voter.tip.seq:
             lacking = self._reach.all_called(members.used.lacking)
-            why = f": {lacking} are not known to hold it" if lacking else ""
+            why = f": {lacking} have not confirmed it" if lacking else ""
             raise MembersUnchanged(
-                "change_under_way", f"the last change of the member list is not over{why}", _LATER
+                "change_under_way", f"the last change of the member list is still in progress{why}", _LATER
             )
 
     async def _added(self, what: str) -> Voters:
@@ -139,19 +139,19 @@ class Changing:
             raise MembersUnchanged("already_a_member", f"{what} is a member already")
         if link is None or not link.connected:
             problem = f": it {link.problem}" if link is not None else ""
-            raise MembersUnchanged("not_reached", f"{what} is not reached{problem}", _START_IT)
+            raise MembersUnchanged("not_reached", f"{what} is unreachable{problem}", _START_IT)
         if not voter:
             raise MembersUnchanged("no_vote", f"{what} has no voter: it was started with --join", _START_IT)
         if voter in members.lost:
-            lost = f"voter {voter[:ID_SHOWN]} was declared lost: what it had promised counts no more"
-            raise MembersUnchanged("lost", lost, "start that sidecar with an empty store and add it then")
+            lost = f"voter {voter[:ID_SHOWN]} was declared lost and cannot rejoin with its old store"
+            raise MembersUnchanged("lost", lost, "start that sidecar with an empty store, then add it")
         return (*members.members, voter)
 
     def _without(self, what: str) -> Voters:
         members = self._members.list.members
         voter = self._known(what)
         if len(members) == 1:
-            raise MembersUnchanged("last_member", f"{what} is the last member: nobody would keep anything")
+            raise MembersUnchanged("last_member", f"cannot remove {what}: it is the last member")
         return tuple(each for each in members if each != voter)
 
     def _check_majorities(self, wanted: Voters) -> None:
@@ -159,8 +159,10 @@ class Changing:
         for voters in (self._members.list.members, wanted):
             if not has_majority((voters,), [*reached]):
                 there = sum(voter in reached for voter in voters)
-                text = f"of {self._reach.all_called(voters)} only {there} are reached, a majority is needed"
-                raise MembersUnchanged("no_majority", f"{text}; nothing was changed", "start the others first")
+                text = f"only {there} of {self._reach.all_called(voters)} are reachable, and a majority is needed"
+                raise MembersUnchanged(
+                    "no_majority", f"{text}; nothing was changed", "start the other members first"
+                )
 
     async def _settled(self, before: int) -> Json:
         """Waits briefly for the new list to come into force, and returns its state for the operator."""
@@ -190,7 +192,9 @@ class Changing:
             named.add(self._reach.voter)
         found = {*begun, *named} & {*members}
         if len(found) > 1:
-            raise MembersUnchanged("ambiguous", f"{what} may be any of {self._reach.all_called([*sorted(found)])}")
+            raise MembersUnchanged(
+                "ambiguous", f"{what} is ambiguous: it matches {self._reach.all_called([*sorted(found)])}"
+            )
         return found.pop() if found else ""
 
     async def _met(self, what: str) -> PeerLink | None:
@@ -213,7 +217,9 @@ class Changing:
 
     def _one(self, what: str, found: Sequence[PeerLink]) -> PeerLink | None:
         if len({link.voter for link in found if link.connected}) > 1:
-            raise MembersUnchanged("ambiguous", f"{what} may be any of {', '.join(link.name for link in found)}")
+            raise MembersUnchanged(
+                "ambiguous", f"{what} is ambiguous: it matches {', '.join(link.name for link in found)}"
+            )
         return found[0] if found else None
 
 
@@ -224,6 +230,6 @@ def _is(link: PeerLink, what: str) -> bool:
     return begun or (link.peer is not None and link.peer.identity.member == what)
 
 
-_LOOK = "see what dhp-sidecar cluster show says now"
-_LATER = "it goes on by itself as soon as enough members are reached; try again then"
-_START_IT = "start it with --peers naming this cluster's members and itself, and look at its log"
+_LOOK = "check the current state with dhp-sidecar cluster show"
+_LATER = "the change resumes when enough members are reachable; try again then"
+_START_IT = "start it with --peers naming this cluster's members and itself, and check its log"

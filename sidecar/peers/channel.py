@@ -152,7 +152,7 @@ class Channel:
             self._heard = False
             if silent == PING_AFTER or idle == PING_IDLE_AFTER:
                 await self._ping()
-        raise Broken(f"nothing has come from it for {GIVE_UP_AFTER * TICK_S:.0f} s", silent=True)
+        raise Broken(f"nothing was received from it for {GIVE_UP_AFTER * TICK_S:.0f} s", silent=True)
 
     async def _ping(self) -> None:
         self._unanswered = True
@@ -218,7 +218,7 @@ def _binary(message: aiohttp.WSMessage) -> bytes:
         raise Rejected(Rejection.TOO_LARGE if large else Rejection.MALFORMED, str(error))
     if error is not None:
         raise Broken(str(error) or type(error).__name__)
-    raise Rejected(Rejection.MALFORMED, f"a message of type {message.type.name}")
+    raise Rejected(Rejection.MALFORMED, f"unexpected message of type {message.type.name}")
 
 
 def _gone(fault: Exception) -> str:

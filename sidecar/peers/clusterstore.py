@@ -168,7 +168,7 @@ class ClusterStore(Store):
             await asyncio.sleep(TOLD_S)
         if found is not None:
             return found
-        text = f"task {task}: its last owner does not answer, and whether it was accepted is not known yet"
+        text = f"task {task}: its last owner does not answer, so whether the task was accepted is not known yet"
         raise StoreUnavailable(text, "ask again in a few seconds")
 
     async def handoff_row(self, task: str) -> HandoffRow | None:

@@ -66,7 +66,7 @@ class Erasing:
         try:
             await self._here(msgspec.msgpack.decode(payload, type=Tombstone))
         except msgspec.DecodeError as error:
-            raise PeerUnavailable(f"which task is to be erased cannot be read: {error}") from error
+            raise PeerUnavailable(f"cannot decode the erase request: {error}") from error
 
     async def run_forever(self) -> None:
         """Resends erasures to the peers that have not confirmed them, until cancelled."""
@@ -94,7 +94,7 @@ class Erasing:
         try:
             await link.call(ERASE, msgspec.msgpack.encode(stone))
         except StoreError as error:
-            told = "task %s: %s has not erased it yet, and is told again: %s"
+            told = "task %s: %s has not erased it yet; will retry: %s"
             log.info(told, stone.task, link.name, error, extra={"task": stone.task, "fence": 0})
             return False
         self._told.setdefault(_who(link), set()).add(stone.task)

@@ -84,7 +84,7 @@ async def forced(means: Means, order: Order, lost: Voters) -> Json:
     finally:
         members.giving_up = ()
     log.warning(
-        "the member list was forced by %s: %s declared lost, %s left; %d tasks may lack their last entries",
+        "the member list was forced by %s: %s declared lost, %s remaining; %d tasks may lack their last entries",
         order.by, ", ".join(told["lost"]), ", ".join(told["left"]), unsure, extra={"lost": [*lost]},
     )  # fmt: skip
     return told
@@ -129,18 +129,21 @@ def _refused(why: Objection, reach: Reach, members: Voters, lost: Voters) -> Mem
     named = reach.all_called(lost)
     silent = [each for each in members if each not in lost and each not in reach.reached()]
     text, hint = {
-        Objection.NOBODY_LEFT: ("every member is declared lost: nobody would keep anything", ""),
+        Objection.NOBODY_LEFT: ("cannot declare every member lost: at least one must remain", ""),
         Objection.STILL_ANSWERS: (
-            f"of {named} one was heard of a moment ago: who lives is not lost",
-            "mend the connection to it, or stop it for good; then wait until its lease has run out",
+            f"cannot declare {named} lost: at least one was alive a moment ago",
+            "repair the connection to it, or stop it permanently and wait until its lease has expired",
         ),
         Objection.MAJORITY_ANSWERS: (
-            "a majority of the members answers: nothing has to be given up",
-            "dhp-sidecar cluster remove has a dead member leave",
+            "a majority of the members is reachable, so there is no need to force the member list",
+            "remove a dead member with dhp-sidecar cluster remove",
         ),
         Objection.NO_MAJORITY: (
-            f"too few would be left that answer: {reach.all_called(silent)} neither answer nor are declared lost",
-            "start them, or name them with --lost as well if they are gone for good",
+            (
+                f"too few reachable members would remain: {reach.all_called(silent)} are unreachable but not "
+                "declared lost"
+            ),
+            "start them, or add them to --lost if they are permanently gone",
         ),
     }[why]
     return MembersUnchanged(str(why), f"{text}; nothing was changed", hint)

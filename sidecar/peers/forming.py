@@ -60,7 +60,10 @@ class Forming:
         clusters = {said.cluster: link for link, said in held}
         if len(clusters) > 1:
             named = ", ".join(f"{link.name} to {each[:ID_SHOWN]}" for each, link in clusters.items())
-            return f"the configured peers belong to different clusters ({named}): give --peers the members of one"
+            return (
+                f"the configured peers belong to different clusters ({named}): list the members of only one "
+                "cluster in --peers"
+            )
         if any(said.list is not None and self._me in said.list.members for _, said in held):
             return ""  # the host that formed the list died before this host received it
         return no_member(self._me, next(iter(clusters))) if clusters else ""

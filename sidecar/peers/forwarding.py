@@ -38,7 +38,7 @@ class Forwarding:
             try:
                 await self._forward()
             except StoreError as error:
-                log.debug("what waits here for other owners could not be carried there yet: %s", error)
+                log.debug("could not yet forward inbox messages to their tasks' owners: %s", error)
 
     def taken_in(self, ids: Sequence[int]) -> None:
         """Deletes inbox rows that are now committed in a journal of which this host is not a voter."""
@@ -49,7 +49,10 @@ class Forwarding:
     def _emptied(self, emptying: asyncio.Task[int]) -> None:
         self._emptying.discard(emptying)
         if not emptying.cancelled() and (error := emptying.exception()) is not None:
-            told = "what was taken in could not be removed here, and is recognised if it comes again: %s"
+            told = (
+                "could not delete processed inbox messages; they will be recognised as duplicates if "
+                "redelivered: %s"
+            )
             log.warning(told, error)
 
     async def _forward(self) -> None:

@@ -113,7 +113,7 @@ class Gossiping:
         """
         value = parse(payload)
         if not isinstance(value, dict) or value.get("from") != member:
-            raise PeerUnavailable(f"{member} gossips in another one's name")
+            raise PeerUnavailable(f"{member} sent gossip under another member's name")
         self._ways.observer.count("gossip.messages", side="heard")
         return self._carry_out(self.rules.receive(value, self._now_ms(), _drawn()), member)
 
@@ -194,7 +194,7 @@ class Gossiping:
         try:
             said = self.heard(member, answer.result())
         except (BridgeError, PeerUnavailable) as error:
-            log.debug("what %s answers to gossip is none: %s", member, error)
+            log.debug("invalid gossip reply from %s: %s", member, error)
             return
         if said:  # a reply cannot be replied to, so send a new request
             line = self._ways.to(member)
@@ -214,7 +214,7 @@ class Gossiping:
             by = ", ".join(told.accused.by) if told is not None and told.accused is not None else ""
             words = {
                 State.SUSPECT: f"does not answer {by}",
-                State.DEAD: "is held for dead",
+                State.DEAD: "is considered dead",
                 State.LEFT: "has left",
             }
             log.info("gossip: %s %s", name, words.get(after, "is there") if after is not None else "is forgotten")
@@ -225,7 +225,8 @@ class Gossiping:
         if session != self._taken:
             self._taken = session
             log.warning(
-                "another sidecar gossips as %s, in session %s: a name that was given twice, or a copied store",
+                "another sidecar gossips as %s, in session %s: two sidecars have the same name, or a store was "
+                "copied",
                 self.rules.me.name, session,
             )  # fmt: skip
 
@@ -239,7 +240,7 @@ class Gossiping:
                 await self._keeping.keep(INCARNATION, str(self._life))
             self._life = 0
         except StoreError as error:
-            log.debug("the number of this life could not be kept yet: %s", error)
+            log.debug("could not store the gossip incarnation number yet: %s", error)
 
 
 def _drawn() -> int:

@@ -71,7 +71,7 @@ class GroupCards:
             try:
                 whole = await self.look()
             except StoreError as error:
-                log.warning("the card of a group could not be kept and will be asked for again: %s", error)
+                log.warning("could not store a group's agent card; will retry: %s", error)
                 whole = True
             await asyncio.sleep(LOOK_S if whole else LOOK_MISSING_S)
 
@@ -106,7 +106,7 @@ class GroupCards:
             try:
                 card = await link.card(group, digest)
             except PeerUnavailable as error:
-                self._tell(f"{link.name} does not tell the card of group {group}: {error}")
+                self._tell(f"could not get the card of group {group} from {link.name}: {error}")
                 continue
             if card is None:
                 return True
@@ -121,7 +121,7 @@ class GroupCards:
     def _tell(self, what: str) -> None:
         if what not in self._told:
             self._told = {*list(self._told)[-TOLD_MAX:], what}
-            log.warning("%s; it is asked again", what)
+            log.warning("%s; will retry", what)
 
 
 def problem_of(card: bytes) -> str | None:

@@ -204,7 +204,7 @@ class Hand:
             effects = self.proposer.handle(news)
         except InvariantViolation as violation:
             log.critical(
-                "task %s: what fence %d was answered is impossible: %s", self.task, self.fence.n, violation,
+                "task %s: a reply to fence %d violates an invariant: %s", self.task, self.fence.n, violation,
                 extra={"task": self.task, "fence": self.fence.n},
             )  # fmt: skip
             self._waits.fail(violation)
@@ -275,7 +275,9 @@ class Hand:
             return
         late_s = now - self._moved_at - self._circle.answer_s
         if late_s > 0 and late_s > self.transfer_s:
-            unknown = PeerUnavailable(f"task {self.task}: no majority of its voters has taken an append yet")
+            unknown = PeerUnavailable(
+                f"task {self.task}: no majority of its voters has acknowledged an append yet"
+            )
             self._waits.expire(now - self._circle.answer_s, unknown)
         self._sending.again(everybody=stage in _CANDIDATE)
         self.arm()

@@ -86,7 +86,7 @@ class Side:
         if over:
             self.stops(other.member)
         if refused or over:
-            raise Rejected(Rejection.LOST, f"that of {other.member if refused else mine.member}")
+            raise Rejected(Rejection.LOST, f"the store of {other.member if refused else mine.member}")
 
     def meets(self, other: Hello) -> None:
         """Records an authenticated peer's incarnation.
@@ -211,5 +211,6 @@ def is_loopback(host: str) -> bool:
 def _only_loopback(side: Side, address: str) -> None:
     if not side.secret and not is_loopback(address):
         raise Rejected(
-            Rejection.LOOPBACK_ONLY, f"no cluster secret is set, and {address or 'the peer'} is elsewhere"
+            Rejection.LOOPBACK_ONLY,
+            f"no cluster secret is set, and {address or 'the peer'} is not a loopback address",
         )

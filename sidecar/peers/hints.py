@@ -131,10 +131,10 @@ class Hints:
         """Returns the gossip gauges."""
         standing, rules = self._gossip.standing, self._gossip.rules
         rows = (
-            ("alive", "members that live as gossip has it, this one included", lambda: standing(State.ALIVE)),
-            ("suspect", "members that somebody found silent", lambda: standing(State.SUSPECT)),
-            ("dead", "members that are held for dead", lambda: standing(State.DEAD)),
+            ("alive", "members that gossip considers alive, this one included", lambda: standing(State.ALIVE)),
+            ("suspect", "members that gossip suspects of having failed", lambda: standing(State.SUSPECT)),
+            ("dead", "members that gossip considers dead", lambda: standing(State.DEAD)),
             ("owned", "handoffs whose owner is known by gossip", lambda: len(rules.owners.living())),
-            ("slowness", "how slow this sidecar takes itself for, 0 to 8", lambda: rules.slowness),
+            ("slowness", "this sidecar's estimate of its own slowness, 0 to 8", lambda: rules.slowness),
         )
         return [Gauge(f"gossip_{name}", text, value) for name, text, value in rows]

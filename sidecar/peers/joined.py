@@ -97,7 +97,7 @@ class Joined(Cluster):
                     told = link.voter in self._listening.voters
                     pause = HEAR_TOLD_S if told else self._config.lease.ttl_ms / 4000
                 except PeerUnavailable as error:
-                    log.debug("%s has not said who is there: %s", link.name, error)
+                    log.debug("could not get the session list from %s: %s", link.name, error)
                     self.store.others.near.leave(link)
             self._heard.stands(told=told)
             if told:

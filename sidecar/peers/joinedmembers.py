@@ -46,7 +46,7 @@ class JoinedMembers(Members):
                 await self.look()
                 self._tell()
             except StoreError as error:
-                log.debug("the member list could not be asked for and will be again: %s", error)
+                log.debug("could not fetch the member list; will retry: %s", error)
             well = self.formed and self.used.settled and not self.problem
             with suppress(TimeoutError):
                 async with asyncio.timeout((LOOK_TOLD_S if self.told() else LOOK_AGAIN_S) if well else LOOK_S):
@@ -80,27 +80,30 @@ class JoinedMembers(Members):
             which = "; ".join(
                 f"{name} belongs to {said.cluster[:ID_SHOWN]}" for name, _, said in held if said.cluster
             )
-            self.problem = f"--join leads to members of different clusters: {which}: give the addresses of one"
+            self.problem = (
+                f"--join names members of different clusters: {which}: give the addresses of only one cluster"
+            )
         elif not members:
             self.problem = self._why_unknown(held)
         elif 2 * len(named) <= len(members):
             self.problem = (
-                f"{len(named)} of the cluster's {len(members)} members have been met by way of --join, and a "
-                f"majority is needed: give the addresses of all of them; {reach.unmet()}".rstrip("; ")
-            )
+                f"{len(named)} of the cluster's {len(members)} members have been contacted through --join, and a "
+                f"majority is needed: give the addresses of all members; {reach.unmet()}"
+            ).rstrip("; ")
         elif strangers:
-            self.doubt = f"--join leads to what is no member of this cluster: {reach.all_called(strangers)}"
+            self.doubt = (
+                f"--join names sidecars that are not members of this cluster: {reach.all_called(strangers)}"
+            )
         elif not reach.unmet() and len(named) < len(members):
-            self.doubt = f"--join names {len(named)} of the cluster's {len(members)} members: give it all of them"
+            self.doubt = (
+                f"--join names {len(named)} of the cluster's {len(members)} members: give the addresses of all "
+                "members"
+            )
 
     def _why_unknown(self, held: list[tuple[str, str, Held]]) -> str:
         reach = self._reach
         if reach.alone:
-            return (
-                "--join leads to no voter but to this sidecar itself: give the addresses of the cluster's members"
-            )
+            return "--join names no voter, only this sidecar itself: give the addresses of the cluster's members"
         if any(voter for _, voter, _ in held):
-            return f"the voters that --join leads to have not formed their cluster yet; {reach.unmet()}".rstrip(
-                "; "
-            )
-        return f"--join leads to no voter: {reach.unmet()}; give the addresses of the cluster's members"
+            return f"the voters named by --join have not formed their cluster yet; {reach.unmet()}".rstrip("; ")
+        return f"no voter was found through --join: {reach.unmet()}; give the addresses of the cluster's members"

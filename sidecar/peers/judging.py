@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from bridge.placement import MemberList
 from sidecar.peers.reach import ID_SHOWN, Reach
 
-UNMET = "not all of the configured peers have been met"
-REMOVED = "the voter of this store ({}) was removed from cluster {}: it has no vote any more; stop this sidecar"
+UNMET = "not all of the configured peers have been contacted"
+REMOVED = "the voter of this store ({}) was removed from cluster {} and can no longer vote; stop this sidecar"
 
 
 def unformed(reach: Reach, met: Sequence[str] | None, failed: str = "") -> str:
@@ -17,15 +17,16 @@ def unformed(reach: Reach, met: Sequence[str] | None, failed: str = "") -> str:
         return "--peers names only this sidecar itself: give every sidecar the addresses of all members"
     if met is None:
         return f"{UNMET}: {reach.unmet()}"
-    return "its members have met and are writing down who they are" + (f": {failed}" if failed else "")
+    return "the members are connected and are writing the first member list" + (f": {failed}" if failed else "")
 
 
 def no_member(voter: str, cluster: str) -> str:
     """Returns the message for a store whose voter is not on the member list."""
     return (
-        f"the voter of this store ({voter[:ID_SHOWN]}) is not a member of cluster {cluster[:ID_SHOWN]}: its file "
-        "is new or a copy; start it on the file that it had; if that is lost, the other members go on without it, "
-        "until an operator makes this one a member (dhp-sidecar cluster add, on the host of a member)"
+        f"the voter of this store ({voter[:ID_SHOWN]}) is not a member of cluster {cluster[:ID_SHOWN]}: its "
+        "store file is new or a copy; start the sidecar on its original file; if that file is lost, the other "
+        "members continue without this sidecar until an operator adds it (dhp-sidecar cluster add, on a "
+        "member's host)"
     )
 
 
@@ -36,8 +37,9 @@ def doubt(reach: Reach, met: Sequence[str], lists: Sequence[MemberList]) -> str:
     others = [each for each in met if each not in members and each not in left]
     if others:
         return (
-            f"--peers leads to what is no member of this cluster: {reach.all_called(others)}; its file is new or "
-            "a copy: it votes on nothing, and what its old file kept is at the other members alone"
+            f"--peers names a sidecar that is not a member of this cluster: {reach.all_called(others)}; its "
+            "store file is new or a copy, so it does not vote, and only the other members have the data of its "
+            "old file"
         )
     known = {*met, *(link.voter for link in reach.others)}
     # A member added later advertises its own address; only a founding member must be configured here.

@@ -79,7 +79,7 @@ class Line:
     ) -> None:
         self.url = url
         self.peer: Peer | None = None
-        self.problem, self.from_host = "is not dialled yet", ""
+        self.problem, self.from_host = "has not been dialled yet", ""
         self.itself = self.deserted = self.refused = False
         self._side, self._observer, self._ssl, self._on_change = side, observer, ssl_context, on_change
         self._timeout_s, self.asked_at = timeout_s, 0.0
@@ -224,7 +224,9 @@ class Line:
         except aiohttp.WSServerHandshakeError as error:
             if error.status == 503:
                 raise Rejected(Rejection.CROWDED, told=True) from None
-            raise Broken(f"it answers with status {error.status}: no sidecar's peer port is there") from None
+            raise Broken(
+                f"it answers with HTTP status {error.status}, so this is not a sidecar's peer port"
+            ) from None
         except aiohttp.ClientConnectorError as error:
             deserted, self.deserted = self.deserted, isinstance(error.os_error, ConnectionRefusedError)
             if self.deserted and not deserted:
@@ -268,7 +270,7 @@ class Line:
 def _unconnected(error: aiohttp.ClientConnectorError) -> str:
     """Describes a failed connection attempt without the library's internal details."""
     if isinstance(error, aiohttp.ClientConnectorDNSError):
-        return f"the name {error.host} is not known"
+        return f"the host name {error.host} cannot be resolved"
     if isinstance(error.os_error, ConnectionRefusedError):
         return f"connection refused, nothing listens on port {error.port} there"
     number = error.os_error.errno

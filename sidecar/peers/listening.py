@@ -72,7 +72,7 @@ class Listening:
                     self.voters.add(voter)
                     self._news(topic)
         except PeerUnavailable as error:
-            log.debug("%s tells no news: %s", link.name, error)
+            log.debug("the change feed from %s failed: %s", link.name, error)
         finally:
             self.voters.discard(voter)
             self._news(WHO)

@@ -91,7 +91,7 @@ class Listing:
         try:
             answer = await answering
         except StoreError as error:
-            raise StoreUnavailable(f"whether the member list was changed is not known: {error}", _LOOK) from error
+            raise StoreUnavailable(f"the outcome of the member list change is unknown: {error}", _LOOK) from error
         if not isinstance(answer, Appended):
             await self._outdone(entries[0], read)
         reach("members.after_change")
@@ -121,7 +121,7 @@ class Listing:
         while not (stands := await read(MEMBERS, change.seq - 1, 1)):
             if loop.time() > end:
                 raise StoreUnavailable(
-                    "another sidecar writes in the member list; what became of this is not known"
+                    "another sidecar is writing the member list; the outcome of this change is unknown"
                 )
             await asyncio.sleep(AGAIN_S)
         if stands[0].hash != change.hash:
@@ -146,5 +146,5 @@ class Listing:
         return Draft(Kind.CLAIMED, write({"owner": self._name, "attempt": 0, "reason": reason}))
 
 
-_OTHER = "another change of the member list came first; nothing of this one was done"
-_LOOK = "see what dhp-sidecar cluster show says now"
+_OTHER = "another change of the member list came first; this change was not applied"
+_LOOK = "check the current state with dhp-sidecar cluster show"

@@ -72,7 +72,9 @@ class Lives:
         if not peer.voter or life == known:
             return
         if known is not None and peer.incarnation <= known[0]:
-            raise Rejected(Rejection.OLD_COPY, f"that of {peer.member}, which was met in a later life")
+            raise Rejected(
+                Rejection.OLD_COPY, f"the store of {peer.member}, which was already seen with a later incarnation"
+            )
         self._newest[peer.voter] = life
         self._unkept.add(peer.voter)
         self._news.set()
@@ -87,7 +89,7 @@ class Lives:
                 try:
                     await self._keeping.keep(PREFIX + voter, f"{life} {session}")
                 except StoreError as error:
-                    log.debug("which life of voter %s was met could not be kept yet: %s", voter, error)
+                    log.debug("could not store the incarnation of voter %s yet: %s", voter, error)
                     self._news.set()
                     await asyncio.sleep(AGAIN_S)
                     continue

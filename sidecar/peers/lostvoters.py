@@ -36,10 +36,11 @@ class LostVoters:
         if not self._over.done():
             self._over.set_exception(
                 DeclaredLost(
-                    f"the voter of this store ({self._me[:ID_SHOWN]}) was declared lost, and its cluster has gone "
-                    f"on without it, as {member} says: it has no vote any more, and what it alone has is given up",
-                    "put this store aside (dhp-sidecar export still reads it), start with an empty one, and have "
-                    "that made a member: dhp-sidecar cluster add, on the host of a member",
+                    f"the voter of this store ({self._me[:ID_SHOWN]}) was declared lost, as {member} reports, "
+                    "and the cluster has continued without it: it can no longer vote, and entries that only "
+                    "this store has are abandoned",
+                    "move this store aside (dhp-sidecar export can still read it), start with an empty one, and "
+                    "run dhp-sidecar cluster add on a member's host",
                 )
             )
 

@@ -158,7 +158,7 @@ class Members:
                 self._tell()
             except StoreError as error:
                 self._forming.failed = str(error)
-                log.debug("the member list could not be read or formed and will be tried again: %s", error)
+                log.debug("could not read or form the member list; will retry: %s", error)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._pause()):
                     await self._news.wait()

@@ -25,8 +25,10 @@ T = TypeVar("T")
 
 TOLD_MAX = 256
 _WORDS = {
-    Refusal.UNKNOWN_VOTER: "means another voter than this one, {mine}: the file behind this address was replaced",
-    Refusal.MISPLACED: "places tasks by another version of the member list than this sidecar holds",
+    Refusal.UNKNOWN_VOTER: (
+        "addressed a voter other than this one, {mine}: the store file at this address was replaced"
+    ),
+    Refusal.MISPLACED: "places tasks by a different version of the member list than this sidecar has",
 }
 
 
@@ -50,7 +52,9 @@ class Misfits:
         if first is None or first.seq != 1 or not mine or first.hash[:CLUSTER_ID] == mine:
             return None
         theirs = first.hash[:ID_SHOWN]
-        self._tell(peer, "cluster", f"sends the member list of cluster {theirs}, and this is {mine[:ID_SHOWN]}")
+        self._tell(
+            peer, "cluster", f"sent the member list of cluster {theirs}, but this is cluster {mine[:ID_SHOWN]}"
+        )
         answer: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
         answer.set_exception(PeerUnavailable("it belongs to another cluster"))
         return answer

@@ -78,7 +78,7 @@ class Near:
         Raises:
             StoreUnavailable: no voter replies.
         """
-        why, last = "no voter of it is reached" if task else "no voter is reached", ""
+        why, last = "none of its voters is reachable" if task else "no voter is reachable", ""
         tried: set[PeerLink] = set()
         asked: dict[asyncio.Future[T], PeerLink] = {}
         try:

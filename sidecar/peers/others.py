@@ -121,7 +121,9 @@ class Others:
         if not found and (behind or not after):
             found = await self.find(task, what, ask) or []
         if not found and behind:
-            raise StoreUnavailable(f"{what}: who answers is behind what was shown of it", "ask again in a moment")
+            raise StoreUnavailable(
+                f"{what}: the reachable replicas are behind data already returned", "ask again in a moment"
+            )
         self.shown(task, found)
         return found
 
@@ -202,7 +204,7 @@ class Others:
         A dispatch may be missed while members are down. That is safe, because its journal cannot be started twice.
         """
         missing = (len(self._members.list.members) - 1) // 2
-        there = await self.every("what became of this message", lambda peer: peer.keys(key_hash), missing=missing)
+        there = await self.every("the outcome of this message", lambda peer: peer.keys(key_hash), missing=missing)
         return merged_keys([own, *there.values()])
 
     async def list_tasks(

@@ -33,36 +33,45 @@ class Fault(NamedTuple):
 
 
 SILENT, AWAY = "silent", "unreachable"
-_DIALLED = "it is dialled until it answers"
+_DIALLED = "redialling until it answers"
 
 # (reason, remedy) for each code. The reason is worded to fit both the refusing and the refused side.
 _WORDS = {
     Rejection.SECRET: (
-        "the two have different cluster secrets",
-        "give every sidecar of the cluster the same --cluster-secret-file, and restart the one that had another",
+        "the two sidecars have different cluster secrets",
+        (
+            "give every sidecar of the cluster the same --cluster-secret-file, and restart the one whose secret "
+            "differed"
+        ),
     ),
     Rejection.VERSION: (
-        "the two speak no common version of the peer protocol",
-        "run releases that follow one another on all hosts",
+        "the two sidecars have no common version of the peer protocol",
+        "run the same or consecutive releases on all hosts",
     ),
     Rejection.CLUSTER: (
-        "the two belong to different clusters",
-        "take its address out of --peers here, and this one's there",
+        "the two sidecars belong to different clusters",
+        "remove each sidecar's address from the other's --peers",
     ),
     Rejection.LOOPBACK_ONLY: (
-        "without a cluster secret only sidecars of one host talk",
+        "without a cluster secret only sidecars on the same host can connect",
         "give every sidecar of the cluster the same --cluster-secret-file",
     ),
     Rejection.LOST: (
-        "a voter was declared lost, and its cluster has gone on without it",
-        "put that store aside, start its sidecar with an empty one, and have it made a member (cluster add)",
+        "a voter was declared lost, and its cluster has continued without it",
+        "move that store aside, start its sidecar with an empty one, and add it as a member (cluster add)",
     ),
     Rejection.OLD_COPY: (
-        "a store was set back to an older copy of itself, and has forgotten what it promised since",
-        "put its newest file back; if that is lost, replace this one by a copy (cp and mv): that is another voter",
+        "a store was rolled back to an older copy and has lost the promises that it made since",
+        (
+            "restore its newest file; if that is lost, replace the file with a copy of itself (cp and mv), which "
+            "makes it a new voter"
+        ),
     ),
-    Rejection.CROWDED: ("too many connections are open there", "see what else connects to its peer port"),
-    Rejection.LATE: ("the handshake took too long", "see whether one of the two hosts is short of CPU"),
+    Rejection.CROWDED: (
+        "the peer port has too many open connections",
+        "check what else connects to that peer port",
+    ),
+    Rejection.LATE: ("the handshake took too long", "check whether either host is short of CPU"),
 }
 
 _DETAILED = (Rejection.VERSION, Rejection.CLUSTER, Rejection.LOOPBACK_ONLY, Rejection.OLD_COPY, Rejection.LOST)
@@ -75,7 +84,7 @@ def reason(why: Rejected) -> str:
         return str(why)
     detail = why.detail if why.code in _DETAILED else ""
     if detail and why.told:
-        detail = f"it says: {detail}"
+        detail = f"the peer reports: {detail}"
     return f"{words} ({why.code}{': ' if detail else ''}{detail})"
 
 
@@ -101,12 +110,12 @@ class Outage:
 
     def up(self, name: str, now: float, *, anew: bool) -> None:
         """Logs a connection. ``anew`` means that the peer has restarted since the last one."""
-        life = ": it was started anew" if anew else ""
+        life = ": it has restarted" if anew else ""
         if self._told:
             again = "again " if self._met else ""
             self._say(logging.INFO, "up", f"connected to {name} {again}after {now - self._since:.1f} s{life}")
         elif self._lost:
-            self._say(logging.INFO, "up", f"{name} {self._lost}, and is connected again at once{life}")
+            self._say(logging.INFO, "up", f"{name} {self._lost}, and reconnected at once{life}")
         else:
             self._say(logging.INFO, "up", f"connected to {name}")
         self._met, self._lost, self._told = True, "", ""

@@ -90,7 +90,9 @@ class Pair:
         """
         if not self._other:
             # Clients read this: who is missing, and where, is for operators.
-            raise StoreUnavailable("This pair takes no work yet: its hosts have not met", "ask again in a moment")
+            raise StoreUnavailable(
+                "This pair takes no work yet: its hosts have not connected", "ask again in a moment"
+            )
         return paired(self._me, (self._me, self._other))
 
     async def known(self, task: str) -> Sequence[Voters]:
@@ -118,7 +120,7 @@ class Pair:
             try:
                 await self._look()
             except StoreError as error:
-                log.warning("which host is the other one of this pair could not be kept: %s", error)
+                log.warning("could not store the identity of this pair's other host: %s", error)
             self._tell()
             await asyncio.sleep(LOOK_S)
 
@@ -137,26 +139,26 @@ class Pair:
     async def _meet(self, other: str) -> None:
         if self._other:
             self.doubt = (
-                f"the other host of this pair has another file ({other[:ID_SHOWN]}) than before "
-                f"({self._other[:ID_SHOWN]}): what this sidecar dispatched until now was kept there alone and is "
-                "lost unless that file comes back"
+                f"the other host of this pair has a different store file ({other[:ID_SHOWN]}) than before "
+                f"({self._other[:ID_SHOWN]}): the tasks that this sidecar has dispatched so far were stored only "
+                "there, and are lost unless that file is restored"
             )
         await self._keeping.keep(KEPT, other)
         self._known(other)
 
     def _why(self, others: int) -> str:
         if not others:
-            return "both addresses of --pair lead to this sidecar itself: name the other host's, too"
+            return "both addresses of --pair lead to this sidecar itself: one must be the other host's"
         missing = self._reach.missing()
         if others > 1 and not missing:
-            return "neither address of --pair leads to this sidecar: one of the two is its own peer port"
+            return "neither address of --pair leads to this sidecar: one must be its own peer port"
         if not missing:
             return ""
         if not self._other:
             return f"{_UNMET}: {missing}"
         return (
-            f"the other host of this pair is the only voter of what begins here, and is not reached: {missing}; "
-            "what began there goes on"
+            "the other host of this pair is the only voter for tasks that start here, and is unreachable: "
+            f"{missing}; tasks that started there continue"
         )
 
     def _tell(self) -> None:
@@ -166,12 +168,12 @@ class Pair:
             log.error("%s", self.doubt)
         if not self.problem:
             if self._trouble.over(now) is not None:
-                log.info("both hosts of this pair are there again")
+                log.info("both hosts of this pair are connected again")
             return
         lasted = self._trouble.wrong(self.problem, now)
         if lasted is not None:
-            log.warning("this pair takes no work here, for %.0f s: %s", lasted, self.problem)
+            log.warning("this host of the pair has taken no work for %.0f s: %s", lasted, self.problem)
 
 
 AnyMembers = Members | Pair
-_UNMET = "the other host of this pair has not been met"
+_UNMET = "the other host of this pair has not been contacted"

@@ -80,7 +80,10 @@ class PairStore(ClusterStore):
             return await self.reads.view(task)
         found = await self._there(f"task {task}", lambda peer: peer.view(task))
         if found is None and (row := await self.handoff_row(task)) is not None and not row.voter.purged:
-            text = f"task {task}: the host that keeps it does not know it yet, or came back with another file"
+            text = (
+                f"task {task}: the host that stores it does not have it yet, or restarted with a different store "
+                "file"
+            )
             raise StoreUnavailable(text, "ask again in a few seconds")
         return found
 
@@ -101,7 +104,7 @@ class PairStore(ClusterStore):
         rows: dict[int, KeyRow] = {}
         own = await self.reads.keys(key_hash)
         try:
-            there = await self._there("what became of this message", lambda peer: peer.keys(key_hash)) or []
+            there = await self._there("the outcome of this message", lambda peer: peer.keys(key_hash)) or []
         except StoreUnavailable:
             if not own:
                 raise
@@ -168,7 +171,9 @@ class PairStore(ClusterStore):
             StoreUnavailable: the other host, which stores the tasks dispatched here, does not reply.
         """
         views, total, more = await self.reads.list_tasks(query, caller, body_max)
-        there = await self._there("what began at this host", lambda peer: peer.list_tasks(query, caller, body_max))
+        there = await self._there(
+            "the list of tasks started on this host", lambda peer: peer.list_tasks(query, caller, body_max)
+        )
         if there is None:
             return views, total, more
         both = sorted((*views, *there[0]), key=lambda view: (view.status_at, view.task_id), reverse=True)
@@ -186,8 +191,8 @@ class PairStore(ClusterStore):
             for peer in list(self.links.values()):
                 return await ask(peer)
         except PeerUnavailable as error:
-            raise StoreUnavailable(f"{what} is kept at the other host, which does not answer", _LATER) from error
-        raise StoreUnavailable(f"{what} is kept at the other host, which was not met yet", _LATER)
+            raise StoreUnavailable(f"{what} is stored on the other host, which does not answer", _LATER) from error
+        raise StoreUnavailable(f"{what} is stored on the other host, which has not been contacted yet", _LATER)
 
 
 _LATER = "ask again later"

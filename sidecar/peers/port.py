@@ -153,7 +153,7 @@ class PeerPort:
                 self._strangers -= 1
             brisk(ws.get_extra_info("socket"))
             self._sockets[ws] = peer
-            news = partial(self._news, f"asks of {address}")
+            news = partial(self._news, f"requests from {address}")
             serving = Serving(channel, peer, self._handler, self._observer, self._stop, news)
             if self._on_met is not None:
                 self._on_met(peer)

@@ -223,19 +223,19 @@ class QuorumVoter:
         """Stops all replicators. Pending requests fail with an unknown outcome."""
         self._closed = True
         for hand in list(self.hands.values()):
-            hand.give_up(StoreUnavailable("this sidecar is closing", "what was asked may have been done"))
+            hand.give_up(StoreUnavailable("this sidecar is closing", "the request may have taken effect"))
 
     async def _reached(self, task: str, sets: Sequence[Voters]) -> None:
         """Fails fast if the lease has lapsed at a majority of the task's voters."""
         needed = remaining(sets, self._circle.lost(task))
         if task != MEMBERS and not await self._circle.life.stands(needed):
-            raise StoreUnavailable(f"task {task}: no majority of its voters is reached", "ask again in a moment")
+            raise StoreUnavailable(f"task {task}: no majority of its voters is reachable", "ask again in a moment")
 
     # --- candidacies ------------------------------------------------------------------------------------------
 
     def _hand(self, task: str, fence: Fence, sets: Sequence[Voters]) -> Hand:
         if self._closed:
-            raise StoreUnavailable("this sidecar is closing", "ask another one")
+            raise StoreUnavailable("this sidecar is closing", "use another sidecar")
         old = self.hands.get(task)
         if old is not None:
             old.drop(Refused(Refusal.FENCED, fence, genesis(task), 0))
@@ -248,7 +248,7 @@ class QuorumVoter:
         try:
             return await asyncio.shield(hand.adopted)
         except asyncio.CancelledError:
-            hand.give_up(StoreUnavailable("nobody waits for this claim any more"))
+            hand.give_up(StoreUnavailable("the claim was abandoned by its caller"))
             hand.adopted.exception()
             raise
 
@@ -260,7 +260,7 @@ class QuorumVoter:
             if hand.committed:
                 return Refused(Refusal.FENCED, hand.fence, answer.tip, answer.committed)
             text = f"task {append.task}: its dispatch is under way and its outcome is not known yet"
-            raise StoreUnavailable(text, "ask the same again later")
+            raise StoreUnavailable(text, "repeat the same request later")
         return answer
 
     def _stale(self, task: str, fence: Fence) -> Refused | None:

@@ -132,4 +132,4 @@ async def _held(link: PeerLink) -> Held:
     except PeerUnavailable as error:
         return Held(None, why=f"is connected and does not answer: {error}")
     except BridgeError as error:
-        return Held(None, why=f"holds a member list that is none: {error}")
+        return Held(None, why=f"has an invalid member list: {error}")

@@ -109,7 +109,7 @@ class Rehoming:
             try:
                 self.left = await self._look(move)
             except StoreError as error:
-                log.warning("which handoffs are to have other voters could not be looked for: %s", error)
+                log.warning("could not check which handoffs need new voters: %s", error)
             if not self.left:
                 due = loop.time() + self._again
                 self._again = min(2 * self._again, AGAIN_MOST_S)
@@ -139,7 +139,7 @@ class Rehoming:
                 if link is not None:
                     await link.call(MOVE, row.task.encode())
             except PeerUnavailable as error:
-                log.debug("the owner of task %s was not told of its voters: %s", row.task, error)
+                log.debug("could not ask the owner of task %s to change its voters: %s", row.task, error)
         elif self._turn(row):
             await move(row.task)
 

@@ -114,28 +114,28 @@ class Report:
         """Returns the cluster gauges. Reading them sends no requests to peers."""
         members, reach = self._members, self._reach
         rows = (
-            ("joined", "1 where this sidecar has no vote in its cluster (--join)", lambda: not reach.voter),
+            ("joined", "1 if this sidecar has no vote in its cluster (--join)", lambda: not reach.voter),
             (
                 "formed",
-                "1 where this sidecar's voter is on the member list; joined, where there is one",
+                "1 if this sidecar's voter is on the member list; with --join, 1 if a member list is known",
                 lambda: members.formed,
             ),
-            ("list_version", "version of the member list as held here, 0 if none", lambda: members.list.version),
-            ("members", "voters on the member list as held here", lambda: len(members.list.members)),
-            ("members_reached", "members that are reached, this sidecar's included", self._members_reached),
+            ("list_version", "version of this sidecar's member list, 0 if none", lambda: members.list.version),
+            ("members", "voters on this sidecar's member list", lambda: len(members.list.members)),
+            ("members_reached", "reachable members, this sidecar included", self._members_reached),
             (
                 "peers",
                 "sidecars named by --peers, this one included, or by --join",
                 lambda: bool(reach.voter) + len(reach.configured),
             ),
-            ("peers_reached", "sidecars of those that are reached", self._peers_reached),
-            ("strangers", "reached voters that are not on the member list", self._strangers_reached),
+            ("peers_reached", "configured sidecars that are reachable", self._peers_reached),
+            ("strangers", "reachable voters that are not on the member list", self._strangers_reached),
             (
                 "handoffs_to_move",
-                "handoffs in this host's file that have a voter who is no member any more, or too few",
+                "handoffs in this host's store that have too few voters, or a voter that is no longer a member",
                 lambda: self.rehoming.left if self.rehoming is not None else 0,
             ),
-            ("sessions", "sessions of sidecars that live, this one's included", self._living),
+            ("sessions", "live sidecar sessions, this one included", self._living),
         )
         heard = self.gossip.gauges() if self.gossip is not None else ()
         return [*(Gauge(f"cluster_{name}", text, value) for name, text, value in rows), *heard]
@@ -177,8 +177,8 @@ class Report:
     def _unknown(self, voter: str) -> Json:
         return {
             "name": "", "voter": voter, "address": "", "itself": False, "reached": False, "member": True,
-            "why": "is a member, and no address in --peers leads to it" if self._reach.met() is not None else
-            "is a member, and was not met yet", "list": None,
+            "why": "is a member, but no address in --peers leads to it" if self._reach.met() is not None else
+            "is a member, but has not been contacted yet", "list": None,
         }  # fmt: skip
 
     def _session(self, row: SessionRow) -> Json:
@@ -231,14 +231,17 @@ class Report:
         change = self._change()
         if not change["settled"]:
             who = self._reach.all_called(change["lacking"])
-            wrong.append(f"the last change of the member list is not over: {who} are not known to hold it")
+            wrong.append(f"the last change of the member list is still in progress: {who} have not confirmed it")
         if change["left"]:
-            wrong.append(f"{change['left']} tasks have a voter who is no member any more, and are given others")
+            wrong.append(
+                f"{change['left']} tasks have a voter that is no longer a member, and are being moved to other "
+                "voters"
+            )
         reached, needed = self._members_reached(), len(members.list.members) // 2 + 1
         if members.list.members and reached < needed:
             wrong.append(
-                f"{reached} of {len(members.list.members)} members are reached and {needed} are needed: no new "
-                "task is accepted here, and nothing new is shown"
+                f"{reached} of {len(members.list.members)} members are reachable and {needed} are needed: this "
+                "sidecar accepts no new task and delivers no new event"
             )
         return wrong
 

@@ -258,7 +258,7 @@ class Sending:
     def _failed(self, way: Way, error: BaseException | None = None) -> None:
         if error is not None and not isinstance(error, StoreError):
             hand = self._hand
-            told = "task %s: a voter's answer could not be used"
+            told = "task %s: could not process a voter's reply"
             log.error(told, hand.task, exc_info=error, extra={"task": hand.task, "fence": hand.fence.n})
         way.failed(self._loop.time(), needed=not self._hand.settled)
         self._hand.arm()

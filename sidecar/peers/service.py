@@ -188,6 +188,6 @@ class PeerService:
     async def other(self, peer: Peer, kind: str, payload: bytes) -> bytes:
         """Runs the handler for a peer's order."""
         if kind not in self._orders:
-            raise PeerUnavailable(f"this sidecar knows nothing of {kind}")
+            raise PeerUnavailable(f"this sidecar does not support {kind}")
         await self._orders[kind](payload)
         return b""

@@ -118,7 +118,7 @@ class Serving:
         for message in messages:
             match message:
                 case Ask(id=ask_id) if ask_id in self._sizes:
-                    raise Rejected(Rejection.MALFORMED, f"ask {ask_id} while it is being answered")
+                    raise Rejected(Rejection.MALFORMED, f"request id {ask_id} is already in use")
                 case Ask(kind=kinds.APPEND.name):
                     ask = self._admitted(message, kinds.APPEND)
                     if ask is not None:
@@ -134,7 +134,7 @@ class Serving:
                 case Credit() | Stop():
                     pass  # its request has just finished
                 case _:
-                    raise Rejected(Rejection.MALFORMED, f"{type(message).__name__} from the asking side")
+                    raise Rejected(Rejection.MALFORMED, f"unexpected {type(message).__name__} from the client")
         self._hand_over_soon(appends)
 
     async def close(self) -> None:
@@ -150,7 +150,7 @@ class Serving:
         crowded = len(self._sizes) >= UNANSWERED_MAX or len(self._tasks) >= TASKS_MAX
         if crowded or self._bytes >= UNANSWERED_BYTES_MAX:
             self._observer.count("peers.busy")
-            self._fail(ask.id, "busy", "too much is unanswered here")
+            self._fail(ask.id, "busy", "too many requests are pending on this peer")
             return None
         try:
             asked = kind.asked.read(ask.body)
@@ -197,7 +197,7 @@ class Serving:
             return
         known = CALLS.get(ask.kind)
         if known is None:
-            self._fail(ask.id, "unsupported", f"nothing named {ask.kind} is known here")
+            self._fail(ask.id, "unsupported", f"unknown method {ask.kind}")
             return
         kind, call = known
         asked = self._admitted(ask, kind)
@@ -249,9 +249,9 @@ class Serving:
         elif isinstance(error, BridgeError):  # the request held an invalid journal or invalid JSON
             self._malformed(ask_id, error.code, str(error))
         elif isinstance(error, asyncio.CancelledError):
-            self._fail(ask_id, "stopped", "the ask was given up")
+            self._fail(ask_id, "stopped", "the request was canceled")
         elif isinstance(error, Exception):
-            log.error("an ask of peer %s failed", self._peer.identity.member, exc_info=error)
+            log.error("a request from peer %s failed", self._peer.identity.member, exc_info=error)
             self._fail(ask_id, "internal", type(error).__name__)
         else:
             self._fatal(error)
@@ -273,5 +273,5 @@ class Serving:
         self._observer.count("peers.malformed", code=code)
         if self._news(code):
             who = self._peer.identity.member
-            log.warning("peer %s at %s asks what is refused: %s: %s", who, self._peer.address, code, detail)
+            log.warning("refused a request from peer %s at %s: %s: %s", who, self._peer.address, code, detail)
         self._fail(ask_id, code, detail)

@@ -240,8 +240,8 @@ class ClusterSessions:
     def _too_few(self, sets: Sequence[Voters]) -> str:
         voters = everyone(sets)
         stand = sum(voter in self._yes for voter in voters)
-        why = self._missing() or "the others are reached and have not answered in time"
-        return f"{stand} of {len(voters)} members stand by it, a majority is needed: {why}"
+        why = self._missing() or "the other members are connected but did not answer in time"
+        return f"{stand} of {len(voters)} members confirmed the lease, a majority is needed: {why}"
 
     async def _answers(self, enough: Callable[[], bool], within_s: float) -> None:
         """Waits for pending renewals until ``enough`` is true, none is left, or the timeout expires."""

@@ -93,7 +93,7 @@ class Startup:
         if not self._majority:
             # Clients read this, so it names no hosts.
             known = bool(self._members.list.members)
-            why = "no majority of its voters is reached" if known else "its hosts have not met"
+            why = "no majority of its voters is reachable" if known else "its hosts have not connected"
             text = f"This {self._what} takes no work yet: it has not formed within {self._timeout_s:g} s ({why})"
             raise StoreUnavailable(text, "ask again in a moment; /readyz names the missing hosts")
 

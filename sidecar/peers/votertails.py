@@ -124,7 +124,7 @@ class VoterTails:
                 try:
                     self._behind(link, await link.behind(stands))
                 except PeerUnavailable as error:
-                    log.debug("%s has not said how far it is: %s", link.name, error)
+                    log.debug("could not get the journal positions of %s: %s", link.name, error)
 
     def close(self) -> None:
         """Cancels all subscriptions."""
@@ -140,7 +140,7 @@ class VoterTails:
             # A large entry takes long to arrive, so each further change of voter waits twice as long.
             if tail.stalls.bit_count() == 1 and tail.pump is not None and tail.at is not None:
                 log.warning(
-                    "%s does not tell what %s has of task %s, which is followed there from now on",
+                    "%s lags behind %s on task %s; following the task on the latter from now on",
                     tail.at.name, link.name, tail.task, extra={"task": tail.task, "fence": 0},
                 )  # fmt: skip
                 self._near.leave(tail.at, link)
@@ -164,9 +164,9 @@ class VoterTails:
                 if link is not None:
                     await self._follow(tail, link)
             except PeerUnavailable as error:
-                log.debug("what follows task %s goes on elsewhere: %s", tail.task, error)
+                log.debug("the subscription to task %s moves to another voter: %s", tail.task, error)
             except Exception:
-                log.exception("following task %s failed and goes on", tail.task)
+                log.exception("the subscription to task %s failed; will retry", tail.task)
             tail.at = None
             await asyncio.sleep(AGAIN_S)
 

@@ -58,7 +58,7 @@ class WorkElsewhere:
         but_of = self._others(but_of, promised)
         # With no voter connected, stay quiet: the regular polls already report the outage.
         if self._near.link() is not None and (self._looks(but_of, promised) or self._told):
-            found = await self._near.ask("what is at work", partial(_at_work, sorted(but_of), promised))
+            found = await self._near.ask("the list of active tasks", partial(_at_work, sorted(but_of), promised))
             self._told = {"": found} if found else {}
         return self._told.get("", [])
 

@@ -57,7 +57,7 @@ class HttpCourier:
         """See ``posting.Courier``. A name that does not resolve now is accepted, and checked on connecting."""
         parts = destination(url)
         if parts is None or parts.hostname is None:
-            return "it is no address that can be posted to"
+            return "the URL is not a valid push destination"
         if parts.hostname in self._allowed.hosts:
             return ""
         try:
@@ -66,11 +66,11 @@ class HttpCourier:
                 looking = asyncio.get_running_loop().getaddrinfo(parts.hostname, port, type=socket.SOCK_STREAM)
                 found = {str(each[4][0]) for each in await looking}
         except UnicodeError:
-            return f"{parts.hostname} is no name of a host"
+            return f"{parts.hostname} is not a valid host name"
         except (OSError, TimeoutError):
             return ""
         refused = [each for each in sorted(found) if not self._allowed.address(each)]
-        return f"{parts.hostname} is {refused[0]}, which is not public" if refused else ""
+        return f"{parts.hostname} resolves to {refused[0]}, which is not public" if refused else ""
 
     async def post(self, sealed: str, notice: Notice) -> Posted:
         """See ``posting.Courier``."""
@@ -81,7 +81,7 @@ class HttpCourier:
         try:
             told = await _older(await notice.task()) if wants_tasks(config) else notice.event
         except ValueError as fault:
-            return Posted(f"the task cannot be said in A2A 0.3: {fault}")
+            return Posted(f"the task cannot be converted to A2A 0.3: {fault}")
         host = urlsplit(config["url"]).netloc.lower()
         turn = self._turns.get(host)
         if turn is None:
@@ -131,7 +131,7 @@ class HttpCourier:
     def _socket(self, address: Any) -> socket.socket:
         family, kind, protocol, _, destined = address
         if not self._allowed.address(str(destined[0])):
-            raise OSError(errno.EACCES, f"{destined[0]} is not public; push.allow may name it")
+            raise OSError(errno.EACCES, f"{destined[0]} is not public; add it to push.allow to permit it")
         return socket.socket(family, kind, protocol)
 
 

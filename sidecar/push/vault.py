@@ -56,7 +56,7 @@ class Vault:
             return parse_stored(self._opened().decrypt(sealed))
         except InvalidToken:
             raise SecretUnreadable(
-                "what a client has said was encrypted with a key that this sidecar does not have",
+                "the client's stored data was encrypted with a key that this sidecar does not have",
                 "sidecars that take over from each other need the same secret_key_file",
             ) from None
 
@@ -84,7 +84,9 @@ def _made(path: Path) -> Path:
                 path.hardlink_to(fresh)
             fresh.unlink()
         except OSError as error:
-            raise ConfigError(f"the key for receivers of push notifications cannot be kept: {error}") from error
+            raise ConfigError(
+                f"cannot store the encryption key for push notification configurations: {error}"
+            ) from error
     return path
 
 
@@ -96,6 +98,6 @@ def _read(path: Path) -> list[str]:
     if not found or min(len(each) for each in found) < SECRET_LEAST:
         raise ConfigError(
             f"{path} holds no secret of at least {SECRET_LEAST} characters",
-            "make one with: head -c 32 /dev/urandom | base64",
+            "create one with: head -c 32 /dev/urandom | base64",
         )
     return found

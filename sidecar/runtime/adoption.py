@@ -109,7 +109,7 @@ class Adoption:
                 except AgentUnavailable:
                     pass  # the agent has just gone down: retry
             if now() >= until:
-                text = f"task {task} is in no journal, and the agent cannot be asked"
+                text = f"task {task} has no journal, and the agent cannot be asked for it"
                 raise AgentUnavailable(f"{text}: {link.reason}")
             await asyncio.sleep(LOOK_S)
 
@@ -166,13 +166,13 @@ class Adoption:
                 return True
             if await node.store.handoff_row(task) is not None:
                 return True  # another sidecar was faster
-        raise AgentError(f"task {task} could not be taken in: its journal is contended")
+        raise AgentError(f"task {task} could not be adopted: its journal is contended")
 
     async def _follow(self, handoff: Handoff) -> None:
         """Follows an adopted task to its end if it is running, even if no client asks for it again."""
         self._node.observer.count("adopted")
         log.info(
-            "task %s: taken in from the agent, %s", handoff.task_id, handoff.state,
+            "task %s: adopted from the agent, %s", handoff.task_id, handoff.state,
             extra={"task": handoff.task_id, "fence": handoff.fence.n},
         )  # fmt: skip
         if handoff.state is State.RUNNING:

@@ -37,4 +37,4 @@ class Asides:
     def _done(self, task: asyncio.Task[Any]) -> None:
         self._running.discard(task)
         if not task.cancelled() and task.exception() is not None:
-            log.error("a task that ran beside failed", exc_info=task.exception())
+            log.error("a background task failed", exc_info=task.exception())

@@ -60,7 +60,7 @@ class Cards:
             await node.store.keep(f"card {node.link.endpoint}", card)
             await node.store.keep(of_group(node.group), card)
         except StoreError as error:
-            log.warning("the agent's card could not be kept: %s", error)
+            log.warning("could not store the agent's card: %s", error)
 
     def _take_name(self) -> None:
         self._node.group = default_group(self._node.link.card or {})

@@ -87,7 +87,7 @@ class Delivery:
                     going = await self._failed(refused)
             except StoreError as error:
                 # A store error does not count against the receiver.
-                told = "task %s: telling of it waits for its journal: %s"
+                told = "task %s: push delivery is paused until the journal is available: %s"
                 log.warning(told, self._task, error, extra=self._extra())
                 await self._pause()
 
@@ -120,7 +120,7 @@ class Delivery:
         now = node.clock.monotonic()
         if self._failing_since is None:
             self._failing_since = now
-            told = "task %s: %s, which is told of its events, does not take one and will be tried again: %s"
+            told = "task %s: push delivery to %s failed; will retry: %s"
             log.warning(told, self._task, self.receiver.host, posted.problem, extra=self._extra())
         owned, over = await self._owning.stands(self._task)
         if not owned:
@@ -146,7 +146,7 @@ class Delivery:
         if await self._owning.note(self._task, push.loss(self.receiver.id, posted.problem, final=final)):
             self._node.observer.count("push.given_up")
             until = "for good" if final else "until the task ends"
-            told = "task %s: %s is not told of its events any more, %s: %s; see dhp-sidecar tasks --untold"
+            told = "task %s: push delivery to %s is stopped %s: %s; see dhp-sidecar tasks --untold"
             log.error(
                 told, self._task, self.receiver.host, until, posted.problem,
                 extra=self._extra(),

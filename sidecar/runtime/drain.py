@@ -41,7 +41,7 @@ async def drain(node: Node, ownership: Ownership, membership: Membership, respon
                 while responses():  # noqa: ASYNC110 - they end by themselves
                     await asyncio.sleep(LOOK_S)
     if responses():
-        log.warning("the drain is over: %d responses are cut", responses())
+        log.warning("the drain has ended: cutting off %d open responses", responses())
 
 
 async def _goes_on(node: Node, ownership: Ownership, responses: Callable[[], int]) -> bool:
@@ -54,7 +54,7 @@ async def _goes_on(node: Node, ownership: Ownership, responses: Callable[[], int
                 return node.link.ready and any(each.working for each in ownership.owners.values())
             await ownership.release_all("drain")
     except StoreError as error:
-        log.warning("handing over failed and will be tried again: %s", error)
+        log.warning("handing over tasks failed; will retry: %s", error)
         return True
     return responses() > 0
 
@@ -67,4 +67,4 @@ async def unless(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
         each.cancel()
     said, _ = await asyncio.gather(working, waiting, return_exceptions=True)
     if isinstance(said, Exception):
-        log.error("draining failed; it is left", exc_info=said)
+        log.error("draining failed; shutting down anyway", exc_info=said)

@@ -60,7 +60,11 @@ class Endings:
         why_not = lastwords.OBSERVED if self._node.observes else lastwords.BEGINNING_UNKNOWN
         relay.say(FAILED, lastwords.given_up(count, lost) if repeatable else why_not)
         self._node.observer.count("dead_letters")
-        why = f"after {lastwords.runs(count)} (takeover.attempts_max)" if repeatable else "with its run"
+        why = (
+            f"after {lastwords.runs(count)} (takeover.attempts_max)"
+            if repeatable
+            else "because its run was lost and cannot be repeated"
+        )
         log.error(
             "task %s: given up %s; last: %s; see dhp-sidecar show %s",
             task, why, (lost and lost[-1]) or "unknown", task[:8], extra=self._extra(),
@@ -118,7 +122,7 @@ class Endings:
             reason: a stable reason code.
             body: the entry's body, if there is more detail.
         """
-        said = body or {"reason": reason, "detail": "The run is alive but leads to nothing."}
+        said = body or {"reason": reason, "detail": "The run is alive but makes no progress."}
         self._write(Kind.REVIEW, {"attempt": self._journal.handoff.attempts, **said})
         self._node.observer.count("reviews", reason=reason)
         task, told = self._journal.task_id, "task %s: needs review: %s; see dhp-sidecar review show %s"
@@ -191,7 +195,7 @@ class Endings:
         # The stored credentials are no longer accepted: the task waits until the client sends new ones.
         relay.say(AUTH_REQUIRED, lastwords.CREDENTIALS)
         self._node.observer.count("credentials_refused")
-        told = "task %s: its agent refuses its client's credentials: it waits for new ones"
+        told = "task %s: the agent refuses the client's credentials; waiting for new ones"
         log.warning(told, self._journal.task_id, extra=self._extra())
 
     def wait_again(self, state: str = INPUT_REQUIRED) -> None:

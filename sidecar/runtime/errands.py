@@ -64,12 +64,12 @@ class Errands:
             done = True
         except SidecarError as error:
             if self._fails(task).wrong(str(error), self._node.clock.monotonic()) is not None:
-                told = "task %s: recovering failed and is tried again until it is done: %s"
+                told = "task %s: recovery failed; retrying until it succeeds: %s"
                 why = str(error).removeprefix(f"task {task}: ").replace(f"task {task}", "it")
                 log.warning(told, task, why, extra=self._extra(task))
         except Exception:
             self._fails(task)
-            log.exception("task %s: recovering failed", task, extra=self._extra(task))
+            log.exception("task %s: recovery failed", task, extra=self._extra(task))
         finally:
             full = len(self._running) >= AT_ONCE
             del self._running[task]

@@ -42,7 +42,7 @@ class HangWatch:
             try:
                 answered_at = await self._look(pause_s, answered_at)
             except Exception:
-                log.exception("looking after silent runs failed and will be tried again")
+                log.exception("the check for hung runs failed; will retry")
                 node.observer.count("recovery_failures")
             await asyncio.sleep(pause_s)
 
@@ -60,7 +60,7 @@ class HangWatch:
 
     def _give_up(self) -> None:
         runs = [owner for owner in self._owners() if owner.working]
-        log.error("the agent at %s hangs: its %d runs are given up", self._node.link.endpoint, len(runs))
+        log.error("the agent at %s hangs: giving up its %d runs", self._node.link.endpoint, len(runs))
         self._node.link.hung()
         for owner in runs:
             owner.agent_lost("agent_hangs")

@@ -36,7 +36,7 @@ class Idle:
 
     def gauges(self) -> list[Gauge]:
         """Returns the ``tasks_idle`` gauge."""
-        told = "tasks of this sidecar's store that have waited for their client for front.idle_limit_s"
+        told = "tasks in this sidecar's store that have waited for their client longer than front.idle_limit_s"
         return [Gauge("tasks_idle", told, lambda: self._count)]
 
     async def run_forever(self) -> None:
@@ -46,7 +46,7 @@ class Idle:
                 if self._limit_s:
                     await self.look()
             except StoreError as error:
-                log.warning("tasks that wait for their clients are reported later: %s", error)
+                log.warning("could not check for idle tasks; will retry: %s", error)
             await asyncio.sleep(min(LOOK_S, max(LOOK_LEAST_S, self._limit_s / 10 or LOOK_S)))
 
     async def look(self) -> None:
@@ -69,7 +69,9 @@ class Idle:
 
     def _tell(self, task: str, context: str, seconds: int) -> None:
         owner = self._ownership.owners.get(task)
-        told = "task %s: idle, its client has not answered for %d s; it waits on; see dhp-sidecar tasks --idle"
+        told = (
+            "task %s: idle, its client has not answered for %d s; it keeps waiting; see dhp-sidecar tasks --idle"
+        )
         log.warning(
             told,
             task,

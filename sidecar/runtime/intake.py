@@ -80,7 +80,9 @@ class Intake:
     async def _new(self, call: SendCall, key: MessageKey, digest: str) -> Sent:
         node = self._node
         if node.superseded:
-            text = f"Another sidecar named {node.name} has replaced this one: send the message again, to that one."
+            text = (
+                f"Another sidecar named {node.name} has replaced this one: send the message again to that sidecar."
+            )
             raise A2AFault("Internal", text)
         intent = intent_of_message(call.params)
         wanted = await _hashed(handoff_id, intent, call.size)

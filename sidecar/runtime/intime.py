@@ -49,6 +49,6 @@ class InTime:
             telling.cancel()
         if not working.done():
             text = "The journal cannot be written, the outcome is unknown"
-            raise StoreUnavailable(text, "ask the same again later")
+            raise StoreUnavailable(text, "repeat the same request later")
         done: T = working.result()
         return done

@@ -15,21 +15,21 @@ from bridge.jsontext import parse_stored
 
 log = logging.getLogger(__name__)
 
-_BACK = "given up for another sidecar, or for this one when its agent is back"
-_RETRY = "given up, to be tried again here or by another sidecar"
+_BACK = "released to another sidecar, or to this one when its agent is back"
+_RETRY = "released, to be retried here or by another sidecar"
 _NEXT = {
     "agent_gone": f"its agent is gone; {_BACK}",
     "agent_hangs": f"its agent hangs; {_BACK}",
-    "no_agent_here": "there is no agent here; given up for another sidecar that has one",
-    "resume_failed": f"its agent did not go on with it; {_RETRY}",
-    "owner_failed": f"this program failed over it; {_RETRY}",
-    "drain": "this sidecar shuts down; given up for another one",
-    "operator": "an operator moves it; given up for the next owner",
+    "no_agent_here": "this sidecar has no agent; released to another sidecar that has one",
+    "resume_failed": f"its agent did not resume it; {_RETRY}",
+    "owner_failed": f"the sidecar hit an internal error; {_RETRY}",
+    "drain": "this sidecar is shutting down; released to another one",
+    "operator": "an operator is moving it; released to the next owner",
 }
 _HOW = {
     "agent_gone": "the agent died",
     "agent_hangs": "the agent hung",
-    "resume_failed": "the agent did not go on with it",
+    "resume_failed": "the agent did not resume it",
     "run_forgotten": "the agent forgot it",
     "owner_failed": "the sidecar failed",
     "drain": "the sidecar shut down",
@@ -38,21 +38,23 @@ _HOW = {
 _ERROR = b'{"error":'
 
 BEGINNING_UNKNOWN = (
-    "The agent has lost this task. It was begun before there was a sidecar, and the agent kept no record of the "
-    "message that began it, so nobody else can run it: send the message again as a new task."
+    "The agent has lost this task. It began before the sidecar was added, and the agent kept no record of its "
+    "first message, so it cannot be run again: send the message again as a new task."
 )
 """Status text of an adopted task that cannot be rerun."""
 
-ENDLESS = "The agent has said more than the journal of one task may hold (journal.task_bytes_max)."
+ENDLESS = "The agent's output exceeds the journal size limit for one task (journal.task_bytes_max)."
 """Status text of a task that exceeded the journal size limit."""
 
 CREDENTIALS = (
-    "The agent does not accept the credentials of this task any more. Send any message to the task with valid "
-    "ones, and it goes on."
+    "The agent no longer accepts the credentials of this task. To resume it, send any message to the task with "
+    "valid credentials."
 )
 """Status text of a task that waits for new credentials."""
 
-OBSERVED = "The agent has lost this task, and its sidecar only observes (mode = observe): nothing is run again."
+OBSERVED = (
+    "The agent has lost this task, and its sidecar only observes (mode = observe), so the task is not run again."
+)
 
 NOT_BEGUN = {
     "unacknowledged": "The message waited too long to begin (journal.unacknowledged_s): send it again.",
@@ -100,7 +102,7 @@ def given_up(count: int, lost: Sequence[str]) -> str:
         why = f"{next(iter(how))} in {'it' if count == 1 else 'each of them'}"
     else:
         why = ", ".join(f"{words} in {times} of them" for words, times in how.items())
-    return f"Given up after {runs(count)}{': ' if why else ''}{why}. The journal is kept whole."
+    return f"Given up after {runs(count)}{': ' if why else ''}{why}. The full journal is kept."
 
 
 def tell_end(handoff: Handoff, entries: Iterable[Entry]) -> None:

@@ -97,7 +97,7 @@ class Mail:
                 self._wishes.popitem(last=False)
         position = 0 if owner is None else await self._take(owner, row)
         if owner is None or not await owner.journal.written(position or None):
-            raise Fenced(f"task {task} is not owned by sidecar {self._node.name}", "look who owns it now")
+            raise Fenced(f"task {task} is not owned by sidecar {self._node.name}", "look up its current owner")
         return position or owner.journal.committed
 
     async def _take(self, owner: Owner, row: InboxRow) -> int:

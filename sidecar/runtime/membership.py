@@ -94,8 +94,8 @@ class Membership:
         still = self._node.clock.monotonic() - due
         if still > STILL_S:
             log.warning(
-                "this process stood still for %.1f s: it was stopped, or its machine slept or was overloaded; "
-                "others may have taken over what it owned", still,
+                ("this process stood still for %.1f s: it was stopped, or its machine slept or was "
+                "overloaded; other sidecars may have taken over its tasks"), still,
             )  # fmt: skip
 
     async def _renew(self) -> None:
@@ -132,8 +132,8 @@ class Membership:
             return
         node.superseded = True
         log.critical(
-            "another sidecar named %r has started: this one owns nothing any more and only serves reads; stop one "
-            "of them or give it another --name", node.name,
+            ("another sidecar named %r has started: this one no longer owns tasks and only serves reads; "
+            "stop one of them or give it another --name"), node.name,
         )  # fmt: skip
         for owner in list(self._ownership.owners.values()):
             owner.journal.abandon()
@@ -149,12 +149,12 @@ class Membership:
             return
         failing = self._trouble.wrong(str(error), now)
         if failing is not None:
-            log.warning("the session could not be renewed for %.1f s and is tried again: %s", failing, error)
+            log.warning("the session could not be renewed for %.1f s; still retrying: %s", failing, error)
         if self.lapsed and not self._told_lapse:
             self._told_lapse = True
             log.warning(
-                "the session has lapsed: until it is renewed, others may take over what this sidecar owns, "
-                "and its reads may be stale"
+                "the session has lapsed: until it is renewed, other sidecars may take over this sidecar's "
+                "tasks, and its reads may be stale"
             )
 
     async def _follow_who_claimed(self) -> None:

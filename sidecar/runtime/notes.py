@@ -16,7 +16,7 @@ from sidecar.records import Json
 _EVENT_FIRST = b'{"event":'
 _ERROR_FIRST = b'{"error":'
 _EVENT_MARK = b'"event":'
-_UNKNOWN_OUTCOME: Json = {"code": -32603, "message": "The task ended without an answer of its agent."}
+_UNKNOWN_OUTCOME: Json = {"code": -32603, "message": "The task ended without an answer from its agent."}
 
 
 class Note(NamedTuple):

@@ -79,7 +79,7 @@ class KeptHeaders:
             try:
                 self._read[sealed] = self._node.courier.unseal(sealed)
             except SecretUnreadable as error:
-                told = "task %s: its agent is asked without its client's credentials: %s"
+                told = "task %s: calling the agent without the client's credentials: %s"
                 log.warning(told, self._handoff.task_id, error, extra={"task": self._handoff.task_id})
                 self._read[sealed] = {}
         return self._read[sealed]

@@ -65,7 +65,7 @@ class Orders:
         if order.action == "erase" and (done := await self._erased(order, entries)) is not None:
             return done
         if not entries:
-            raise OrderRefused("no_such_task", f"no journal here is of task {order.task}", _TASKS)
+            raise OrderRefused("no_such_task", f"this store has no journal for task {order.task}", _TASKS)
         handoff = Handoff.fold(order.task, entries)
         if order.action in ("retry", "discard"):
             return await self._dead_letter(order, handoff, entries)
@@ -78,7 +78,7 @@ class Orders:
             handoff = Handoff.fold(task, entries)
             if handoff.state not in FINAL:
                 hint = f"end it first: dhp-sidecar cancel {task[:8]}"
-                raise OrderRefused("not_ended", f"task {task} has not ended, it is {handoff.state}", hint)
+                raise OrderRefused("not_ended", f"task {task} has not ended (state: {handoff.state})", hint)
             # Record the operator's name in the journal before anything is erased.
             await self._done(handoff, {"action": "settle", "by": order.by, "resolution": word(order.by)})
             tip = tip_of(task, (await self._ownership.journal(task))[-1:])
@@ -93,33 +93,35 @@ class Orders:
         word: Json = {"action": order.action, "by": order.by, "fence": handoff.fence.n}
         state, task = handoff.state, order.task
         if state in FINAL:
-            raise OrderRefused("ended", f"task {task} is over: {state}", f"dhp-sidecar show {task[:8]}")
+            raise OrderRefused(
+                "ended", f"task {task} has already ended (state: {state})", f"dhp-sidecar show {task[:8]}"
+            )
         if order.action == "resolve":
             if handoff.review is None:
-                raise OrderRefused("no_review", f"task {task} is not in review but {state}", _REVIEWS)
+                raise OrderRefused("no_review", f"task {task} is not in review (state: {state})", _REVIEWS)
             try:
                 return {**word, "resolution": resolution(handoff.review, order.by, order.done, {*order.not_done})}
             except Unsettled as error:
-                hint = "say of each effect in question: --done STEP=RESULT or --not-done STEP"
+                hint = "for each effect under review, give --done STEP=RESULT or --not-done STEP"
                 raise OrderRefused("unsettled", f"task {task}: {error}", hint) from error
         if order.action in ("cancel", "fail"):
             return {**word, "force": order.force, "why": order.why}
         if state not in _HELD:
-            raise OrderRefused("not_owned", f"task {task} is {state}: nobody has it who could let go of it")
+            raise OrderRefused("not_owned", f"cannot release task {task}: it has no owner (state: {state})")
         return {**word, "action": "release", "to": await self._taker(order, handoff) if order.to else ""}
 
     async def _taker(self, order: TaskOrder, handoff: Handoff) -> str:
         living = [each for each in await self._node.living() if each.group == self._node.group]
         fit = sorted({each.name for each in living if each.ready and not each.draining} - {handoff.owner})
         if order.to not in fit:
-            text = f"sidecar {order.to} cannot have task {order.task}"
-            raise OrderRefused("no_such_host", text, f"these can: {', '.join(fit) or 'nobody'}")
+            text = f"sidecar {order.to} cannot take over task {order.task}"
+            raise OrderRefused("no_such_host", text, f"eligible sidecars: {', '.join(fit) or 'none'}")
         return order.to
 
     async def _dead_letter(self, order: TaskOrder, handoff: Handoff, entries: Sequence[Entry]) -> Json:
         task = order.task
         if handoff.terminal not in (Kind.FAILED, Kind.EXPIRED):
-            raise OrderRefused("no_dead_letter", f"task {task} has not failed, it is {handoff.state}", _LETTERS)
+            raise OrderRefused("no_dead_letter", f"task {task} has not failed (state: {handoff.state})", _LETTERS)
         if (said := settled_by(entries)) is not None:
             what = f"retried as {said['retried']}" if "retried" in said else "discarded"
             raise OrderRefused("settled", f"task {task} was {what} by {said['by']}", _LETTERS)
@@ -163,14 +165,14 @@ class Orders:
                 while not any(each.kind in wanted for each in await self._since(handoff)):  # noqa: ASYNC110
                     await asyncio.sleep(LOOK_S)
         except TimeoutError:
-            text = f"task {task}: its owner was told, and has not done it yet"
-            raise StoreUnavailable(text, f"dhp-sidecar show {task[:8]} says when it has") from None
+            text = f"task {task}: its owner was sent the command but has not carried it out yet"
+            raise StoreUnavailable(text, f"check progress with dhp-sidecar show {task[:8]}") from None
         return {"task": task, "state": str(Handoff.fold(task, await self._ownership.journal(task)).state)}
 
     async def _since(self, handoff: Handoff) -> Sequence[Entry]:
         return await self._node.store.entries(handoff.task_id, handoff.tip.seq)
 
 
-_TASKS = "dhp-sidecar tasks lists them"
-_REVIEWS = "dhp-sidecar review list shows those that are"
-_LETTERS = "dhp-sidecar dlq list shows those that wait for somebody"
+_TASKS = "list tasks with dhp-sidecar tasks"
+_REVIEWS = "dhp-sidecar review list shows the tasks in review"
+_LETTERS = "dhp-sidecar dlq list shows the unresolved dead letters"

@@ -121,9 +121,7 @@ class Outboxes:
         try:
             await delivery.run()
         except Exception:
-            log.exception(
-                "task %s: telling a receiver failed", task, extra={"task": task, "fence": delivery.fence}
-            )
+            log.exception("task %s: push delivery failed", task, extra={"task": task, "fence": delivery.fence})
             self._node.observer.count("owner_failures")
         finally:
             running = self._running.get(task, {})

@@ -236,7 +236,7 @@ class OwnedJournal:
 
     def _begin_outage(self, error: StoreError) -> None:
         if self._offering is None and not self.lost.is_set():
-            log.error("task %s: %s; its events wait", self.task_id, error, extra=self._extra())
+            log.error("task %s: %s; its events are held back", self.task_id, error, extra=self._extra())
             self._observer.count("store_outages")
             self._offering = asyncio.get_running_loop().create_task(self._offer_again())
 

@@ -37,6 +37,6 @@ class Past:
             limit = min(seq - self._seq, READ_ENTRIES)
             entries = await self._store.entries(self._task, self._seq, limit, READ_BYTES)
             if not entries:
-                raise StoreUnavailable(f"task {self._task}: who answers is behind what others have")
+                raise StoreUnavailable(f"task {self._task}: the reachable replicas are behind the other voters")
             self._fold, self._seq = refold(entries, self._fold), entries[-1].seq
         return task_json(self._fold)

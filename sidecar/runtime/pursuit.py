@@ -109,7 +109,7 @@ class Pursuit:
             for agent_task in self.relay.at_work:
                 await self.agent.cancel(agent_task)
         except AgentError as error:
-            told = "task %s: its run could not be told to stop: %s"
+            told = "task %s: could not cancel its run at the agent: %s"
             log.info(told, self._journal.task_id, error, extra=self._extra())
 
     async def forward(self, request: Request) -> None:

@@ -93,7 +93,9 @@ class Reading:
             return row.voter.tip.seq if row else 0, view.finished, view.task_state
         followed = await self._there(task)
         if not followed.fold.exists:
-            raise StoreUnavailable(f"task {task}: who answers is behind what others have", "ask again in a moment")
+            raise StoreUnavailable(
+                f"task {task}: the reachable replicas are behind the other voters", "ask again in a moment"
+            )
         return followed.seq, task_json(followed.fold), followed.fold.state
 
     async def _there(self, task: str) -> _Followed:

@@ -148,14 +148,14 @@ class TaskReceivers:
                         handoff.apply(entry)
                     self._check(handoff.push, change)
         except TimeoutError:
-            text = f"task {task}: its owner has not heard yet who is to be told of it"
-            raise StoreUnavailable(text, "ask the same again") from None
+            text = f"task {task}: its owner has not yet applied the push notification configuration change"
+            raise StoreUnavailable(text, "repeat the same request") from None
         return handoff
 
     def _check(self, outbox: Outbox | None, change: Json) -> None:
         most = self._node.config.push.receivers_max
         if not (outbox or Outbox()).takes(change, most):
-            raise invalid("taskId", f"the task has {most} push notification configurations, which is the most")
+            raise invalid("taskId", f"the task already has the maximum of {most} push notification configurations")
 
     def _offered(self) -> None:
         if not config.offered(self._node.link.card):
@@ -185,7 +185,7 @@ class TaskReceivers:
         problem = await self._node.courier.examine(kept["url"])
         host = urlsplit(kept["url"]).hostname or ""
         if problem:
-            log.warning("a client wants a task's events posted where nothing is posted: %s", problem)
+            log.warning("refused a client's push notification URL: %s", problem)
             raise config.not_allowed()
         return host, self._node.courier.seal(kept)
 

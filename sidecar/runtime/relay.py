@@ -232,7 +232,7 @@ class Relay:
         self._unnamed.name(event)
         marks, event = extension.take(event)
         for problem in marks.problems:
-            told = "task %s: a mark of its agent is left out: %s"
+            told = "task %s: ignoring an invalid extension field from the agent: %s"
             log.warning(told, self.journal.task_id, problem, extra=self._extra())
         if self._opening:
             self._adopt_context(context_id_of(event))

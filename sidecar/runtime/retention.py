@@ -32,10 +32,10 @@ class Retention:
             try:
                 gone = await self.look() if self._kept_ms else 0
             except StoreError as error:
-                log.warning("finished tasks are kept for longer, the store refuses to delete them: %s", error)
+                log.warning("could not delete finished tasks from the store; will retry: %s", error)
             else:
                 if gone:
-                    log.info("%d finished tasks were kept for their time and are deleted", gone)
+                    log.info("deleted %d finished tasks whose retention period had passed", gone)
             await asyncio.sleep(min(LOOK_S, max(1.0, self._kept_ms / 10_000)))
 
     async def look(self) -> int:

@@ -33,7 +33,7 @@ class StoreWatch:
 
     def noticed(self, error: StoreError) -> None:
         """Records a failed write without waiting for the next probe."""
-        self.problem = self.problem or f"{error}; it is tried again"
+        self.problem = self.problem or f"{error}; retrying"
 
     async def run_forever(self) -> None:
         """Probes until cancelled."""
@@ -42,8 +42,8 @@ class StoreWatch:
                 await self._attempt()
                 self.problem = ""
             except StoreError as error:
-                self.problem = f"{error}; it is tried again"
+                self.problem = f"{error}; retrying"
             except Exception as error:
-                log.exception("trying to write failed and will be tried again")
-                self.problem = f"{type(error).__name__}: {error}; it is tried again"
+                log.exception("the store write check failed; will retry")
+                self.problem = f"{type(error).__name__}: {error}; retrying"
             await asyncio.sleep(LOOK_FAILING_S if self.problem else LOOK_S)

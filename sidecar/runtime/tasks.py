@@ -70,7 +70,7 @@ class RuntimeTasks:
     async def send(self, call: SendCall) -> Sent:
         """Journals a message and starts its work. During a drain, another sidecar runs it."""
         if self._node.draining and not await self._node.others_ready():
-            raise A2AFault("Internal", "This sidecar is shutting down: send the message again, to another one.")
+            raise A2AFault("Internal", "This sidecar is shutting down: send the message again to another sidecar.")
         try:
             if public := call.params["message"].get("taskId"):
                 await self._in_reach(public)

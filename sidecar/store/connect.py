@@ -43,9 +43,11 @@ def path_of(url: str | Path) -> Path:
     if text.startswith("sqlite:///"):
         text = text.removeprefix("sqlite:///")
     elif "://" in text:
-        raise ConfigError(f"{text}: not a store this release knows", "use sqlite:///path/to/journal.db")
+        raise ConfigError(
+            f"{text}: this release does not support this kind of store", "use sqlite:///path/to/journal.db"
+        )
     if not text or text == ":memory:":
-        raise ConfigError("a store needs a file", "use sqlite:///path/to/journal.db")
+        raise ConfigError("the store must be a file", "use sqlite:///path/to/journal.db")
     return Path(text).absolute()
 
 

@@ -52,7 +52,7 @@ def through(path: Path, look: Callable[[int], T]) -> T:
                     found = look(descriptor)
                     if _place(descriptor) == place:
                         return found
-    raise StoreUnavailable(f"{path} was replaced while it was opened", "open it again")
+    raise StoreUnavailable(f"{path} was replaced while it was being opened", "open it again")
 
 
 def permitted(path: Path, mode: int) -> None:

@@ -119,7 +119,7 @@ def check_filesystem(path: Path, mounts: Path = Path("/proc/self/mountinfo")) ->
             best, kind = where, rest.split(" ")[0]
     if kind in _NETWORK:
         raise NetworkFilesystem(
-            f"{path} lies on {best}, a {kind} file system",
+            f"{path} is on {best}, a {kind} file system",
             "put the store on a local disk; to share handoffs between hosts use peers",
         )
 
@@ -131,11 +131,11 @@ def check_format(path: Path) -> None:
         StoreCorrupt: the path is a directory or another kind of file.
     """
     if path.is_dir():
-        raise StoreCorrupt(f"{path} is a directory", "name a file")
+        raise StoreCorrupt(f"{path} is a directory", "give the path of a file")
     if path.exists():
         head = through(path, lambda descriptor: os.pread(descriptor, len(_MAGIC), 0))
         if head and head != _MAGIC:
-            raise StoreCorrupt(f"{path} is not a database", "name another file; this one is left as it is")
+            raise StoreCorrupt(f"{path} is not a database", "choose another file; this one was not changed")
 
 
 def check_schema(connection: Connection, path: Path) -> str | None:
@@ -151,12 +151,12 @@ def check_schema(connection: Connection, path: Path) -> str | None:
         return None
     if not ours or "alembic_version" not in tables:
         raise StoreCorrupt(
-            f"{path} is a database, but not a store", "name another file; this one is left as it is"
+            f"{path} is a database, but not a store", "choose another file; this one was not changed"
         )
     found = connection.exec_driver_sql("SELECT version_num FROM alembic_version").scalar()
     if found is not None and found != SCHEMA_HEAD and not _knows(str(found)):
         raise SchemaNewer(
-            f"{path} has schema {found!r}, which this release does not know", "start the newer release on it"
+            f"{path} has schema {found!r}, which this release does not know", "use a newer release with this store"
         )
     return found
 

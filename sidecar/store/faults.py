@@ -50,9 +50,9 @@ _BY_ERRNO: dict[int, type[StoreError]] = {
     errno.ENAMETOOLONG: StoreError,
 }
 _HINTS: dict[type[StoreError], str] = {
-    StoreFull: "make room on the store's file system",
-    StoreReadOnly: "give this user the right to read and write the store's files and their directory",
-    StoreUnavailable: "the same call may work in a moment",
+    StoreFull: "free some space on the store's file system",
+    StoreReadOnly: "give this user permission to read and write the store's files and their directory",
+    StoreUnavailable: "try again in a moment",
     StoreCorrupt: "restore the file from a copy, or check it with `dhp-sidecar verify`",
 }
 

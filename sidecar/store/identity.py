@@ -65,9 +65,7 @@ def identify(connection: Connection, place: str, *, restored: bool, alone: bool 
             connection.exec_driver_sql(_WRITE, (name, value))
         if stored is not None:
             level = logging.DEBUG if alone else logging.WARNING
-            log.log(
-                level, "this store is a copy of voter %s: as a voter it is another one, %s", stored.id, found.id
-            )
+            log.log(level, "this store is a copy of voter %s; it gets the new voter id %s", stored.id, found.id)
     return found.id
 
 
@@ -89,7 +87,7 @@ class Use:
             fcntl.flock(self._descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
         except BlockingIOError:
             self.end()
-            told = "a running sidecar with peers has it" if shared else "another process has it open"
+            told = "a running sidecar with peers is using it" if shared else "another process has it open"
             hint = "a sidecar with peers needs a store of its own: give --store another file, or stop that process"
             raise StoreUnavailable(f"{path}: {told}", hint) from None
 

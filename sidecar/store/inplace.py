@@ -50,7 +50,7 @@ class InPlace:
         if place == self._database:
             return False
         if self._database is not None and not self._replaceable:
-            told = f"{self._path} was replaced under a running voter: another file has forgotten its promises"
+            told = f"{self._path} was replaced under a running voter: the new file lacks the voter's promises"
             raise StoreUnavailable(told, "start the sidecar again")
         self._database, self._opened, self._lost = place, None, None
         return True
@@ -77,7 +77,9 @@ class InPlace:
         """
         if self._lost is None and self._opened is not None and self._opened != self._there():
             told = f"{self._log} was removed under a running sidecar: nothing more is written to {self._path}"
-            self._lost = StoreUnavailable(told, "start every sidecar of this store again; leave the file to them")
+            self._lost = StoreUnavailable(
+                told, "restart every sidecar that uses this store, and do not delete its WAL file"
+            )
             if connection is not None and self._there() is None:
                 with suppress(sqlite3.Error):
                     connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")

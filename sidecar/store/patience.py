@@ -61,8 +61,10 @@ class Patience:
 
     def refusal(self) -> StoreUnavailable:
         """Returns the error for pending and new operations while the writer is stuck."""
-        told = f"{self._path}: a write has not come back for {STUCK_S:g} s"
-        return StoreUnavailable(told, "the disk may hang; the outcome is unknown, ask the same again later")
+        told = f"{self._path}: a write has not completed for {STUCK_S:g} s"
+        return StoreUnavailable(
+            told, "the disk may be hung; the outcome is unknown, so repeat the same request later"
+        )
 
     def _look_later(self) -> None:
         self._looking = True

@@ -144,7 +144,7 @@ class Transactions:
         try:
             return self._transaction([operation])[0]
         except _MALFORMED as error:
-            return Outcome(None, StoreError(f"{self._path}: this cannot be stored: {error}"))
+            return Outcome(None, StoreError(f"{self._path}: cannot store the value: {error}"))
 
     def _transaction(self, batch: Sequence[Runnable]) -> list[Outcome]:
         connection, rows = self._connection, self._rows

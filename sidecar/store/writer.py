@@ -123,8 +123,8 @@ class Writer:
             return self._patience.refusal()
         if self._queued_bytes > QUEUED_BYTES_MAX:
             return StoreUnavailable(
-                f"{self._path}: {self._queued_bytes} bytes wait to be written",
-                "the same call may work in a moment",
+                f"{self._path}: the write queue is full ({self._queued_bytes} bytes)",
+                "try again in a moment",
             )
         return None
 

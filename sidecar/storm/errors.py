@@ -29,9 +29,9 @@ A new message waits 4 s for an agent, but the outages in the history are only ap
 RECENT_S = 10.0
 TOO_OLD_S = 60.0
 NO_MAJORITY = re.compile(
-    "voters do not answer|no voter (?:of it )?is reached|no majority of its voters|is not known yet"
-    "|cannot be written|was not met yet|kept at the other host|the connection was lost|members do not answer"
-    "|cannot be reached"
+    "voters do not answer|(?:no voter|none of its voters) is reachable|no majority of its voters|is not known yet"
+    "|cannot be written|has not yet connected to|stored on the other host|the connection was lost"
+    "|members do not answer|cannot be reached"
 )
 NO_AGENT = re.compile("is not reachable|No agent of the group is reachable")
 FULL = re.compile("disk I/O error|disk is full|store_full")
@@ -59,7 +59,7 @@ def kind(record: Record, op: Op) -> str:
             return "ended"
         case "-32603" if "has not canceled it yet" in said and record.fault_within(op.begun - RECENT_S, op.ended):
             return "cancel_waits"
-        case "-32603" if "who answers is behind" in said and record.fault_within(op.begun - RECENT_S, op.ended):
+        case "-32603" if "replicas are behind" in said and record.fault_within(op.begun - RECENT_S, op.ended):
             return "behind"
         case "-32603" if NO_AGENT.search(said) and absent > ABSENT_S:
             return "no_agent"

@@ -92,4 +92,4 @@ async def test_case_39_a_writer_that_stands_still_is_told_and_takes_nothing(stag
 
 async def says_why(stage: Stage, sidecar: SidecarProcess) -> bool:
     """Not ready, for its store."""
-    return any("has not come back" in reason for reason in await stage.reasons(sidecar))
+    return any("has not completed" in reason for reason in await stage.reasons(sidecar))

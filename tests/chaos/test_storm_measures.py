@@ -123,8 +123,8 @@ ALONE = [("kill", ["sidecar-a", "sidecar-b"])]
     [
         ("task t: no majority of its voters answers", ALONE, "no_majority"),
         ("task t: no majority of its voters answers", [("kill", ["sidecar-a"])], errors.UNFORESEEN),
-        ("the list cannot be read: no voter is reached", ALONE, "no_majority"),
-        ("task t cannot be read: no voter of it is reached", ALONE, "no_majority"),
+        ("the list cannot be read: no voter is reachable", ALONE, "no_majority"),
+        ("task t cannot be read: none of its voters is reachable", ALONE, "no_majority"),
         ("writing to x.db: disk I/O error", [("full", ["sidecar-c"])], "disk_full"),
         ("writing to x.db: disk I/O error", ALONE, errors.UNFORESEEN),
         (NOT_BEGUN["unacknowledged"], ALONE, errors.UNFORESEEN),

@@ -37,7 +37,7 @@ async def test_case_39_who_waits_is_told_and_what_was_given_is_written_once(
     await store.voter.append(first)
     moving.clear()
     more = following(first, A, events(2))
-    with pytest.raises(StoreUnavailable, match="has not come back"):
+    with pytest.raises(StoreUnavailable, match="has not completed"):
         await store.voter.append(more)
     with pytest.raises(StoreUnavailable):
         await store.voter.append_soon(more)  # at once: nothing of it is given to the thread

@@ -153,5 +153,5 @@ async def test_a_voter_whose_file_was_replaced_says_nothing_more(peer_store: Sto
     prepare(tmp_path / "other.db")
     (tmp_path / "other.db").replace(peer_store.path)
     for _ in range(2):
-        with pytest.raises(StoreUnavailable, match="forgotten its promises"):
+        with pytest.raises(StoreUnavailable, match="lacks the voter's promises"):
             await peer_store.voter.append(beginning("t2", fence(1, "aa")))

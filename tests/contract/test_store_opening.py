@@ -104,7 +104,7 @@ def test_a_store_that_may_not_be_read_says_so(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setattr(Path, "exists", forbidden)
     with pytest.raises(StoreReadOnly) as found:
         open_readonly(tmp_path / "journal.db")
-    assert "the right to read" in found.value.hint
+    assert "permission to read" in found.value.hint
     assert "by itself" not in found.value.hint
 
 

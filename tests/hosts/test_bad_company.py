@@ -36,7 +36,7 @@ async def test_a_member_that_comes_back_with_another_secret(stage: Stage) -> Non
     c._env["DHP_SIDECAR_CLUSTER_SECRET"] = "what nobody else knows"
     c.start()
     told = await _reason(stage, c, "different cluster secrets")
-    assert told.startswith("the session cannot be renewed: 1 of 3 members stand by it")
+    assert told.startswith("the session cannot be renewed: 1 of 3 members confirmed the lease")
     assert "error" in await stage.rpc(c, "SendMessage", message("steps=1"))
     for each in (a, b):
         # Whoever dials is refused, by either side: that it was counted does not say that this host has dialled.
@@ -74,7 +74,7 @@ async def test_a_peer_that_speaks_another_version_of_the_protocol(stage: Stage) 
         assert "2 to 3" in told
         assert "1 to 1" in told
         ((level, told),) = logged(a, f"peer at {other.url} ", "no common version")
-        assert (level, told.endswith("; run releases that follow one another on all hosts")) == ("warning", True)
+        assert (level, told.endswith("; run the same or consecutive releases on all hosts")) == ("warning", True)
         assert await refused(stage, a, "peers_refused", "version") >= 1
         assert other.refused("version") >= 1
         assert other.handler.asked == []

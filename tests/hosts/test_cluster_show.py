@@ -118,7 +118,7 @@ async def test_a_host_that_is_away_and_a_majority_that_is_away(stage: Stage) -> 
     status, found = await report(a)
     assert status == 1
     assert len(found["wrong"]) == 3
-    assert found["wrong"][-1].startswith("1 of 3 members are reached and 2 are needed")
+    assert found["wrong"][-1].startswith("1 of 3 members are reachable and 2 are needed")
 
 
 async def test_a_pair_is_shown_as_one(stage: Stage) -> None:
@@ -137,7 +137,7 @@ async def test_a_pair_is_shown_as_one(stage: Stage) -> None:
     await wait_for(alone)
     status, found = await report(a)
     assert (status, len(found["members"])) == (1, 2)
-    assert found["wrong"][-1].startswith("1 of 2 members are reached and 2 are needed")
+    assert found["wrong"][-1].startswith("1 of 2 members are reachable and 2 are needed")
 
 
 async def test_a_host_that_has_met_nobody(stage: Stage) -> None:
@@ -150,7 +150,7 @@ async def test_a_host_that_has_met_nobody(stage: Stage) -> None:
     status, out, _ = await shown(a)
     assert status == 1
     assert out.startswith("cluster  not formed, as a sees it at ")
-    assert "WRONG  not all of the configured peers have been met: peer at http://127.0.0.1:9 cannot" in out
+    assert "WRONG  not all of the configured peers have been contacted: peer at http://127.0.0.1:9 cannot" in out
     assert (await gauges(stage, a)) == {
         "formed": 0, "list_version": 0, "members": 0, "members_reached": 0, "peers": 3, "peers_reached": 1,
         "strangers": 0, "sessions": 1, "joined": 0, "handoffs_to_move": 0,

@@ -44,7 +44,7 @@ async def test_case_39_a_host_whose_disk_stands_still_says_so_and_keeps_nobody_w
 
 async def says_why(stage: Stage, host: SidecarProcess) -> bool:
     """Not ready, for its store."""
-    return any("has not come back" in reason for reason in await stage.reasons(host))
+    return any("has not completed" in reason for reason in await stage.reasons(host))
 
 
 async def test_case_21_reads_that_fail_now_and_then_leave_no_orphan_of_a_host_that_died(

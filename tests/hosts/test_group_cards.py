@@ -124,7 +124,7 @@ async def test_who_does_not_know_the_question_is_passed_by(
                 assert not await cards.look()
             with pytest.raises(PeerUnavailable, match="unsupported"):
                 await to_south.card("census", b"")
-            (of_east, _) = [each for each in caplog.messages if "does not tell the card" in each]
+            (of_east, _) = [each for each in caplog.messages if "could not get the card" in each]
             assert "unsupported" in of_east
             monkeypatch.undo()
             has(old)

@@ -135,7 +135,7 @@ async def test_what_is_not_known_is_not_said_to_be_missing(stage: Stage) -> None
     a.kill()
 
     async def told() -> bool:
-        return any("stand by it" in each for each in await stage.reasons(gate))
+        return any("confirmed the lease" in each for each in await stage.reasons(gate))
 
     await wait_for(told, what="the gateway says that it reaches nobody")
 

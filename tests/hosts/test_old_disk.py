@@ -49,11 +49,13 @@ async def test_an_old_copy_of_the_disk_is_another_voter(stage: Stage) -> None:
         shutil.copy(file, stage.directory / file.name)
     c.start()
     told = await _reason(stage, c, "is not a member of cluster")
-    assert "its file is new or a copy" in told
+    assert "its store file is new or a copy" in told
     ((level, _),) = logged(c, "this store is a copy of voter")
     assert level == "warning"
     for host in (a, b):
-        await wait_for(partial(logged, host, "--peers leads to what is no member of this cluster", "c at"))
+        await wait_for(
+            partial(logged, host, "--peers names a sidecar that is not a member of this cluster", "c at")
+        )
         assert (await gauges(stage, host))["strangers"] == 1
         assert await stage.reasons(host) == []
     # It is a new life of the same sidecar all the same: nobody takes it for the one from before the backup.
@@ -75,15 +77,15 @@ async def test_an_old_copy_that_was_set_back_in_place_is_refused(stage: Stage) -
         old = copy / file.name
         file.write_bytes(old.read_bytes()) if old.exists() else file.unlink()
     c.start()
-    told = await _reason(stage, c, "a store was set back to an older copy of itself")
-    assert told.startswith("the session cannot be renewed: 1 of 3 members stand by it")
+    told = await _reason(stage, c, "a store was rolled back to an older copy")
+    assert told.startswith("the session cannot be renewed: 1 of 3 members confirmed the lease")
     for host in (a, b):
-        await wait_for(partial(logged, host, "which calls itself c,", "a store was set back to an older copy"))
+        await wait_for(partial(logged, host, "which calls itself c,", "a store was rolled back to an older copy"))
         ((level, told),) = logged(host, "which calls itself c,")
-        assert (level, "replace this one by a copy (cp and mv)" in told) == ("warning", True)
+        assert (level, "replace the file with a copy of itself (cp and mv)" in told) == ("warning", True)
         assert await refused(stage, host, "peers_refused", "old_copy") >= 1
         assert await stage.reasons(host) == []
-    assert logged(c, f"peer at {address(a)} refuses this sidecar", "an older copy of itself")
+    assert logged(c, f"peer at {address(a)} refuses this sidecar", "rolled back to an older copy")
     assert not logged(c, "another sidecar named")
     after = await done(stage, a)
     for task in (before, after):
@@ -97,7 +99,9 @@ async def test_an_old_copy_that_was_set_back_in_place_is_refused(stage: Stage) -
     c.start()
     await _reason(stage, c, "is not a member of cluster")
     for host in (a, b):
-        await wait_for(partial(logged, host, "--peers leads to what is no member of this cluster", "c at"))
+        await wait_for(
+            partial(logged, host, "--peers names a sidecar that is not a member of this cluster", "c at")
+        )
     await verify(stage, [a, b])
 
 
@@ -120,7 +124,9 @@ async def test_a_store_that_was_cloned_for_another_host(stage: Stage) -> None:
     ((level, _),) = logged(b, "this store is a copy of voter")
     assert level == "warning"
     for host in (a, c):
-        await wait_for(partial(logged, host, "--peers leads to what is no member of this cluster", "b at"))
+        await wait_for(
+            partial(logged, host, "--peers names a sidecar that is not a member of this cluster", "b at")
+        )
         assert (await gauges(stage, host))["strangers"] == 1
         assert await stage.reasons(host) == []
     voters = {each["name"]: each for each in (await report(a))[1]["members"]}

@@ -95,7 +95,7 @@ async def test_a_host_is_destroyed_and_a_client_at_the_other_one_sees_nothing_of
     assert "".join(part["text"] for part in final["artifacts"][0]["parts"]) == whole(12)
     refused = await stage.rpc(b, "SendMessage", message("steps=1"))
     assert refused["error"]["code"] == -32603
-    assert any("not reached" in each for each in await stage.reasons(b))
+    assert any("is unreachable" in each for each in await stage.reasons(b))
     a.start()
     agents[0].start()
     await stage.ready()
@@ -190,7 +190,7 @@ async def test_alone_after_a_restart_a_host_says_that_it_cannot_tell_and_not_tha
     a.start()
 
     async def waits() -> bool:
-        return any("is the only voter of what begins here" in each for each in await stage.reasons(a))
+        return any("is the only voter for tasks that start here" in each for each in await stage.reasons(a))
 
     await wait_for(waits)
     assert (await stage.task(a, at_a.task_id))["error"]["code"] == -32603
@@ -213,7 +213,7 @@ async def test_a_lost_disk_takes_along_what_the_other_host_took_in_and_nothing_m
     lose_disk(stage, b)
     for each in (a, b):
         each.start()
-    await wait_for(lambda: any("has another file" in line for line in a.lines()))
+    await wait_for(lambda: any("has a different store file" in line for line in a.lines()))
     await stage.ready()
     for each in (a, b):
         lost = await stage.task(each, at_a.task_id)

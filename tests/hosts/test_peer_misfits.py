@@ -79,13 +79,17 @@ async def test_two_clusters_that_point_at_each_other(stage: Stage) -> None:
     b.kill()
     b._env["DHP_SIDECAR_PEERS"] += f",{address(c)}"
     await stage.restart(b)
-    await wait_for(lambda: logged(b, f"peer at {address(c)} refuses this sidecar: the two belong to different"))
+    await wait_for(
+        lambda: logged(b, f"peer at {address(c)} refuses this sidecar: the two sidecars belong to different")
+    )
     ((level, told),) = logged(b, "different clusters")
-    assert (level, told.endswith("; take its address out of --peers here, and this one's there")) == (
+    assert (level, told.endswith("; remove each sidecar's address from the other's --peers")) == (
         "warning",
         True,
     )
-    ((level, _),) = logged(c, "which calls itself b, is refused at the peer port: the two belong to different")
+    ((level, _),) = logged(
+        c, "which calls itself b, is refused at the peer port: the two sidecars belong to different"
+    )
     assert level == "warning"
     assert await refused(stage, b, "peers_refused", "cluster") >= 1
     assert await refused(stage, c, "peers_refused", "cluster") >= 1
@@ -151,11 +155,11 @@ async def test_a_host_that_comes_back_with_an_empty_disk(stage: Stage) -> None:
             file.unlink()
     c.start()
     told = await _reason(stage, c, "is not a member of cluster")
-    assert "its file is new or a copy" in told
+    assert "its store file is new or a copy" in told
     await wait_for(lambda: logged(c, "is not a member of cluster"))
     for each in (a, b):
-        await wait_for(partial(logged, each, "--peers leads to what is no member"))
-        ((level, told),) = logged(each, "--peers leads to what is no member")
+        await wait_for(partial(logged, each, "--peers names a sidecar that is not a member"))
+        ((level, told),) = logged(each, "--peers names a sidecar that is not a member")
         assert (level, f"c at {address(c)}" in told) == ("warning", True)
         assert await stage.reasons(each) == []  # the two go on
         assert (await gauges(stage, each))["strangers"] == 1
@@ -233,9 +237,9 @@ async def test_what_is_meant_for_another_voter_list_or_cluster(stage: Stage) -> 
             await to.append_soon(dispatch(MEMBERS, ["v" * 32], 1))
         assert await to.row(task) is None
     for code, count, words in (
-        ("unknown_voter", 3, f"means another voter than this one, {mine[:8]}"),
-        ("misplaced", 2, "places tasks by another version of the member list"),
-        ("cluster", 1, "sends the member list of cluster"),
+        ("unknown_voter", 3, f"addressed a voter other than this one, {mine[:8]}"),
+        ("misplaced", 2, "places tasks by a different version of the member list"),
+        ("cluster", 1, "sent the member list of cluster"),
     ):
         assert await refused(stage, a, "peers_unfit", code) == count
         ((level, told),) = logged(a, "peer north at 127.0.0.1", words)

@@ -150,7 +150,7 @@ async def test_what_a_slow_peer_leaves_unanswered_is_bounded(monkeypatch: pytest
         end.handler.let_go()
         answered, failed = await outcomes(*asked)
         assert answered == sent
-        assert set(failed) == {f"{to.name} leaves too much unanswered"}
+        assert set(failed) == {f"{to.name} has too many unanswered requests"}
         assert isinstance(await to.append_soon(append(some[:1])), Appended)
 
 

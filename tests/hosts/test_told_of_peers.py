@@ -57,9 +57,9 @@ async def test_a_host_that_dies_and_returns_is_one_line_each(stage: Stage) -> No
         refused = f"connection refused, nothing listens on port {address(c).rpartition(':')[2]} there"
         # Whoever dials while it dies still meets its listener.
         whys = (refused, "it closed the connection at once", "the connection was cut")
-        assert told.endswith(tuple(f"{why}; it is dialled until it answers" for why in whys)), told
+        assert told.endswith(tuple(f"{why}; redialling until it answers" for why in whys)), told
         ((level, told),) = logged(each, "connected to peer c", "again after")
-        assert (level, told.endswith(": it was started anew")) == ("info", True)
+        assert (level, told.endswith(": it has restarted")) == ("info", True)
     assert alarms(c) == []  # its lines had no time to come up, and that is nothing
 
 
@@ -76,7 +76,7 @@ async def test_no_majority_is_told_once_with_who_is_missing_and_its_end(stage: S
 
     await wait_for(failed)
     (told,) = [each for each in alarms(a) if "could not be renewed" in each]
-    assert "1 of 3 members stand by it, a majority is needed: " in told
+    assert "1 of 3 members confirmed the lease, a majority is needed: " in told
     for each in (b, c):
         assert f"peer {each.name} at {address(each)} " in told
     assert len([each for each in alarms(a) if "the session has lapsed" in each]) == 1
@@ -104,7 +104,7 @@ async def test_who_is_missing_where_a_cluster_is_not_formed_and_why(stage: Stage
     ((level, told),) = logged(a, "this cluster takes no work yet")
     assert level == "warning"
     assert f"peer at {nobody} cannot be reached: connection refused" in told
-    assert f"peer at {address(c)} is refused: the two have different cluster secrets" in told
+    assert f"peer at {address(c)} is refused: the two sidecars have different cluster secrets" in told
     (reason,) = [each for each in await stage.reasons(a) if "cluster" in each]
     assert nobody in reason
     for each, other in ((a, c), (c, a)):
@@ -132,7 +132,7 @@ async def test_a_host_that_stands_still_is_told_of_and_says_so_itself(stage: Sta
     for each in (a, c):
         await wait_for(partial(logged, each, "connected to peer b", "again after"))
         assert alarms(each) == [
-            f"peer b at {address(b)} was lost: nothing has come from it for 6 s; it is dialled until it answers"
+            f"peer b at {address(b)} was lost: nothing was received from it for 6 s; redialling until it answers"
         ]
     await wait_for(lambda: logged(b, "this process stood still for"))
     assert [each for each in alarms(b) if "stood still" not in each and "has lapsed" not in each] == []

@@ -124,7 +124,7 @@ async def test_a_voter_that_hears_nothing_any_more_is_left(
             assert follower.seen == ALL
             assert follower.near.link() is second, "everything else is read there, too"
             await until(lambda: cut_off.tails_open == 0)
-            assert [each for each in caplog.messages if "does not tell" in each]
+            assert [each for each in caplog.messages if "lags behind" in each]
             follower.tails.close()
 
 
@@ -161,5 +161,5 @@ async def test_where_no_voter_is_reached_nothing_can_be_read() -> None:
     async with port() as south, link(south.url) as first:
         stranger = Near([first], lambda: ("v-another",))
         assert stranger.link() is None
-        with pytest.raises(StoreUnavailable, match="no voter is reached"):
+        with pytest.raises(StoreUnavailable, match="no voter is reachable"):
             await stranger.ask("the task", lambda peer: peer.entries(TASK))

@@ -243,7 +243,7 @@ async def test_an_agent_that_shows_its_card_and_takes_no_connections_is_none(sta
             _, told, _ = await ask("SendMessage", message("hello"))
             assert "not reachable" in told
             assert time.monotonic() - began < TOLD_WITHIN_S
-            assert "takes no connection" in await no_agent(stage, of)
+            assert "accepts no connections" in await no_agent(stage, of)
             async with serving(port, SendStreamingMessage=stream):
                 await stage.ready()
                 answer = await ask("SendMessage", message("hello"))

@@ -129,7 +129,7 @@ async def test_case_97_the_card_of_an_agent_below_a_path_may_be_at_the_origin() 
     [
         (
             {"supportedInterfaces": [{"url": "wss://h", "protocolBinding": "WS"}]},
-            "no interface by which a sidecar can ask",
+            "no interface that the sidecar can call",
         ),
         ({"filler": "x" * 2**21}, "larger than"),
     ],

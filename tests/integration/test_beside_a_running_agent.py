@@ -156,7 +156,7 @@ async def test_a_task_of_which_nobody_knows_the_beginning_fails_with_its_agent(s
 
     await wait_for(failed)
     lost = await stage.task(sidecar, "t1")
-    assert "begun before" in lost["status"]["message"]["parts"][0]["text"]
+    assert "began before" in lost["status"]["message"]["parts"][0]["text"]
     assert text_of(lost) == "half"
     await stage.verify()
 

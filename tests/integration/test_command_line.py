@@ -81,7 +81,7 @@ def test_an_export_stands_alone(store: Path, tmp_path: Path) -> None:
     changed = file.read_bytes().replace(b"page 3", b"page 9", 1)
     refused = subprocess.run([*verified, "-"], env=elsewhere, input=changed, capture_output=True, check=False)
     assert refused.returncode == 1
-    assert b"the body is not the one that was hashed" in refused.stdout
+    assert b"the body does not match its hash" in refused.stdout
 
 
 @pytest.mark.parametrize(

@@ -103,7 +103,7 @@ async def test_what_protobuf_cannot_carry_is_refused_here_alone() -> None:
         assert answer["task"]["artifacts"][0].keys() == {"artifactId", "parts"}
         code, text, details = await ask("SendStreamingMessage", {"message": MESSAGE | {"messageId": "beyond"}})
         assert (code, details["details"][0]["reason"]) == ("INTERNAL", "INVALID_AGENT_RESPONSE")
-        assert "over the other bindings" in text
+        assert "use another binding" in text
         assert (await post(served, rpc("GetTask", {"id": "task-2"}))).json()["result"]["id"] == "task-2"
 
 

@@ -138,6 +138,6 @@ async def test_an_agent_of_1_0_alone_is_not_asked_in_0_3() -> None:
         ask = Older(served.grpc)
         assert await ask("GetTask", {"name": "tasks/none"}) == (
             "FAILED_PRECONDITION",
-            "VersionNotSupportedError: The agent offers gRPC of A2A 1.0 alone.",
+            "VersionNotSupportedError: The agent offers gRPC only for A2A 1.0.",
         )
         await ask.channel.close()

@@ -76,7 +76,7 @@ async def test_an_unknown_payment_waits_for_a_person_and_happens_once(
     assert said["effects"] == [{"step": "pay", "key": f"{task}/pay"}]
 
     status, out = await order(stage, a, "review", "resolve", task[:8])
-    assert (status, "pay: still in question" in out) == (1, True), out
+    assert (status, "pay: still needs a decision" in out) == (1, True), out
     assert await state(stage, task) is State.REVIEW
     status, out = await order(stage, a, "review", "resolve", task[:8], word)
     assert status == 0, out
@@ -133,7 +133,7 @@ async def test_a_task_is_moved_and_its_client_sees_nothing(stage: Stage) -> None
     seen = stage.send(a, "steps=10 pace=0.05 hold=5")
     await seen.at_least(3)
     status, out = await order(stage, c, "move", seen.task_id, "nobody")
-    assert (status, "these can: b, c" in out) == (1, True), out
+    assert (status, "eligible sidecars: b, c" in out) == (1, True), out
     status, out = await order(stage, c, "move", seen.task_id, "c")  # asked at another one than the owner
     assert status == 0, out
     await wait_for(lambda: len(agents[2].journal()) == 1, 20, "the third agent has it")

@@ -124,7 +124,7 @@ def read_only(tmp_path: Path, used: Path) -> Iterator[Path]:
 
 
 def test_a_disk_that_is_full_at_start(full: Path) -> None:
-    assert "make room" in refused(full)
+    assert "free some space" in refused(full)
 
 
 def test_a_store_that_is_read_only_at_start(read_only: Path) -> None:

@@ -52,10 +52,10 @@ async def test_an_agent_that_dies_and_returns_is_told_once_each_and_its_takeover
     ((level, told),) = logged(a, "no agent at")
     assert level == "warning"
     assert told.startswith(f"no agent at {agents[0].url.rstrip('/')}: ")
-    assert told.endswith("; new messages are handed to others of the group or refused until it answers")
+    assert told.endswith("; until it answers, new messages go to other sidecars of the group or are refused")
     ((level, told),) = logged(a, f"task {seen.task_id}", "agent_gone")
     assert level == "warning"
-    assert "given up for another sidecar, or for this one when its agent is back" in told
+    assert "released to another sidecar, or to this one when its agent is back" in told
     await wait_for(lambda: logged(b, f"task {seen.task_id}: completed"))  # the client is answered first
     assert logged(b, f"task {seen.task_id}: completed") == [
         ("info", f"task {seen.task_id}: completed after 2 runs")
@@ -93,7 +93,10 @@ async def test_a_client_that_is_refused_for_want_of_an_agent_is_told_of(stage: S
 
 async def test_a_gateway_says_when_its_group_has_an_agent_and_when_not(stage: Stage) -> None:
     gateway = stage.gateway(group="scripted")
-    missing = "no sidecar of the group has an agent at the moment; new messages wait for one or are refused"
+    missing = (
+        "no sidecar of the group has a reachable agent at the moment; "
+        "new messages wait for an agent or are refused"
+    )
     await wait_for(lambda: logged(gateway, missing) == [("warning", missing)])
     stage.sidecar(stage.agent("long"), group="scripted")
     await stage.ready()
@@ -116,7 +119,7 @@ async def test_a_dead_letter_says_why_to_operators_and_clients(stage: Stage) -> 
     agent.kill()
     await seen.ended()
     status: dict[str, Any] = (await stage.task(a, seen.task_id))["status"]
-    said = "Given up after 2 runs: the agent died in each of them. The journal is kept whole."
+    said = "Given up after 2 runs: the agent died in each of them. The full journal is kept."
     assert (status["state"], status["message"]["parts"][0]["text"]) == ("TASK_STATE_FAILED", said)
     where = f"see dhp-sidecar show {seen.task_id[:8]}"
     told = f"task {seen.task_id}: given up after 2 runs (takeover.attempts_max); last: agent_gone; {where}"

@@ -40,7 +40,7 @@ def test_what_is_left_says_what_happened_and_who_erased_the_rest() -> None:
 
 def test_damage_is_not_taken_for_erasure() -> None:
     left = emptied(journal(*WORK, (K.RESOLVED, word("ada"))))
-    with pytest.raises(BrokenChain, match="another one"):
+    with pytest.raises(BrokenChain, match="does not match the previous entry"):
         outline(TASK, [*left[:3], left[4]._replace(seq=4)])
     with pytest.raises(BrokenChain, match="header"):
         outline(TASK, [left[0]._replace(at=7), *left[1:]])

@@ -34,7 +34,7 @@ class LegacyService(Service):
 
     async def _params(self, name: str, request: bytes) -> Json:
         if "GRPC" not in self._desk.legacy:
-            raise A2AFault("VersionNotSupported", "The agent offers gRPC of A2A 1.0 alone.")
+            raise A2AFault("VersionNotSupported", "The agent offers gRPC only for A2A 1.0.")
         await legacy.prepare()
         from sidecar.legacy import requests  # noqa: PLC0415 - the SDK
 

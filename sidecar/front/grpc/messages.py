@@ -79,5 +79,5 @@ def message_of(text: bytes, kind: type[Message]) -> Message:
 
 def unsayable(error: Exception) -> A2AFault:
     """Returns the error for an answer that protobuf cannot represent."""
-    told = f"What the agent has said cannot be carried over gRPC, but over the other bindings: {error}"
+    told = f"The agent's answer cannot be carried over gRPC; use another binding: {error}"
     return A2AFault("InvalidAgentResponse", told)

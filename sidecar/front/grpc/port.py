@@ -76,7 +76,7 @@ class GrpcPort:
                 server = await self._open()
             except (ConfigError, RuntimeError) as error:
                 if not self._tried:
-                    log.error("gRPC clients are not served until the port can be had: %s", error)  # noqa: TRY400
+                    log.error("gRPC clients are not served until the port opens: %s", error)  # noqa: TRY400
                 self._desk.serves_grpc(False)
                 self._tried = True
                 await asyncio.sleep(AGAIN_S)

@@ -234,7 +234,8 @@ class Service:
         places = self._desk.places
         if places is None or not places.rpc_paths:
             raise A2AFault(
-                "UnsupportedOperation", "The agent offers no JSON-RPC, over which its card is asked for."
+                "UnsupportedOperation",
+                "The agent offers no JSON-RPC interface, which is needed to fetch its card.",
             )
         path = self._prefix + (places.rpc_paths[0] or "/")
         request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}

@@ -157,7 +157,7 @@ def test_another_spelling_cannot_hide_a_task_from_the_access_check() -> None:
     assert settle_request("SendMessage", params) == {
         "message": {"messageId": "m", "taskId": "T", "role": "ROLE_USER", "my_own": 1}
     }
-    with pytest.raises(A2AFault, match=r"message\.taskId: is there twice, also as task_id"):
+    with pytest.raises(A2AFault, match=r"message\.taskId: appears twice, also as task_id"):
         settle_request("SendMessage", {"message": {"taskId": "mine", "task_id": "T"}})
 
 

@@ -54,7 +54,7 @@ def test_what_a_newer_release_says_besides_is_ignored() -> None:
         ("v", VERSION + 1, "version 2; this release reads version 1"),
         ("v", 0, "version 0"),
         ("cluster", "another", "another cluster"),
-        ("to", "c", "for c, and this is b"),
+        ("to", "c", "to c, but this member is b"),
     ],
 )
 def test_what_is_for_others_is_refused(field: str, wrong: object, said: str) -> None:

@@ -147,7 +147,7 @@ async def test_who_is_away_is_missed_at_once_where_nobody_listens_and_is_there_a
 
 async def test_nobody_speaks_for_another_and_nothing_else_is_taken() -> None:
     (driver,) = World("a").drivers.values()
-    with pytest.raises(PeerUnavailable, match="another one's name"):
+    with pytest.raises(PeerUnavailable, match="another member's name"):
         driver.heard("b", write({"v": 1, "cluster": "", "kind": "tell", "from": "c", "to": "a"}))
     with pytest.raises(PeerUnavailable):
         driver.heard("b", b"[]")

@@ -41,7 +41,9 @@ async def test_only_a_later_life_follows() -> None:
     for welcome in (peer(5, "s5"), peer(5, "s5"), peer(6, "s6"), peer(3, "s3", "v2"), peer(1, "s", "")):
         lives.met(welcome)
     for older in (peer(5, "s5"), peer(6, "another"), peer(2, "s2", "v2"), peer(3, "another", "v2")):
-        with pytest.raises(Rejected, match="that of c, which was met in a later life") as refused:
+        with pytest.raises(
+            Rejected, match="the store of c, which was already seen with a later incarnation"
+        ) as refused:
             lives.met(older)
         assert refused.value.code is Rejection.OLD_COPY
     lives.met(peer(7, "s7"))

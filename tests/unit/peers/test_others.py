@@ -276,7 +276,7 @@ async def test_who_is_cut_off_from_all_voters_does_not_blame_the_last_one_asked(
     others, voters = host()
     for each in voters.values():
         each.silent = True
-    with pytest.raises(StoreUnavailable, match=r"no voter of it is reached \(v\d is silent\)"):
+    with pytest.raises(StoreUnavailable, match=r"none of its voters is reachable \(v\d is silent\)"):
         await others.near.ask("it", lambda peer: cast("Any", peer).tell(), TASK)
     assert all(voters[each].asked for each in KEEPERS)
 

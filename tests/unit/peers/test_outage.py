@@ -12,7 +12,7 @@ from sidecar.peers.sealing import Rejected, Rejection
 URL = "http://c:8473"
 NAME = f"peer c at {URL}"
 CUT = Fault("lost", "was lost: the connection was cut")
-MUTE = Fault(SILENT, "was lost: nothing has come from it for 6 s")
+MUTE = Fault(SILENT, "was lost: nothing was received from it for 6 s")
 GONE = Fault(AWAY, "cannot be reached: connection refused")
 LATE = Fault(SILENT, "cannot be reached: it does not answer in time")
 
@@ -39,9 +39,9 @@ def test_a_peer_that_dies_and_returns_is_two_lines(lines: pytest.LogCaptureFixtu
     died, returned = shown(lines)
     assert died == (
         f"WARNING {NAME} was lost: the connection was cut, and cannot be reached: connection refused; "
-        "it is dialled until it answers"
+        "redialling until it answers"
     )
-    assert returned == f"INFO connected to {NAME} again after 90.0 s: it was started anew"
+    assert returned == f"INFO connected to {NAME} again after 90.0 s: it has restarted"
     assert {vars(each)["peer"] for each in lines.records} == {URL}
 
 
@@ -53,7 +53,7 @@ def test_silence_is_told_when_it_is_noticed_and_not_once_more_by_the_dials(
     lines.clear()
     outage.lost(NAME, MUTE, 10)
     assert shown(lines) == [
-        f"WARNING {NAME} was lost: nothing has come from it for 6 s; it is dialled until it answers"
+        f"WARNING {NAME} was lost: nothing was received from it for 6 s; redialling until it answers"
     ]
     for fault in (LATE, GONE, LATE):
         outage.down(NAME, fault, 20)
@@ -67,7 +67,7 @@ def test_a_connection_that_is_made_anew_at_once_is_no_alarm(lines: pytest.LogCap
     outage.up(NAME, 10.1, anew=False)
     assert shown(lines) == [
         f"INFO connected to {NAME}",
-        f"INFO {NAME} was lost: the connection was cut, and is connected again at once",
+        f"INFO {NAME} was lost: the connection was cut, and reconnected at once",
     ]
 
 
@@ -79,7 +79,7 @@ def test_who_was_never_met_has_a_moment_to_start(lines: pytest.LogCaptureFixture
     outage.down(NAME, GONE, GRACE_S + 2)
     outage.up(NAME, GRACE_S + 3, anew=False)
     assert shown(lines) == [
-        f"WARNING {NAME} cannot be reached: connection refused; it is dialled until it answers",
+        f"WARNING {NAME} cannot be reached: connection refused; redialling until it answers",
         f"INFO connected to {NAME} after 8.0 s",
     ]
 
@@ -91,8 +91,8 @@ def test_a_refusal_is_told_at_once_and_its_end_too(lines: pytest.LogCaptureFixtu
         outage.down(NAME, fault, at, refused=True)
     (line,) = shown(lines)
     assert line == (
-        f"WARNING {NAME} is refused: the two have different cluster secrets (secret); give every sidecar of the "
-        "cluster the same --cluster-secret-file, and restart the one that had another"
+        f"WARNING {NAME} is refused: the two sidecars have different cluster secrets (secret); give every sidecar "
+        "of the cluster the same --cluster-secret-file, and restart the one whose secret differed"
     )
 
 

@@ -24,7 +24,7 @@ async def test_who_has_met_the_other_host_is_ready_once_that_is_kept() -> None:
     looking = asyncio.ensure_future(pair._look())
     await asyncio.sleep(0)
     assert pair.problem
-    with pytest.raises(StoreUnavailable, match="have not met"):
+    with pytest.raises(StoreUnavailable, match="have not connected"):
         pair.placed("t")
     disk.set()
     await looking

@@ -154,7 +154,7 @@ async def test_case_89_a_receiver_of_0_3_is_told_the_task(courier: HttpCourier, 
     (post,) = receiver.posts
     assert post.event == {"id": "t", "contextId": "c", "kind": "task", "status": {"state": "working"}}
     posted = await courier.post(sealed, Notice("t/6", b"{}", unreadable))
-    assert "cannot be said in A2A 0.3" in posted.problem
+    assert "cannot be converted to A2A 0.3" in posted.problem
 
 
 @pytest.mark.parametrize(

@@ -61,5 +61,5 @@ def test_a_file_without_a_secret_is_refused_at_the_start(tmp_path: Path, content
 
 
 def test_where_nothing_can_be_kept_it_says_so(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="cannot be kept"):
+    with pytest.raises(ConfigError, match="cannot store the encryption key"):
         Vault("", "", tmp_path / "missing" / "key").seal(CONFIG)

@@ -31,7 +31,7 @@ class World:
 
     async def fail(self, task: str) -> None:
         self.begun.append(task)
-        raise StoreUnavailable("no voter of it is reached")
+        raise StoreUnavailable("none of its voters is reachable")
 
     async def wait(self, task: str, event: asyncio.Event) -> None:
         self.begun.append(task)

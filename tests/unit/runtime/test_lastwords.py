@@ -60,12 +60,12 @@ def test_each_run_has_the_reason_that_it_was_lost_for(entries: list[Said], expec
     ],
 )
 def test_a_dead_letter_says_why(count: int, reasons: list[str], told: str) -> None:
-    assert lastwords.given_up(count, reasons) == f"Given up after {told} The journal is kept whole."
+    assert lastwords.given_up(count, reasons) == f"Given up after {told} The full journal is kept."
 
 
 def test_an_orphan_says_what_happens_next_whatever_the_reason() -> None:
     assert lastwords.orphaned("agent_gone") == (
-        "its agent is gone; given up for another sidecar, or for this one when its agent is back (agent_gone)"
+        "its agent is gone; released to another sidecar, or to this one when its agent is back (agent_gone)"
     )
     assert lastwords.orphaned("new_reason").endswith("(new_reason)")
 

@@ -60,4 +60,4 @@ def _rows(connection: sa.Connection) -> Iterator[dict[str, object]]:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("a store is not taken back: restore a copy instead")
+    raise NotImplementedError("store downgrades are not supported: restore a copy instead")

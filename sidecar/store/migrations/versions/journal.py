@@ -108,4 +108,4 @@ def _tasks() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("a store is not taken back: restore a copy instead")
+    raise NotImplementedError("store downgrades are not supported: restore a copy instead")

@@ -19,4 +19,4 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("a store is not taken back: restore a copy instead")
+    raise NotImplementedError("store downgrades are not supported: restore a copy instead")
