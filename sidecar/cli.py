@@ -177,10 +177,10 @@ def _directly(config: Config, order: TaskOrder) -> dict[str, Any]:
 def purge(given: argparse.Namespace, config: Config) -> int:
     """Deletes workers' finished handoffs."""
     from sidecar.ops import inspect, waiting  # noqa: PLC0415
-    from sidecar.store.direct import DirectVoter  # noqa: PLC0415
+    from sidecar.store.backends import backend_for  # noqa: PLC0415
 
     def delete(before_ms: int) -> tuple[int, int]:
-        with closing(DirectVoter.open(config.store_path)) as voter:
+        with closing(backend_for(config.store.url).open_blocking(config.store.url)) as voter:
             return voter.purge(before_ms)
 
     screen = inspect.Screen(sys.stdout, sys.stdout.buffer, _colour(config), given.json)

@@ -32,7 +32,9 @@ from sidecar.ops.logs import configure
 from sidecar.ops.metrics import Metrics
 from sidecar.peers.cluster import Cluster
 from sidecar.peers.opening import opened
+from sidecar.ports import Store
 from sidecar.push import HttpCourier, Vault
+from sidecar.records import Session
 from sidecar.runtime.asides import Asides
 from sidecar.runtime.bypass import Bypass
 from sidecar.runtime.cards import Cards, of_group
@@ -51,7 +53,6 @@ from sidecar.runtime.storewatch import StoreWatch
 from sidecar.runtime.supervisor import Supervisor
 from sidecar.runtime.tasks import RuntimeTasks
 from sidecar.signing import signatures_of
-from sidecar.store import Session, Store
 
 log = logging.getLogger(__name__)
 
@@ -101,7 +102,7 @@ class Sidecar:
             self.metrics,
         )
         told = "transactions that this process has committed; each is one fsync"
-        self.metrics.watch("store_commits", told, lambda: store.writer.commits)
+        self.metrics.watch("store_commits", told, lambda: store.commits)
         self.idle = Idle(self.node, self.ownership)
         of_cluster = cluster.report.gauges() if cluster is not None else ()
         for gauge in (*self.link.gauges(), *self.idle.gauges(), *of_cluster):

@@ -6,23 +6,39 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import NamedTuple, Protocol
+from pathlib import Path
+from typing import NamedTuple, Protocol, TypeVar
 
 from bridge.a2a.faults import REFUSALS
-from bridge.journal import Entry, Tip
+from bridge.journal import Entry, Fence, Tip
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.session import Renewal
+from bridge.tombstone import Tombstone
 from sidecar.records import (
+    Caller,
+    DeadlineRow,
+    HandoffRow,
+    IdleTask,
+    InboxRow,
     Json,
     KeyRow,
+    ListQuery,
+    OrphanRow,
+    RenewalResult,
     Riders,
+    Session,
     SessionCard,
+    SessionRow,
     TaskView,
+    ViewPage,
 )
 from sidecar.responses import BUSY, AgentResponse
+
+T = TypeVar("T")
 
 
 class Voter(Protocol):
@@ -85,6 +101,419 @@ class Voter(Protocol):
         ...
 
     async def read(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]: ...
+
+
+OnChange = Callable[[frozenset[str] | None, bool], None]
+"""A listener, called in the event loop with the changed tasks (None: possibly any) and an urgent flag.
+
+The flag means that a handoff was released or that an inbox has a new item.
+"""
+
+OnDeath = Callable[[], None]
+"""A listener, called in the event loop when another session is known to have ended."""
+
+
+class TaskReader(Protocol):
+    """Reads journals and the rows derived from them. Only committed entries are returned."""
+
+    async def entries(
+        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
+    ) -> list[Entry]:
+        """Returns up to ``limit`` committed entries after a position, in order.
+
+        ``bytes_max`` limits their size, though the first entry may exceed it. With it, a short result does not
+        imply the end of the journal.
+        """
+        ...
+
+    async def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
+        """Returns the same as ``entries``, for subscribers that read again when notified. It may use a cache."""
+        ...
+
+    async def view(self, task: str) -> TaskView | None:
+        """Returns a task's view, or None if the task is unknown, purged or erased."""
+        ...
+
+    async def handoff_row(self, task: str) -> HandoffRow | None:
+        """Returns a handoff's summary, or None if the store does not know the handoff."""
+        ...
+
+    async def open_handoffs(self) -> list[HandoffRow]:
+        """Returns all handoffs that have entries but no committed end."""
+        ...
+
+    async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
+        """Returns the handoffs that need an owner. The cost must not grow with finished or waiting handoffs.
+
+        Args:
+            but_of: omit handoffs that these sessions own and have not released.
+            promised: still include handoffs that were promised to this session but that it has not written to.
+        """
+        ...
+
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
+        """Returns one page of a caller's listed tasks, newest status first. New tasks do not shift later pages.
+
+        A final Task larger than ``body_max`` is omitted from its view.
+        """
+        ...
+
+    async def keys(self, key_hash: str) -> list[KeyRow]:
+        """Returns the most recent dispatches under a message key, oldest generation first."""
+        ...
+
+
+class Inbox(Protocol):
+    """Durable queues, one per task, of requests for the task's owner."""
+
+    async def inbox_put(self, task: str, kind: str, body: bytes) -> int:
+        """Adds an item. Returns its journal position if the owner has already consumed it, otherwise 0."""
+        ...
+
+    async def inbox_take(self, task: str) -> list[InboxRow]:
+        """Returns a task's items, oldest first. They stay until an append names their ids."""
+        ...
+
+    async def inbox_waiting(self) -> list[str]:
+        """Returns the ids of the tasks whose inbox is not empty."""
+        ...
+
+
+class Leases(Protocol):
+    """The sessions of the sidecars that use a store.
+
+    It reports facts, which ``bridge.lease`` interprets. A claim checks the holder's lease while it holds the
+    task's lock. Renewals must not wait behind journal writes.
+    """
+
+    async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
+        """Starts a session and fences all older sessions of the same name."""
+        ...
+
+    async def renew(
+        self, session: Session, *, ready: bool = True, draining: bool = False, capacity: int = 0,
+        group: str | None = None,
+    ) -> RenewalResult:  # fmt: skip
+        """Renews a session and records its sidecar's status. Raises StoreError if the outcome is unknown."""
+        ...
+
+    async def list(self) -> list[SessionRow]:
+        """Returns all sessions, including ended ones."""
+        ...
+
+    async def row(self, session: str) -> SessionRow | None:
+        """Returns one session, or None if it is unknown."""
+        ...
+
+    def on_death(self, listener: OnDeath) -> None:
+        """Adds a listener that is called when another session is known to have ended."""
+        ...
+
+    async def release(self, session: Session) -> None:
+        """Ends a session that no longer owns any handoff."""
+        ...
+
+    async def close(self) -> None:
+        """Closes the registry; its sessions are no longer renewed."""
+        ...
+
+
+class ChangeFeed(Protocol):
+    """Notifications of other processes' writes. They are hints: a listener reads the store to learn the facts."""
+
+    def on_change(self, listener: OnChange) -> None:
+        """Adds a listener."""
+        ...
+
+    def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
+        """Returns a context in which listeners reliably hear of a task's entries after a position."""
+        ...
+
+
+class KeyValue(Protocol):
+    """Small durable values, such as agent cards."""
+
+    async def keep(self, name: str, value: str) -> None:
+        """Stores or replaces a value. It is durable when this returns."""
+        ...
+
+    async def kept(self, name: str) -> str | None:
+        """Returns the value stored under a name, or None."""
+        ...
+
+    async def kept_names(self, prefix: str) -> set[str]:
+        """Returns the stored names that start with a prefix, with the prefix removed."""
+        ...
+
+
+class Maintenance(Protocol):
+    """Health checks, retention, erasure and idle tasks. Times are Unix time in milliseconds."""
+
+    @property
+    def commits(self) -> int:
+        """The number of transactions that this process has committed."""
+        ...
+
+    async def attempt(self) -> None:
+        """Makes a trial write. Raises StoreError if the store cannot be written."""
+        ...
+
+    async def over(self, before_ms: int, limit: int) -> list[str]:
+        """Returns clients' tasks that ended before ``before_ms`` and can be purged."""
+        ...
+
+    async def purge(self, task: str) -> bool:
+        """Replaces a finished task with a tombstone, keeping its message keys. Returns whether it is purged."""
+        ...
+
+    async def erase(self, stone: Tombstone) -> Sequence[str]:
+        """Erases a finished task's content. Returns the names of unreachable hosts that may still have it."""
+        ...
+
+    async def idling(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
+        """Returns the number of tasks idle since before ``before_ms``, and the unreported ones, oldest first."""
+        ...
+
+    async def report_idle(self, tasks: Sequence[IdleTask]) -> list[IdleTask]:
+        """Marks tasks as reported and returns those newly marked, so that only one process reports each."""
+        ...
+
+    async def close(self) -> None:
+        """Commits queued writes and closes the store. Closing it again does nothing."""
+        ...
+
+
+class Placement(Protocol):
+    """Which voters hold a handoff, and whether they can be reached.
+
+    A store that is the only voter of its handoffs inherits ``store.placement.SingleVoterPlacement``.
+    """
+
+    def names(self, task: str) -> Json:
+        """Returns the fields of a task's ``dispatched`` entry that name its voters."""
+        ...
+
+    def holds(self, task: str) -> bool:
+        """Returns whether this session can keep writing to a handoff it owned without a new claim."""
+        ...
+
+    def outdone(self, row: HandoffRow, fence: Fence) -> bool:
+        """Returns whether the ownership under ``fence`` has ended."""
+        ...
+
+    def step_back(self) -> Sequence[str]:
+        """Drops the handoffs whose fence can no longer commit and returns them to be claimed again."""
+        ...
+
+    def moving(self, task: str) -> Json | None:
+        """Returns the entry body that would move an owned handoff to other voters; None if no move is needed."""
+        ...
+
+    def let_go(self, task: str) -> None:
+        """Tells the store that this sidecar currently has no work for a handoff."""
+        ...
+
+    def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:
+        """Returns the names of the sidecars that replicate a handoff; empty if all do, unless ``all_too``."""
+        ...
+
+    async def started(self) -> None:
+        """Waits until a newly opened store can accept tasks."""
+        ...
+
+    def once_started(self, operation: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        """Runs an idempotent operation for a client, retrying it after ``started`` if it came too early."""
+        ...
+
+    async def in_reach(self, task: str) -> None:
+        """Raises StoreUnavailable if a client's request for a handoff cannot be stored now."""
+        ...
+
+
+class Store(TaskReader, Inbox, ChangeFeed, KeyValue, Maintenance, Placement, Protocol):
+    """Everything that a sidecar uses of a store. Use it only from the event loop that opened it.
+
+    Any method may raise ``StoreError``; after a write, that means the outcome is unknown.
+    """
+
+    @property
+    def voter_id(self) -> str:
+        """The store's identity (``bridge.voterid``), which survives a restart."""
+        ...
+
+    @property
+    def voter(self) -> Voter:
+        """Claims and appends to journals."""
+        ...
+
+    @property
+    def sessions(self) -> Leases:
+        """The sessions of the sidecars that use the store."""
+        ...
+
+
+class BlockingVoter(Protocol):
+    """Stores workers' journals. Methods are thread-safe and block until their write is durable.
+
+    A ``StoreError`` means that nothing was written or that the outcome is unknown; the call may be retried.
+
+    Attributes:
+        session: this process's unique session name. Its handoffs become claimable when the session dies.
+        ttl_ms: how long the session survives without a renewal.
+    """
+
+    session: str
+    ttl_ms: int
+
+    def read(self, task: str, after: int = 0) -> list[Entry]:
+        """Returns a journal's committed entries after a position, in order."""
+        ...
+
+    def dispatch(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
+        """Creates a journal (``quorum.decide_dispatch``); refuses if it already exists."""
+        ...
+
+    def claim(self, claim: Claim, append: Append, view: TaskView | None = None) -> Appended | Refused:
+        """Claims a journal and appends to it atomically (``takeover.decide_takeover``)."""
+        ...
+
+    def append(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
+        """Appends to a journal (``quorum.decide_append``). The same append may be sent more than once."""
+        ...
+
+    def gone(self, session: str) -> str:
+        """Returns a stable reason code if a session has lost its lease, or "" while it holds it."""
+        ...
+
+    def renew(self) -> bool:
+        """Renews this process's session. Returns False if the session has ended."""
+        ...
+
+    def close(self) -> None:
+        """Ends the session."""
+        ...
+
+
+class BlockingStore(BlockingVoter, Protocol):
+    """A ``BlockingVoter`` that also carries out operators' commands."""
+
+    def seize(self, made: Callable[[], tuple[Claim, Append, TaskView | None]]) -> Appended | Refused:
+        """Claims a journal even if its owner is alive. ``made`` builds the claim inside the transaction."""
+        ...
+
+    def erase(self, stone: Tombstone) -> None:
+        """Erases the content of a finished handoff."""
+        ...
+
+    def purge(self, before_ms: int) -> tuple[int, int]:
+        """Deletes worker handoffs that ended before ``before_ms`` (Unix time).
+
+        Returns:
+            The number deleted, and the number of dead letters kept because they still await a decision.
+        """
+        ...
+
+
+class StoreMonitor(Protocol):
+    """One supervisor's blocking queries about workers' handoffs. Not thread safe."""
+
+    @property
+    def location(self) -> str:
+        """Where the store is, for display. It contains no credentials."""
+        ...
+
+    def first(self) -> bool:
+        """Renews this supervisor's session and returns whether it is the oldest live supervisor."""
+        ...
+
+    def left(self) -> list[OrphanRow]:
+        """Returns the started handoffs that have no live owner, using the sessions seen by the last ``first``."""
+        ...
+
+    def deadlines(self) -> list[DeadlineRow]:
+        """Returns the deadlines of handoffs created since the last call; on the first call, of all active ones."""
+        ...
+
+    def requests(self) -> dict[str, int]:
+        """Returns the expiry times (ms) of pending approval requests by task; may be empty if no process died."""
+        ...
+
+    def close(self) -> None:
+        """Releases the session, so that another supervisor takes over, and closes the store."""
+        ...
+
+
+class StoreInspector(Protocol):
+    """Read-only access for commands. Opening it never creates, migrates or locks a store."""
+
+    async def entries(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
+        """See ``TaskReader.entries``."""
+        ...
+
+    async def view(self, task: str) -> TaskView | None:
+        """See ``TaskReader.view``."""
+        ...
+
+    async def handoff_row(self, task: str) -> HandoffRow | None:
+        """See ``TaskReader.handoff_row``."""
+        ...
+
+    async def open_handoffs(self) -> list[HandoffRow]:
+        """See ``TaskReader.open_handoffs``."""
+        ...
+
+    async def list_tasks(self, query: ListQuery, caller: Caller) -> ViewPage:
+        """See ``TaskReader.list_tasks``."""
+        ...
+
+    async def task_ids(self, after: str = "", limit: int = 1000, *, told: bool = False) -> list[str]:
+        """Returns one page of sorted task ids; with ``told``, only of tasks that ever had a push receiver."""
+        ...
+
+    async def callers(self) -> list[Caller]:
+        """Returns every caller that has a task in the store."""
+        ...
+
+    async def ended_work(self) -> list[str]:
+        """Returns the ids of finished worker handoffs, newest first."""
+        ...
+
+    async def erased_entries(self, task: str) -> Sequence[Entry]:
+        """Returns the remaining entries of an erased journal, or no entries if the journal was not erased."""
+        ...
+
+    async def close(self) -> None:
+        """Closes the connections."""
+        ...
+
+
+class Backend(Protocol):
+    """One kind of database. ``store.backends.backend_for`` selects it by URL.
+
+    Every method raises ``ConfigError`` for an invalid URL and ``StoreError`` if the store cannot be opened.
+    """
+
+    async def open(self, url: str | Path, *, ttl_ms: int = ..., margin_ms: int = ...) -> Store:
+        """Opens a store for a sidecar, creating or migrating it.
+
+        Args:
+            url: the store's URL.
+            ttl_ms: how long a session's renewal lasts.
+            margin_ms: the extra time that other processes wait before they treat a lease as expired.
+        """
+        ...
+
+    def open_blocking(self, url: str | Path, *, ttl_ms: int = ...) -> BlockingStore:
+        """Opens a store for a worker or a command, creating or migrating it, and starts a session."""
+        ...
+
+    def open_monitor(self, url: str | Path, name: str) -> StoreMonitor:
+        """Opens an existing store for the supervisor called ``name``."""
+        ...
+
+    def open_inspector(self, url: str | Path) -> StoreInspector:
+        """Opens an existing store read-only."""
+        ...
 
 
 class RemoteVoter(Protocol):

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Any, NamedTuple
 
+from bridge.lease import Evidence
+from bridge.quorum import VoterView
 from sidecar.responses import HeaderPairs
 
 Json = dict[str, Any]
@@ -258,3 +261,143 @@ class ListPage:
     tasks: list[Json]
     total: int
     next_after: tuple[int, str] | None
+
+
+@dataclass(frozen=True, slots=True)
+class HandoffRow:
+    """A handoff's summary, available without reading its journal.
+
+    Attributes:
+        task: the task id.
+        voter: the voter's state: promised fence, tip and committed position.
+        owner: the session in the last entry's fence; "" before the first claim.
+        released: the owner has released the handoff (``orphaned``) and it has not been claimed since.
+        terminal: a terminal entry is committed.
+        state: the handoff's state for sweeps (``bridge.gist``), including uncommitted entries.
+        task_state: the A2A task state, or "".
+        status_at: the time of the last status (Unix time, ms), or 0.
+        shown_seq: in a cluster, the journal position of the stored task view; 0 if there is none.
+    """
+
+    task: str
+    voter: VoterView
+    owner: str
+    released: bool
+    terminal: bool
+    state: str
+    task_state: str
+    status_at: int
+    shown_seq: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class InboxRow:
+    """A request that a sidecar received for a handoff that it does not own.
+
+    Attributes:
+        id: the row id. The append that journals the request names it.
+        task: the task id.
+        kind: the kind of request, such as ``input`` or ``cancel``.
+        body: JSON text.
+    """
+
+    id: int
+    task: str
+    kind: str
+    body: bytes
+
+
+class IdleTask(NamedTuple):
+    """A task that waits for its client: its row id, its ids, and the start of the wait (Unix time, ms)."""
+
+    handoff: int
+    task: str
+    context_id: str
+    since: int
+
+
+class RenewalResult(StrEnum):
+    """The result of a renewal. If the outcome is unknown, the renewal raises instead."""
+
+    RENEWED = "renewed"
+    FENCED = "fenced"  # a newer session of this name exists, or this one was released
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """A registered session.
+
+    Attributes:
+        session: boot nonce: 16 random bytes in hex.
+        name: the sidecar's name, unique in the store.
+        boot: counts the sessions of this name.
+    """
+
+    session: str
+    name: str
+    boot: int
+
+
+@dataclass(frozen=True, slots=True)
+class SessionRow:
+    """The known state of a session.
+
+    Attributes:
+        session, name, boot: see ``Session``.
+        group: the agent group.
+        role, url: as registered.
+        address: the address of its wake-up socket.
+        ready, draining, capacity: as of its last renewal.
+        age_ms: the time since its last renewal.
+        this_boot: it was registered since the host booted. If not, its process is dead and the age is meaningless.
+        lock_free: its lock is free, or its lock file is missing and it has expired or been released.
+        fenced: a newer session of the same name was registered.
+        released: it ended itself.
+        refused: its address refuses connections, and the operator has configured that to count as proof of death.
+    """
+
+    session: str
+    name: str
+    boot: int
+    group: str
+    role: str
+    url: str
+    address: str
+    ready: bool
+    draining: bool
+    capacity: int
+    age_ms: int
+    this_boot: bool
+    lock_free: bool
+    fenced: bool
+    released: bool
+    refused: bool = False
+
+    @property
+    def evidence(self) -> Evidence | None:
+        """The strongest evidence that the session is gone, if any."""
+        if self.released:
+            return Evidence.RELEASED
+        if self.fenced:
+            return Evidence.NEWER_BOOT
+        if self.lock_free or not self.this_boot:
+            return Evidence.LOCK_FREED
+        return Evidence.REFUSED if self.refused else None
+
+
+class OrphanRow(NamedTuple):
+    """A handoff without a live owner, and its last journal position, which changes with any activity."""
+
+    task: str
+    seq: int
+
+
+class DeadlineRow(NamedTuple):
+    """A handoff and the deadline from its contract."""
+
+    task: str
+    deadline: str
+
+
+ViewPage = tuple[list[TaskView], int, tuple[int, str] | None]
+"""One page of task views, the total number of matches, and the next page's cursor (None on the last)."""

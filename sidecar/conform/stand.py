@@ -27,7 +27,7 @@ PATIENCE_S: Final = 30.0
 PLACES_MAX: Final = 24
 _ANSWER_S: Final = 120.0
 _PROCESSES: Final = multiprocessing.get_context("forkserver")
-_PROCESSES.set_forkserver_preload(["sidecar.conform.actors", "sidecar.conform.workers", "sidecar.store.direct"])
+_PROCESSES.set_forkserver_preload(["sidecar.conform.actors", "sidecar.conform.workers", "sidecar.store.backend"])
 
 
 class Broken(Exception):

@@ -14,6 +14,7 @@ from typing import Any, Final
 from bridge.journal import Entry
 from sidecar.conform.watched import Watch, Watched
 from sidecar.errors import ConfigError, SidecarError
+from sidecar.store.backends import backend_for
 from sidecar.worker import (
     Fenced,
     Store,
@@ -88,9 +89,8 @@ def tools(work: TaskContext) -> TaskContext:
 
 def supervised(where: str, name: str) -> Callable[[], bool]:
     """Returns a function that runs one ``dhp-supervisor`` round and says whether this supervisor is active."""
-    lookout = importlib.import_module("sidecar.store.lookout").Lookout(file_of(where), name)
-    first: Callable[[], bool] = lookout.first
-    return first
+    url = file_of(where)
+    return backend_for(url).open_monitor(url, name).first
 
 
 def seize(store: Store, handoff: str) -> None:
@@ -114,10 +114,8 @@ def _voter(where: str, *, brief: bool) -> Voter:
     if not is_factory(where):
         if not brief:
             return Store(where).voter
-        direct = importlib.import_module("sidecar.store.direct").DirectVoter
         path = where if "://" in where else str(Path(where) / "handoffs.db")
-        voter: Voter = direct.open(path, ttl_ms=int(BRIEF_S * 1000))
-        return voter
+        return backend_for(path).open_blocking(path, ttl_ms=int(BRIEF_S * 1000))
     module, name = where.split(":")
     try:
         made: Voter = getattr(importlib.import_module(module), name)()

@@ -28,7 +28,7 @@ def read(screen: Screen, config: Config, given: argparse.Namespace) -> int:
             return inspect.verify_export(screen, sys.stdin.buffer)
         with _opened(given.file) as lines:
             return inspect.verify_export(screen, lines)
-    with open_shelf(config.store_path) as shelf:
+    with open_shelf(config.store.url) as shelf:
         if given.command in _ABOUT_ONE:
             return _ABOUT_ONE[given.command](shelf, screen, given.task)
         if given.command == "tasks" and given.untold:

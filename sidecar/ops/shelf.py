@@ -14,10 +14,9 @@ from pathlib import Path
 from bridge.errors import BrokenChain
 from bridge.journal import NO_FENCE, Entry, Tip, tip_of
 from sidecar.errors import StoreCorrupt
+from sidecar.ports import StoreInspector
 from sidecar.records import Caller, ListQuery, TaskView
-from sidecar.store import Reads, callers, open_readonly
-from sidecar.store.callers import ended_work
-from sidecar.store.erasure import left
+from sidecar.store.backends import backend_for
 
 _PAGE = 1000
 
@@ -30,7 +29,7 @@ class StoreShelf:
         runner: runs their coroutines.
     """
 
-    def __init__(self, reads: Reads, runner: asyncio.Runner) -> None:
+    def __init__(self, reads: StoreInspector, runner: asyncio.Runner) -> None:
         self._reads, self._runner = reads, runner
 
     def views(self) -> Iterator[TaskView]:
@@ -39,10 +38,10 @@ class StoreShelf:
             view = self._runner.run(self._reads.view(row.task))
             if view is not None and not view.listed:
                 yield view
-        for task in self._runner.run(ended_work(self._reads)):
+        for task in self._runner.run(self._reads.ended_work()):
             if (view := self.view(task)) is not None:
                 yield view
-        everybody = [self._listed(caller) for caller in self._runner.run(callers(self._reads))]
+        everybody = [self._listed(caller) for caller in self._runner.run(self._reads.callers())]
         yield from merge(*everybody, key=lambda view: (view.status_at, view.task_id), reverse=True)
 
     def _listed(self, caller: Caller) -> Iterator[TaskView]:
@@ -85,7 +84,7 @@ class StoreShelf:
         committed = row.voter.committed
         last = self._runner.run(self._reads.entries(task, committed - 1, 1)) if committed else []
         if row.voter.purged:  # erased before this replica learned that its last entry was committed
-            last = list(self._runner.run(left(self._reads, task)))[-1:]
+            last = list(self._runner.run(self._reads.erased_entries(task)))[-1:]
         return tip_of(task, last) if last or not committed else Tip(NO_FENCE, committed, "")
 
     def shown_seq(self, task: str) -> int:
@@ -110,18 +109,18 @@ class StoreShelf:
                 ) from error
             entries.extend(page)
             if len(page) < _PAGE:
-                return entries or self._runner.run(left(self._reads, task))
+                return entries or self._runner.run(self._reads.erased_entries(task))
 
 
 @contextmanager
-def open_shelf(path: Path) -> Iterator[StoreShelf]:
+def open_shelf(url: str | Path) -> Iterator[StoreShelf]:
     """Opens a store read-only for the duration of the block.
 
     Raises:
         StoreError: the store does not exist or cannot be read.
     """
     with asyncio.Runner() as runner:
-        reads = open_readonly(path)
+        reads = backend_for(url).open_inspector(url)
         try:
             yield StoreShelf(reads, runner)
         finally:

@@ -53,7 +53,7 @@ def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct:
         direct: executes an order about a worker's handoff.
     """
     action = getattr(given, "action", given.command)
-    with open_shelf(config.store_path) as shelf:
+    with open_shelf(config.store.url) as shelf:
         if action == "list":
             return reviews(shelf, screen) if given.command == "review" else letters(shelf, screen)
         if action == "show":
@@ -92,7 +92,7 @@ def purge(screen: Screen, config: Config, days: float, delete: Callable[[int], t
         delete: deletes the handoffs that ended before a time (ms). Returns the number deleted and the number of
             dead letters kept.
     """
-    with open_shelf(config.store_path):
+    with open_shelf(config.store.url):
         pass  # fail if the store does not exist, instead of creating it
     gone, waiting = delete(int((time.time() - days * _DAY_S) * 1000))
     if screen.json:

@@ -17,7 +17,7 @@ from typing import Protocol
 from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.peers.link import PeerLink
 from sidecar.peers.stands import BEHIND_MAX, Stand
-from sidecar.store import HandoffRow
+from sidecar.records import HandoffRow
 from sidecar.store.reads import Reads
 from sidecar.store.stands import committed
 

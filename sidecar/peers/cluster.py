@@ -49,7 +49,7 @@ from sidecar.peers.sources import Own, Sources, sources_of
 from sidecar.peers.startup import Startup
 from sidecar.peers.whoami import role_of, url_of
 from sidecar.ports import Clock, Observer, RemoteVoter
-from sidecar.store import Session, SessionRow
+from sidecar.records import Session, SessionRow
 
 Told = Callable[[str], Awaitable[None]]
 

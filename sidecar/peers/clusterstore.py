@@ -1,4 +1,4 @@
-"""The ``Store`` of a cluster member: the local store, with fallback to peers.
+"""The ``SqliteStore`` of a cluster member: the local store, with fallback to peers.
 
 Writes go to a majority (``quorum``). Reads use the local store, and peers are queried only for what it lacks, so a
 task that a majority holds is never reported as *not found*. Input for a handoff that another host owns is
@@ -27,11 +27,11 @@ from sidecar.peers.shapes import Page
 from sidecar.peers.startup import Startup
 from sidecar.peers.votertails import VoterTails
 from sidecar.peers.work import WorkElsewhere
-from sidecar.records import Caller, Json, KeyRow, ListQuery, TaskView
-from sidecar.store import HandoffRow, Store
+from sidecar.ports import Leases
+from sidecar.records import Caller, HandoffRow, Json, KeyRow, ListQuery, TaskView
 from sidecar.store.recent import cut
-from sidecar.store.sessions import AnySessions
 from sidecar.store.stands import committed
+from sidecar.store.store import SqliteStore
 
 T = TypeVar("T")
 
@@ -40,7 +40,7 @@ HERE_KEPT = 20_000
 TOLD_S, TOLD_LOOKS = 0.02, 25
 
 
-class ClusterStore(Store):
+class ClusterStore(SqliteStore):
     """A store that is backed by a cluster. It is usable only after ``join``.
 
     Attributes:
@@ -63,11 +63,11 @@ class ClusterStore(Store):
     left: asyncio.Event
     startup: Startup
 
-    _of_file: AnySessions
+    _of_file: Leases
     _work: WorkElsewhere
 
     def join(
-        self, voter: QuorumVoter, sessions: AnySessions, members: AnyMembers, links: Mapping[str, PeerLink],
+        self, voter: QuorumVoter, sessions: Leases, members: AnyMembers, links: Mapping[str, PeerLink],
         others: Others,
     ) -> None:  # fmt: skip
         """Attaches the store to the cluster.
@@ -87,7 +87,7 @@ class ClusterStore(Store):
         self.said_owner, self.left = _nobody, asyncio.Event()
 
     async def close(self) -> None:
-        """See ``Store.close``."""
+        """See ``SqliteStore.close``."""
         self.tails.close()
         self._work.close()
         await super().close()
@@ -102,7 +102,7 @@ class ClusterStore(Store):
         return self.quorum.owned(task) is not None
 
     def outdone(self, row: HandoffRow, fence: Fence) -> bool:
-        """See ``Store.outdone``. A higher promise by the local voter alone does not end the ownership."""
+        """See ``SqliteStore.outdone``. A higher promise by the local voter alone does not end the ownership."""
         hand = self.quorum.owned(row.task)
         return hand is None or hand.fence != fence
 
@@ -111,7 +111,7 @@ class ClusterStore(Store):
         return [task for task in self.quorum.step_back() if task != MEMBERS]
 
     def moving(self, task: str) -> Json | None:
-        """See ``Store.moving``."""
+        """See ``SqliteStore.moving``."""
         return named_anew(self.quorum.owned(task), self.members)
 
     def let_go(self, task: str) -> None:
@@ -207,7 +207,7 @@ class ClusterStore(Store):
         return [*rows, *(row for row in there if row.task not in known)]
 
     def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:
-        """See ``Store.keepers``."""
+        """See ``SqliteStore.keepers``."""
         return self.others.keepers(task) if all_too or self.others.scattered else ()
 
     async def _piece(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
@@ -292,7 +292,7 @@ class ClusterStore(Store):
         return self.startup.retrying(operation)
 
     async def in_reach(self, task: str) -> None:
-        """See ``Store.in_reach``. Either a majority of the task's voters or its owner must be reachable."""
+        """See ``SqliteStore.in_reach``. Either a majority of the task's voters or its owner must be reachable."""
         try:
             await self.quorum.in_reach(task)
         except StoreUnavailable:

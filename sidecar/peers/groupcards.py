@@ -20,8 +20,8 @@ from bridge.jsontext import parse, write
 from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.peers.keeping import Keeping
 from sidecar.peers.link import PeerLink
+from sidecar.records import SessionRow
 from sidecar.runtime.cards import of_group
-from sidecar.store import SessionRow
 
 log = logging.getLogger(__name__)
 

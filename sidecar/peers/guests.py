@@ -18,7 +18,7 @@ from contextlib import suppress
 
 from bridge.voterset import Voters
 from sidecar.peers.link import PeerLink
-from sidecar.store import SessionRow
+from sidecar.records import SessionRow
 
 log = logging.getLogger(__name__)
 

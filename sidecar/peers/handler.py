@@ -19,8 +19,7 @@ from sidecar.peers.handshake import Peer
 from sidecar.peers.shapes import Page
 from sidecar.peers.stands import Begun, Stand
 from sidecar.peers.told import Told
-from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
-from sidecar.store import HandoffRow
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
 
 
 class Handler(Protocol):

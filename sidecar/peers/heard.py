@@ -17,8 +17,7 @@ from dataclasses import dataclass, replace
 
 from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Evidence
 from bridge.session import Renewal, SessionsHeard
-from sidecar.records import SessionCard
-from sidecar.store.sessionrow import SessionRow
+from sidecar.records import SessionCard, SessionRow
 
 KEPT_MS = 3_600_000
 """How long ended sessions stay listed, as takeover evidence and for operators."""

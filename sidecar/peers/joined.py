@@ -24,7 +24,7 @@ from sidecar.peers.listeners import WHO, WORK
 from sidecar.peers.listening import Listening
 from sidecar.peers.whoami import url_of
 from sidecar.ports import Clock, Observer
-from sidecar.store import Session
+from sidecar.records import Session
 
 log = logging.getLogger(__name__)
 

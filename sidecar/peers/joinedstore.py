@@ -12,8 +12,7 @@ from contextlib import AbstractContextManager
 from bridge.journal import Entry
 from sidecar.peers.clusterstore import PIECE_BYTES, ClusterStore
 from sidecar.peers.shapes import Page
-from sidecar.records import Caller, KeyRow, ListQuery, TaskView
-from sidecar.store import HandoffRow
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, TaskView
 from sidecar.store.recent import cut
 
 

@@ -54,8 +54,7 @@ from sidecar.peers.shapes import (
 )
 from sidecar.peers.stands import BEGUN_ANSWER, BEHIND_ANSWER, STANDS, Begun, Stand
 from sidecar.peers.told import TOLD, Told
-from sidecar.records import KeyRow, Riders, SessionCard, TaskView
-from sidecar.store import HandoffRow
+from sidecar.records import HandoffRow, KeyRow, Riders, SessionCard, TaskView
 
 CARD_BYTES_MAX = 4 << 20
 """Four times the limit on a card read from an agent, because numbers may grow when they are re-encoded."""

@@ -18,8 +18,7 @@ from sidecar.peers.line import Line
 from sidecar.peers.shapes import Page, TaskQuery
 from sidecar.peers.stands import Begun, Stand
 from sidecar.peers.told import Told
-from sidecar.records import NO_RIDERS, Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
-from sidecar.store import HandoffRow
+from sidecar.records import NO_RIDERS, Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
 
 
 class PeerLink(Line):

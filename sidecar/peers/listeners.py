@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from bridge.placement import MEMBERS
 from sidecar.peers.heard import Heard
-from sidecar.store import HandoffRow
+from sidecar.records import HandoffRow
 
 WHO: Final = "who"
 """Topic: a session has started, ended or changed."""

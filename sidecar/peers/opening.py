@@ -11,8 +11,9 @@ from sidecar.peers.joined import Joined
 from sidecar.peers.joinedstore import JoinedStore
 from sidecar.peers.pairstore import PairStore
 from sidecar.peers.whoami import role_of
-from sidecar.ports import Clock, Observer
-from sidecar.store import Session, Store
+from sidecar.ports import Clock, Observer, Store
+from sidecar.records import Session
+from sidecar.store.backends import backend_for
 
 
 async def opened(
@@ -25,7 +26,7 @@ async def opened(
     """
     ttl_ms, margin_ms, role = config.lease.ttl_ms, config.lease.margin_ms, role_of(config)
     if listener is None:
-        store = await Store.open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms)
+        store = await backend_for(config.store.url).open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms)
         session = await store.sessions.register(config.name, group=config.group, role=role, url=config.public_url)
         return store, session, None
     if config.join:

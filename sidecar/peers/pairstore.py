@@ -22,10 +22,10 @@ from sidecar.peers.pair import AnyMembers
 from sidecar.peers.quorum import QuorumVoter
 from sidecar.peers.shapes import Page
 from sidecar.peers.tails import Tails
-from sidecar.records import Caller, KeyRow, ListQuery, TaskView
-from sidecar.store import HandoffRow, elsewhere
+from sidecar.ports import Leases
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, TaskView
+from sidecar.store import elsewhere
 from sidecar.store.recent import cut
-from sidecar.store.sessions import AnySessions
 
 T = TypeVar("T")
 
@@ -37,7 +37,7 @@ class PairStore(ClusterStore):
     """The store of one host of a pair. It is usable only after ``join``."""
 
     def join(
-        self, voter: QuorumVoter, sessions: AnySessions, members: AnyMembers, links: Mapping[str, PeerLink],
+        self, voter: QuorumVoter, sessions: Leases, members: AnyMembers, links: Mapping[str, PeerLink],
         others: Others,
     ) -> None:  # fmt: skip
         """See ``ClusterStore.join``."""

@@ -19,7 +19,7 @@ from bridge.placement import MEMBERS, MemberList, moved
 from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.peers.link import PeerLink
 from sidecar.peers.sources import Own
-from sidecar.store import SessionRow
+from sidecar.records import SessionRow
 from sidecar.store.reads import Reads
 from sidecar.store.voterscan import Named, named_after
 

@@ -18,8 +18,7 @@ from sidecar.peers.pair import AnyMembers, Pair
 from sidecar.peers.reach import ID_SHOWN, Held, Reach
 from sidecar.peers.rehoming import Rehoming
 from sidecar.ports import Gauge
-from sidecar.records import Json
-from sidecar.store import SessionRow
+from sidecar.records import Json, SessionRow
 
 _STATES = frozenset(map(str, WORKING))
 

@@ -21,12 +21,11 @@ from sidecar.peers.misfits import Misfits
 from sidecar.peers.shapes import ROWS_MAX, Page
 from sidecar.peers.stands import BEHIND_MAX, Begun, Stand
 from sidecar.peers.told import Told, told
-from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
 from sidecar.runtime.cards import of_group
-from sidecar.store import HandoffRow
 from sidecar.store.localvoter import LocalVoter
 from sidecar.store.stands import begun_after, committed
-from sidecar.store.store import Store
+from sidecar.store.store import SqliteStore
 
 TAIL_ENTRIES = 500
 TAIL_BYTES = 1 << 20
@@ -60,7 +59,7 @@ class PeerService:
     """
 
     def __init__(
-        self, voter: LocalVoter, store: Store, deliver: Deliver, misfits: Misfits, orders: Orders,
+        self, voter: LocalVoter, store: SqliteStore, deliver: Deliver, misfits: Misfits, orders: Orders,
         hearsay: Hearsay,
     ) -> None:  # fmt: skip
         self._hearsay = hearsay

@@ -22,8 +22,7 @@ from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.peers.heard import Heard
 from sidecar.peers.keeping import OwnFile
 from sidecar.ports import RemoteVoter
-from sidecar.records import SessionCard
-from sidecar.store.sessionrow import Renewal, Session, SessionRow
+from sidecar.records import RenewalResult, Session, SessionCard, SessionRow
 
 log = logging.getLogger(__name__)
 
@@ -121,14 +120,14 @@ class ClusterSessions:
     async def renew(
         self, session: Session, *, ready: bool = True, draining: bool = False, capacity: int = 0,
         group: str | None = None,
-    ) -> Renewal:  # fmt: skip
+    ) -> RenewalResult:  # fmt: skip
         """Renews the lease at every voter and returns once a majority has accepted or refused.
 
         Raises:
             PeerUnavailable: there was no majority either way. The lease's state is unknown, not lost.
         """
         if self._superseded or self._over or session.session != self._word.session:
-            return Renewal.FENCED
+            return RenewalResult.FENCED
         group = self._card.group if group is None else group
         idle = not self.owns() and self._heard.now_ms() - self._woken_ms >= IDLE_AFTER_MS
         self._say(
@@ -142,10 +141,10 @@ class ClusterSessions:
         await self._answers(self._decided, self._heard.ttl_ms / 4000)
         sets = self._sets()
         if has_majority(sets, [*self._yes]):
-            return Renewal.RENEWED
+            return RenewalResult.RENEWED
         if has_majority(sets, [*self._no]):
             self._superseded = True
-            return Renewal.FENCED
+            return RenewalResult.FENCED
         raise PeerUnavailable(self._too_few(sets))
 
     async def list(self) -> list[SessionRow]:

@@ -13,8 +13,7 @@ from msgspec import Meta
 from bridge.quorum import VoterView
 from sidecar.peers.codec import FencePacked, TipPacked, tip_packed
 from sidecar.peers.packing import Codec, Packed, Plain, Text, Whole
-from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
-from sidecar.store import HandoffRow
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
 
 Moment = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
 """Milliseconds since 1970 as reported by an agent; may be negative."""

@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 from bridge.journal import Entry
 from bridge.voterset import Voters, VoterSets
-from sidecar.store import HandoffRow, Store
+from sidecar.records import HandoffRow
+from sidecar.store.store import SqliteStore
 
 Read = Callable[[str, int, int], Awaitable[list[Entry]]]
 
@@ -57,6 +58,6 @@ async def sets_of(given: Sequence[Voters], task: str, read: Read) -> tuple[Voter
     return sets.needed(known)
 
 
-def sources_of(store: Store) -> Sources:
+def sources_of(store: SqliteStore) -> Sources:
     """Returns a store's ``Sources``. Only ``entries`` may query peers."""
     return Sources(store.reads.entries, store.reads.handoff_row, store.entries, store.kept, store.keep)

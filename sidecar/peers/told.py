@@ -9,8 +9,7 @@ from msgspec import Meta
 
 from sidecar.peers.packing import Codec, Packed, Whole
 from sidecar.peers.shapes import CardPacked, card_of, card_packed
-from sidecar.records import SessionCard
-from sidecar.store import SessionRow
+from sidecar.records import SessionCard, SessionRow
 
 SESSIONS_MAX = 10_000
 SILENT_MS = 60_000

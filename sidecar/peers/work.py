@@ -17,7 +17,7 @@ from sidecar.errors import PeerUnavailable
 from sidecar.peers.link import PeerLink
 from sidecar.peers.near import Near
 from sidecar.peers.shapes import ROWS_MAX
-from sidecar.store import HandoffRow
+from sidecar.records import HandoffRow
 
 LOOK_S = 0.5
 """Minimum polling interval while no work was found and the live sessions are unchanged."""

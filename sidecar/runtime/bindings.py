@@ -12,8 +12,8 @@ from typing import NamedTuple
 from bridge.handoff import Handoff
 from bridge.journal import Kind
 from bridge.jsontext import parse_stored
+from sidecar.ports import Store
 from sidecar.records import Json
-from sidecar.store import Store
 
 KEPT = 1_000
 READ_ENTRIES = 2000

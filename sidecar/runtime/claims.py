@@ -12,9 +12,9 @@ from bridge.handoff import Handoff
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.push import Standing
+from sidecar.records import HandoffRow
 from sidecar.runtime.node import Node
 from sidecar.runtime.ownership import Ownership
-from sidecar.store import HandoffRow
 
 LEARN_AFTER_MS = 1_000
 """Delay before a claim that only settles a journal, so that a sidecar that can run the task claims first."""

@@ -25,7 +25,7 @@ from bridge.envelope import (
 )
 from bridge.push import named
 from bridge.states import State
-from sidecar.records import Json, KeyRow, SendCall, Sent
+from sidecar.records import HandoffRow, Json, KeyRow, SendCall, Sent
 from sidecar.runtime import repeats
 from sidecar.runtime.beginning import dispatched_body
 from sidecar.runtime.endings import has_ended
@@ -35,7 +35,6 @@ from sidecar.runtime.oneatatime import OneAtATime
 from sidecar.runtime.ownership import Ownership
 from sidecar.runtime.reading import Reading, not_found
 from sidecar.runtime.receivers import TaskReceivers
-from sidecar.store import HandoffRow
 
 DISPATCH_TRIES = 20
 

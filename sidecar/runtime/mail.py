@@ -14,12 +14,11 @@ from bridge.journal import Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.states import State
 from sidecar.errors import Fenced
-from sidecar.records import KeyRow
+from sidecar.records import InboxRow, KeyRow
 from sidecar.runtime.node import Node
 from sidecar.runtime.obedience import ends, obey
 from sidecar.runtime.owner import Owner
 from sidecar.runtime.ownership import Ownership
-from sidecar.store import InboxRow
 
 WISHES_MAX = 10_000
 

@@ -13,9 +13,9 @@ from contextlib import suppress
 
 from bridge.lease import Lease, may_write
 from sidecar.errors import StoreError
+from sidecar.records import RenewalResult, Session
 from sidecar.runtime.node import Node
 from sidecar.runtime.ownership import Ownership
-from sidecar.store import Renewal, Session
 from sidecar.trouble import Trouble
 
 log = logging.getLogger(__name__)
@@ -115,7 +115,7 @@ class Membership:
                 draining=node.draining,
                 group=node.group,
             )
-            if answer is Renewal.RENEWED and sent_ms <= self._doubt_until_ms:
+            if answer is RenewalResult.RENEWED and sent_ms <= self._doubt_until_ms:
                 await self._ownership.yield_claimed()
         except StoreError as error:
             self._failed(error)
@@ -125,7 +125,7 @@ class Membership:
             return
         self.problem = ""
         self._tell(None)
-        if answer is Renewal.RENEWED:
+        if answer is RenewalResult.RENEWED:
             lease = self._lease
             self._lease = Lease(lease.session, sent_ms, lease.ttl_ms, lease.margin_ms)
             self._lapse_counted = self.lapsed  # the reply may be too late to end the lapse

@@ -13,12 +13,12 @@ from bridge.a2a.stored import ReadPolicy
 from bridge.envelope import beginning_known
 from bridge.handoff import Handoff
 from sidecar.config import Config
-from sidecar.ports import AgentLink, Clock, Observer
+from sidecar.ports import AgentLink, Clock, Observer, Store
 from sidecar.posting import Courier
+from sidecar.records import SessionRow
 from sidecar.runtime.bindings import Bindings
 from sidecar.runtime.hub import Hub
 from sidecar.runtime.reach import reached_as
-from sidecar.store import SessionRow, Store
 
 
 @dataclass(slots=True)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from sidecar.records import HandoffRow
 from sidecar.runtime.claims import untold
-from sidecar.store import HandoffRow
 
 
 class Orphans:

@@ -19,7 +19,7 @@ from bridge.journal import Entry, Fence, Kind, Tip
 from bridge.jsontext import write
 from bridge.states import State
 from sidecar.failpoints import reach
-from sidecar.records import Json, KeyRow, SendCall, Sent
+from sidecar.records import HandoffRow, Json, KeyRow, SendCall, Sent
 from sidecar.runtime.beginning import begin, first_entries
 from sidecar.runtime.claiming import Known, claim
 from sidecar.runtime.contexts import home_of
@@ -30,7 +30,6 @@ from sidecar.runtime.owned import OwnedJournal
 from sidecar.runtime.owner import Owner
 from sidecar.runtime.requests import Ask, Request, Requests
 from sidecar.runtime.views import Viewer, row_of, told_at, whose
-from sidecar.store import HandoffRow
 
 READ_CHUNK = 2000
 IDLE_KEPT_S = 5.0

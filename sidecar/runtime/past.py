@@ -9,7 +9,7 @@ from __future__ import annotations
 from bridge.a2a.fold import TaskFold, task_json
 from bridge.a2a.refold import refold
 from sidecar.errors import StoreUnavailable
-from sidecar.store import Store
+from sidecar.ports import Store
 
 READ_ENTRIES = 500
 READ_BYTES = 1 << 20

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 from bridge.journal import Kind
 from bridge.jsontext import parse_stored
+from sidecar.ports import Store
 from sidecar.records import Json, KeyRow
-from sidecar.store import Store
 
 READ_CHUNK = 2000
 

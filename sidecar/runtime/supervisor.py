@@ -32,6 +32,7 @@ from bridge.recovery import (
 )
 from bridge.states import FINAL, State
 from sidecar.errors import StoreError
+from sidecar.records import HandoffRow, SessionRow
 from sidecar.runtime import lastwords
 from sidecar.runtime.beginning import new_run
 from sidecar.runtime.claiming import Known
@@ -45,7 +46,6 @@ from sidecar.runtime.orphans import Orphans
 from sidecar.runtime.owner import Owner
 from sidecar.runtime.ownership import Ownership
 from sidecar.runtime.requests import Ask, Request
-from sidecar.store import HandoffRow, SessionRow
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,8 @@ import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
-OnDeath = Callable[[], None]
+from sidecar.ports import OnDeath
+
 """Called in the event loop when a session's lock was freed."""
 
 

@@ -25,7 +25,7 @@ from bridge.takeover import decide_takeover
 from bridge.tombstone import Tombstone
 from bridge.work import NOBODY_ACTS
 from sidecar.errors import StoreCorrupt, StoreError, StoreUnavailable
-from sidecar.records import TaskView
+from sidecar.records import RenewalResult, TaskView
 from sidecar.store import pieces, retention
 from sidecar.store.changes import Changes
 from sidecar.store.connect import path_of, reading_engine
@@ -34,7 +34,6 @@ from sidecar.store.faults import translated
 from sidecar.store.hosttime import boot_id, now_ms
 from sidecar.store.rows import Rows
 from sidecar.store.sessionfile import SessionFile
-from sidecar.store.sessionrow import Renewal
 from sidecar.store.store import Opened, opened
 from sidecar.store.transactions import Outcome, Runnable, Transactions
 from sidecar.store.voter import Decide, continued
@@ -75,7 +74,7 @@ class DirectVoter:
 
     @classmethod
     def open(cls, url: str | Path, *, ttl_ms: int = TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> Self:
-        """Opens a store, creating or migrating it. Arguments and errors are those of ``Store.open``."""
+        """Opens a store, creating or migrating it. Arguments and errors are those of ``SqliteStore.open``."""
         path = path_of(url)
         given = opened(path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=True, restored=False)
         try:
@@ -176,7 +175,7 @@ class DirectVoter:
             StoreError: the outcome is unknown.
         """
         self._check()
-        return self._files.renew(self.session, ready=False) is Renewal.RENEWED
+        return self._files.renew(self.session, ready=False) is RenewalResult.RENEWED
 
     def close(self) -> None:
         """Ends the session and closes the store. Handoffs that the session still owns become claimable."""

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from sqlalchemy import Connection
 
+from sidecar.records import IdleTask
 from sidecar.store.reads import Reads
 from sidecar.store.rows import Rows
 from sidecar.store.schema import IDLING
@@ -26,15 +27,6 @@ WHERE {IDLING} AND status_at < ? AND reported != status_at ORDER BY status_at LI
 _REPORT = f"""
 UPDATE tasks SET reported = status_at WHERE handoff = ? AND status_at = ? AND reported != status_at AND {IDLING}
 """  # noqa: S608
-
-
-class IdleTask(NamedTuple):
-    """A task that waits for its client: its row id, its ids, and the start of the wait (Unix time, ms)."""
-
-    handoff: int
-    task: str
-    context_id: str
-    since: int
 
 
 class Report:

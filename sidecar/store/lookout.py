@@ -11,17 +11,17 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from bridge.lease import LEASE_MARGIN_MS
 from bridge.work import PRINCIPAL
+from sidecar.records import DeadlineRow, OrphanRow, SessionRow
 from sidecar.store.connect import path_of, reading_engine
 from sidecar.store.direct import TTL_MS
 from sidecar.store.faults import translated
 from sidecar.store.hosttime import now_ms
 from sidecar.store.schema import AT_WORK, ORPHANED, TO_DO
 from sidecar.store.sessionfile import SessionFile
-from sidecar.store.sessionrow import SessionRow
 
 ROLE: Final = "supervisor"
 
@@ -46,25 +46,11 @@ WHERE {TO_DO} AND handoffs.state = 'review' AND json_valid(CAST(entries.body AS 
 """
 
 
-class Left(NamedTuple):
-    """A handoff without a live owner, and its last journal position, which changes with any activity."""
-
-    task: str
-    seq: int
-
-
-class Due(NamedTuple):
-    """A handoff and the deadline from its contract."""
-
-    task: str
-    deadline: str
-
-
 class Lookout:
     """One supervisor's view of an existing store. Not thread safe.
 
     Args:
-        url: as for ``Store.open``.
+        url: as for ``SqliteStore.open``.
         name: the supervisor's display name; it need not be unique.
     """
 
@@ -78,6 +64,11 @@ class Lookout:
         self._buried: frozenset[str] = frozenset()
         self._unsettled = True
         self._newest: int | None = None
+
+    @property
+    def location(self) -> str:
+        """The path of the database."""
+        return str(self.path)
 
     def first(self) -> bool:
         """Renews this supervisor's session and returns whether it is the oldest live supervisor.
@@ -93,7 +84,7 @@ class Lookout:
         self._living, self._buried = living, dead
         return next((row.session for row in rows if row.role == ROLE and _lives(row)), "") == self._session
 
-    def left(self) -> list[Left]:
+    def left(self) -> list[OrphanRow]:
         """Returns the started handoffs that have no live owner, using the sessions seen by the last ``first``.
 
         Raises:
@@ -104,9 +95,9 @@ class Lookout:
             owned = self._read(_OWNED_BY_OTHERS, PRINCIPAL, json.dumps(sorted(self._living)))
             self._unsettled = bool(owned)  # keep scanning until they are claimed or recorded as orphans
             found += owned
-        return [Left(*row) for row in found]
+        return [OrphanRow(*row) for row in found]
 
-    def deadlines(self) -> list[Due]:
+    def deadlines(self) -> list[DeadlineRow]:
         """Returns the deadlines of handoffs created since the last call; on the first call, of all active ones.
 
         Raises:
@@ -118,7 +109,7 @@ class Lookout:
             return []
         rows = self._read(_AT_WORK, PRINCIPAL) if before is None else self._read(_NEW, PRINCIPAL, before, newest)
         self._newest = newest
-        return [Due(*row) for row in rows]
+        return [DeadlineRow(*row) for row in rows]
 
     def requests(self) -> dict[str, int]:
         """Returns the expiry times (ms) of pending approval requests, by task.

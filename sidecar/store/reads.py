@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -20,7 +19,7 @@ from sqlalchemy import Connection, select, text
 from bridge.journal import Entry, Tip
 from bridge.quorum import VoterView
 from sidecar.failpoints import reach
-from sidecar.records import Caller, KeyRow, ListQuery, TaskView
+from sidecar.records import Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView
 from sidecar.store import lists
 from sidecar.store.connect import ReadingConnections
 from sidecar.store.faults import translated
@@ -41,50 +40,6 @@ READERS = 2
 KEYS_MOST = 50
 
 T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True)
-class HandoffRow:
-    """A handoff's summary, available without reading its journal.
-
-    Attributes:
-        task: the task id.
-        voter: the voter's state: promised fence, tip and committed position.
-        owner: the session in the last entry's fence; "" before the first claim.
-        released: the owner has released the handoff (``orphaned``) and it has not been claimed since.
-        terminal: a terminal entry is committed.
-        state: the handoff's state for sweeps (``bridge.gist``), including uncommitted entries.
-        task_state: the A2A task state, or "".
-        status_at: the time of the last status (Unix time, ms), or 0.
-        shown_seq: in a cluster, the journal position of the stored task view; 0 if there is none.
-    """
-
-    task: str
-    voter: VoterView
-    owner: str
-    released: bool
-    terminal: bool
-    state: str
-    task_state: str
-    status_at: int
-    shown_seq: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class InboxRow:
-    """A request that a sidecar received for a handoff that it does not own.
-
-    Attributes:
-        id: the row id. The append that journals the request names it.
-        task: the task id.
-        kind: the kind of request, such as ``input`` or ``cancel``.
-        body: JSON text.
-    """
-
-    id: int
-    task: str
-    kind: str
-    body: bytes
 
 
 class Reads:

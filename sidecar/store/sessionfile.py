@@ -18,13 +18,13 @@ from typing import Any
 
 from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Lease, may_claim
 from sidecar.failpoints import reach
+from sidecar.records import RenewalResult, Session, SessionRow
 from sidecar.store.connect import beside, connect
 from sidecar.store.descriptor import create
 from sidecar.store.faults import translated
 from sidecar.store.hosttime import boot_id, now_ms
 from sidecar.store.place import place_of
 from sidecar.store.sessionlocks import Hold, SessionLocks
-from sidecar.store.sessionrow import Renewal, Session, SessionRow
 
 KEPT_MS = 3_600_000
 """How long the rows of ended sessions are kept, for the console and as evidence.
@@ -133,7 +133,7 @@ class SessionFile:
         draining: bool = False,
         capacity: int = 0,
         group: str | None = None,
-    ) -> Renewal:
+    ) -> RenewalResult:
         """Renews a session and records its sidecar's status.
 
         Args:
@@ -153,11 +153,11 @@ class SessionFile:
         values = (now_ms(), ready, draining, capacity, group, session, self._host_boot)
         for _ in range(2):
             if self._execute(_RENEW, values).rowcount == 1:
-                return Renewal.RENEWED
+                return RenewalResult.RENEWED
             with self._mutex, translated(f"renewing {session} in {self._path}"):
                 if not self._again(session):
                     break
-        return Renewal.FENCED
+        return RenewalResult.FENCED
 
     def _again(self, session: str) -> bool:
         """Restores the missing row of one of our sessions, unless its name has a newer boot. True on success."""

@@ -10,49 +10,15 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
-from sidecar.store.deathwatch import DeathWatch, OnDeath
+from sidecar.ports import OnDeath
+from sidecar.records import RenewalResult, Session, SessionRow
+from sidecar.store.deathwatch import DeathWatch
 from sidecar.store.sessionfile import SessionFile
-from sidecar.store.sessionrow import Renewal, Session, SessionRow
 from sidecar.store.wake import Wake
 
 T = TypeVar("T")
-
-
-class AnySessions(Protocol):
-    """A session registry, either for the processes of one host (``Sessions``) or for a cluster."""
-
-    async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
-        """Starts a session and fences all older sessions of the same name."""
-        ...
-
-    async def renew(
-        self, session: Session, *, ready: bool = True, draining: bool = False, capacity: int = 0,
-        group: str | None = None,
-    ) -> Renewal:  # fmt: skip
-        """Renews a session and records its sidecar's status. Raises StoreError if the outcome is unknown."""
-        ...
-
-    async def list(self) -> list[SessionRow]:
-        """Returns all sessions, including ended ones."""
-        ...
-
-    async def row(self, session: str) -> SessionRow | None:
-        """Returns one session, or None if it is unknown."""
-        ...
-
-    def on_death(self, listener: OnDeath) -> None:
-        """Adds a listener that is called when another session is known to have ended."""
-        ...
-
-    async def release(self, session: Session) -> None:
-        """Ends a session that no longer owns any handoff."""
-        ...
-
-    async def close(self) -> None:
-        """Closes the registry; its sessions are no longer renewed."""
-        ...
 
 
 class Sessions:
@@ -82,7 +48,7 @@ class Sessions:
     async def renew(
         self, session: Session, *, ready: bool = True, draining: bool = False, capacity: int = 0,
         group: str | None = None,
-    ) -> Renewal:  # fmt: skip
+    ) -> RenewalResult:  # fmt: skip
         """See ``SessionFile.renew``."""
         renewal = await self._run(
             self._files.renew, session.session, ready=ready, draining=draining, capacity=capacity, group=group

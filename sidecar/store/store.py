@@ -1,4 +1,4 @@
-"""The ``Store`` class, which opens a sidecar's files and connects the writer, voter, readers and sessions.
+"""The ``SqliteStore`` class, which opens a sidecar's files and connects the writer, voter, readers and sessions.
 
 One SQLite file holds the journals, and any number of processes on one host may share it. Next to it are the
 sessions database (``<db>-sessions``), the writers' fair lock (``-turns``), the lock files (``-locks``, ``-open``,
@@ -8,17 +8,17 @@ sessions database (``<db>-sessions``), the writers' fair lock (``-turns``), the 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
-from bridge.journal import Entry, Fence
+from bridge.journal import Entry
 from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
 from bridge.tombstone import Tombstone
 from sidecar.errors import StoreUnavailable
-from sidecar.ports import Voter
-from sidecar.records import Caller, Json, KeyRow, ListQuery, TaskView
+from sidecar.ports import Leases, OnChange, Voter
+from sidecar.records import Caller, HandoffRow, IdleTask, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
 from sidecar.store import erasure, idle, inbox, kept, retention
 from sidecar.store.changes import Changes
 from sidecar.store.connect import beside, path_of
@@ -27,19 +27,18 @@ from sidecar.store.faults import translated
 from sidecar.store.hosttime import boot_id
 from sidecar.store.identity import Use
 from sidecar.store.localvoter import Heard, LocalVoter
-from sidecar.store.reads import HandoffRow, InboxRow, Reads
+from sidecar.store.placement import SingleVoterPlacement
+from sidecar.store.reads import Reads
 from sidecar.store.recent import Recent, cut
 from sidecar.store.sessionfile import SessionFile
-from sidecar.store.sessions import AnySessions, Sessions
+from sidecar.store.sessions import Sessions
 from sidecar.store.voter import HolderBlocks, SqlVoter
-from sidecar.store.wake import OnChange, Wake
+from sidecar.store.wake import Wake
 from sidecar.store.writer import Writer
 
-T = TypeVar("T")
 
-
-class Store:
-    """An open store. Create it with ``open`` and use it only from the event loop that opened it.
+class SqliteStore(SingleVoterPlacement):
+    """The SQLite ``ports.Store``. Create it with ``open`` and use it only from the event loop that opened it.
 
     Attributes:
         path: the database.
@@ -63,7 +62,7 @@ class Store:
         self.voter: Voter = SqlVoter(
             self.writer, self.reads.entries, holder_blocks or _by_sessions(files), alone=alone
         )
-        self.sessions: AnySessions = Sessions(files, self.wake)
+        self.sessions: Leases = Sessions(files, self.wake)
         self._closed = False
 
     @classmethod
@@ -120,32 +119,10 @@ class Store:
             await self.sessions.close()
             self._use.end()
 
-    def names(self, task: str) -> Json:  # noqa: ARG002 - a single store holds every task
-        """Returns the fields of a task's ``dispatched`` entry that name its voters."""
-        return {"voters": ["self"]}
-
-    def holds(self, task: str) -> bool:  # noqa: ARG002
-        """Returns whether this session can keep writing to a handoff it owned without a new claim; here always."""
-        return True
-
-    def outdone(self, row: HandoffRow, fence: Fence) -> bool:
-        """Returns whether the ownership under ``fence`` has ended because a higher fence was promised."""
-        return row.voter.promised > fence
-
-    def step_back(self) -> Sequence[str]:
-        """Drops the handoffs whose fence can no longer commit and returns them to be claimed again; here none."""
-        return ()
-
-    def moving(self, task: str) -> Json | None:  # noqa: ARG002
-        """Returns the entry body that would move an owned handoff to other voters; None if no move is needed."""
-        return None
-
-    def let_go(self, task: str) -> None:
-        """Tells the store that this sidecar currently has no work for a handoff. A single store ignores it."""
-
-    def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:  # noqa: ARG002
-        """Returns the names of the sidecars that replicate a handoff; empty if all do, unless ``all_too``."""
-        return ()
+    @property
+    def commits(self) -> int:
+        """The number of transactions that this process has committed."""
+        return self.writer.commits
 
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
@@ -169,9 +146,7 @@ class Store:
         """See ``Reads.handoffs_at_work``."""
         return await self.reads.handoffs_at_work(but_of, promised)
 
-    async def list_tasks(
-        self, query: ListQuery, caller: Caller, body_max: int | None = None
-    ) -> tuple[list[TaskView], int, tuple[int, str] | None]:
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
         """See ``Reads.list_tasks``."""
         return await self.reads.list_tasks(query, caller, body_max)
 
@@ -186,16 +161,6 @@ class Store:
             The item's journal position if the owner has already consumed it; 0 while it waits.
         """
         return inbox.put(self.writer, task, kind, body)
-
-    async def started(self) -> None:
-        """Waits until a newly opened store can accept tasks. A single store always can."""
-
-    def once_started(self, operation: Callable[[], Awaitable[T]]) -> Awaitable[T]:
-        """Runs an idempotent operation for a client, retrying it after ``started`` if it came too early."""
-        return operation()
-
-    async def in_reach(self, task: str) -> None:
-        """Raises StoreUnavailable if a client's request for a handoff cannot be stored now; here it never does."""
 
     def attempt(self) -> Coroutine[Any, Any, None]:
         """See ``kept.attempt``."""
@@ -213,11 +178,11 @@ class Store:
         """See ``retention.over``."""
         return await retention.over(self.reads, before_ms, limit)
 
-    async def idling(self, before_ms: int, limit: int) -> tuple[int, list[idle.IdleTask]]:
+    async def idling(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
         """See ``idle.idle``."""
         return await idle.idle(self.reads, before_ms, limit)
 
-    def report_idle(self, tasks: Sequence[idle.IdleTask]) -> Coroutine[Any, Any, list[idle.IdleTask]]:
+    def report_idle(self, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, list[IdleTask]]:
         """See ``idle.report``."""
         return idle.report(self.writer, tasks)
 
@@ -279,7 +244,7 @@ class Opened(NamedTuple):
 
 
 def opened(path: Path, files: Callable[[], SessionFile], *, alone: bool, restored: bool) -> Opened:
-    """Opens a store's files. The arguments are those of ``Store.open``."""
+    """Opens a store's files. The arguments are those of ``SqliteStore.open``."""
     check(path)
     use = Use(path, shared=alone)
     try:
@@ -293,8 +258,8 @@ def _by_sessions(files: SessionFile) -> HolderBlocks:
     return lambda holder, _: files.blocks(holder)
 
 
-def open_readonly(url: str | Path) -> Reads:
-    """Opens a store read-only, for inspection, verification and export.
+def readable_path(url: str | Path) -> Path:
+    """Returns the path of an existing store, after checking without writing that this release can read it.
 
     Raises:
         StoreUnavailable: the file does not exist.
@@ -308,4 +273,4 @@ def open_readonly(url: str | Path) -> Reads:
             f"{path}: no such store", "no sidecar has run with this store; give --store or DHP_SIDECAR_STORE"
         )
     recognise(path)
-    return Reads(path)
+    return path

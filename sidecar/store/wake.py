@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from sidecar.ports import OnChange
 from sidecar.store.changes import Changes
 from sidecar.store.wakeaddress import Mailbox
 
@@ -20,12 +21,6 @@ POLL_S = 0.02
 TELL_EVERY_S = 0.005
 DATAGRAM_BYTES_MAX = 8192
 _GREETING, _URGENT = "+", "!"
-
-OnChange = Callable[[frozenset[str] | None, bool], None]
-"""A listener, called in the event loop with the changed tasks (None: possibly any) and an urgent flag.
-
-The flag means that a handoff was released or that an inbox has a new item.
-"""
 
 
 class Wake:

@@ -87,7 +87,7 @@ def carry_out(given: argparse.Namespace) -> int:
     Raises:
         ConfigError, StoreError: the supervisor cannot start.
     """
-    from sidecar.store.lookout import Lookout  # noqa: PLC0415 - SQLAlchemy: not for --help
+    from sidecar.store.backends import backend_for  # noqa: PLC0415 - not needed for --help
     from sidecar.supervisor.starter import Starter  # noqa: PLC0415
     from sidecar.supervisor.watch import LOOK_S, Watch  # noqa: PLC0415
     from sidecar.worker import Store  # noqa: PLC0415
@@ -104,9 +104,9 @@ def carry_out(given: argparse.Namespace) -> int:
         store = Store(given.root)
     except BadInput as error:
         raise ConfigError(error.message, error.hint) from None
-    lookout = Lookout(where, called)
+    lookout = backend_for(where).open_monitor(where, called)
     watch = Watch(store, lookout, Starter(given.start or [], given.at_once if given.start else 0), called)
-    say({"event": "watches", "store": str(lookout.path)})
+    say({"event": "watches", "store": lookout.location})
     trouble = ""
     while not stopped.is_set() and time.monotonic() < until:
         trouble = _look(watch.look, say, trouble)

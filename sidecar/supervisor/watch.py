@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from bridge.attempts import PLANNED
 from sidecar.errors import SidecarError
-from sidecar.store.lookout import Lookout
+from sidecar.ports import StoreMonitor
 from sidecar.supervisor.orphans import ORPHANED, Finding, settle
 from sidecar.supervisor.starter import Starter
 from sidecar.worker import Store
@@ -43,7 +43,7 @@ class Watch:
         name: the supervisor's name.
     """
 
-    def __init__(self, store: Store, lookout: Lookout, starter: Starter, name: str) -> None:
+    def __init__(self, store: Store, lookout: StoreMonitor, starter: Starter, name: str) -> None:
         self._store, self._lookout, self._starter, self._name = store, lookout, starter, name
         self._acts: bool | None = None
         self._left: dict[str, int] = {}

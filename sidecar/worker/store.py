@@ -7,7 +7,6 @@ death to others at once. The renewal thread also enforces time budgets and relea
 
 from __future__ import annotations
 
-import importlib
 import logging
 import threading
 from collections import OrderedDict, deque
@@ -22,6 +21,7 @@ from bridge.errors import BridgeError
 from bridge.journal import Kind
 from bridge.work import Work
 from sidecar.errors import BadInput, ConfigError, Held, SidecarError, StoreCorrupt
+from sidecar.store.backends import backend_for
 from sidecar.worker.given import shown
 from sidecar.worker.hold import Hold
 from sidecar.worker.voter import Voter
@@ -31,8 +31,6 @@ log = logging.getLogger(__name__)
 FILE: Final = "handoffs.db"
 KNOWN_MAX: Final = 256
 LOOK_S: Final = 0.5
-_OPENS: Final = "sidecar.store.direct"
-"""Imported when a store is opened, so that users of the agent helper do not load a database."""
 
 
 class Store:
@@ -190,10 +188,10 @@ def _opened(where: str | Path | Voter) -> Voter:
             raise BadInput(f"{where!r} is not a valid store", "give a directory, sqlite:///FILE, or a Voter")
         return where
     try:
-        voter: Voter = importlib.import_module(_OPENS).DirectVoter.open(file_of(where))
+        url = file_of(where)
+        return backend_for(url).open_blocking(url)
     except ConfigError as error:
         raise BadInput(error.message, "give a directory, or sqlite:///FILE") from None
-    return voter
 
 
 def check_store(store: object) -> None:

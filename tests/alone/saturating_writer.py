@@ -11,7 +11,7 @@ from collections import deque
 
 from bridge.journal import Draft, Fence, Kind, chain, genesis, tip_of
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 
 WINDOW = 8
 ENTRIES = 64
@@ -23,7 +23,7 @@ BODY = (
 
 
 async def main(url: str, name: str, seconds: float) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     session = await store.sessions.register(name)
     fence = Fence(1, session.session)
     task = f"task-{name}"

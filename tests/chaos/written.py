@@ -17,7 +17,7 @@ from bridge.quorum import Append, Appended
 from sidecar.records import Caller
 from sidecar.runtime.clock import HostClock
 from sidecar.runtime.views import row_of
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 
 Json = dict[str, Any]
 CONTEXT = "c0ffee"
@@ -98,7 +98,7 @@ class Journal:
     def handoff(self) -> Handoff:
         return Handoff.fold(self.task, self.entries())
 
-    async def write(self, store: Store) -> Handoff:
+    async def write(self, store: SqliteStore) -> Handoff:
         begin, entries = genesis(self.task), self.entries()
         handoff = Handoff.fold(self.task, entries)
         view = row_of(handoff, refold(entries), Caller(), CONTEXT, entries[-1].at)
@@ -108,7 +108,7 @@ class Journal:
 
 
 async def write_all(path: Path, journals: Sequence[Journal]) -> list[Handoff]:
-    store = await Store.open(str(path))
+    store = await SqliteStore.open(str(path))
     try:
         return [await journal.write(store) for journal in journals]
     finally:

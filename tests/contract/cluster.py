@@ -17,9 +17,10 @@ from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.peers.circle import Circle
 from sidecar.peers.quorum import QuorumVoter
 from sidecar.records import NO_RIDERS, Riders, SessionCard
-from sidecar.store import LocalVoter, Store
 from sidecar.store.hosttime import now_ms
 from sidecar.store.localvoter import Heard as Hearing
+from sidecar.store.localvoter import LocalVoter
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import BODY, view_of
 from tests.contract.peering import Said
 
@@ -132,7 +133,7 @@ class Cluster:
         names: the voters' ids, in order.
     """
 
-    def __init__(self, stores: list[Store], heard: Callable[[], Hearing] = Said) -> None:
+    def __init__(self, stores: list[SqliteStore], heard: Callable[[], Hearing] = Said) -> None:
         self.stores = stores
         self.heard = [heard() for _ in stores]
         hosts = zip(stores, self.heard, strict=True)
@@ -143,7 +144,7 @@ class Cluster:
 
     @classmethod
     async def open(cls, path: Path, count: int = 3, heard: Callable[[], Hearing] = Said) -> Cluster:
-        return cls([await Store.open(path / f"{place}.db", alone=False) for place in range(count)], heard)
+        return cls([await SqliteStore.open(path / f"{place}.db", alone=False) for place in range(count)], heard)
 
     @property
     def said(self) -> list[Said]:

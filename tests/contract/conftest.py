@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from sidecar.ports import Voter
-from sidecar.store import LocalVoter, Store
+from sidecar.store.localvoter import LocalVoter
+from sidecar.store.store import SqliteStore
 from tests.contract.cluster import Cluster
 from tests.contract.memory_voter import MemoryVoter
 from tests.contract.peering import Said
@@ -20,8 +21,8 @@ def url(tmp_path: Path) -> str:
 
 
 @pytest.fixture
-async def store(url: str) -> AsyncIterator[Store]:
-    store = await Store.open(url)
+async def store(url: str) -> AsyncIterator[SqliteStore]:
+    store = await SqliteStore.open(url)
     yield store
     await store.close()
 
@@ -40,7 +41,7 @@ async def voter(request: pytest.FixtureRequest, url: str, alive: set[str]) -> As
     if request.param == "memory":
         yield MemoryVoter(blocks)
         return
-    store = await Store.open(url, holder_blocks=blocks)
+    store = await SqliteStore.open(url, holder_blocks=blocks)
     yield store.voter
     await store.close()
 
@@ -60,14 +61,14 @@ def said() -> Said:
 
 
 @pytest.fixture
-async def peer_store(url: str) -> AsyncIterator[Store]:
+async def peer_store(url: str) -> AsyncIterator[SqliteStore]:
     """The store of a host among several."""
-    store = await Store.open(url, alone=False)
+    store = await SqliteStore.open(url, alone=False)
     yield store
     await store.close()
 
 
 @pytest.fixture
-def local_voter(peer_store: Store, said: Said) -> LocalVoter:
+def local_voter(peer_store: SqliteStore, said: Said) -> LocalVoter:
     """Its voter, where nothing is placed by a list."""
     return peer_store.local_voter(said, listed=False)

@@ -9,13 +9,13 @@ from collections import deque
 
 from bridge.journal import Fence
 from bridge.quorum import Appended, Refused
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import after, beginning, events
 from tests.contract.journals import at as append_at
 
 
 async def main(url: str, task: str) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     session = await store.sessions.register(task)
     by = Fence(1, session.session)
     first = beginning(task, by)

@@ -10,11 +10,11 @@ import sys
 
 from bridge.journal import Draft, Fence, Kind, Tip, chain
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 
 
 async def main(url: str, name: str, count: int) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     session = await store.sessions.register(name)
     by = Fence(2, session.session)
     os.write(1, b"ready\n")

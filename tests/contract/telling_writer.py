@@ -7,12 +7,12 @@ import sys
 
 from bridge.journal import Fence
 from bridge.quorum import Appended
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning
 
 
 async def main(url: str) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     session = await store.sessions.register("teller")
     assert isinstance(await store.voter.append(beginning("t", Fence(1, session.session))), Appended)
     await store.sessions.release(session)

@@ -16,8 +16,7 @@ from sidecar.peers.circle import Circle
 from sidecar.peers.heard import Heard
 from sidecar.peers.quorum import QuorumVoter
 from sidecar.peers.sessions import INCARNATION, ClusterSessions
-from sidecar.records import SessionCard
-from sidecar.store import Renewal, Session
+from sidecar.records import RenewalResult, Session, SessionCard
 from tests.contract.cluster import TASK, Candidate, Cluster, Wire
 
 TTL, MARGIN = 3_000, 300
@@ -55,7 +54,7 @@ class Host:
         self.session = await self.sessions.register(name or f"host{self.place}", group="g", role="voter", url="u")
         return self.session
 
-    async def renew(self, *, ready: bool = True, draining: bool = False) -> Renewal:
+    async def renew(self, *, ready: bool = True, draining: bool = False) -> RenewalResult:
         return await self.sessions.renew(self.session, ready=ready, draining=draining)
 
     def candidate(self) -> Candidate:
@@ -104,12 +103,12 @@ async def test_a_life_is_numbered_above_every_one_before_and_kept_before_anybody
 async def test_a_session_is_renewed_by_a_majority_and_unknown_without_one(hosts: list[Host]) -> None:
     await hosts[0].live()
     hosts[0].wires[2].dead = True
-    assert await hosts[0].renew() is Renewal.RENEWED
+    assert await hosts[0].renew() is RenewalResult.RENEWED
     hosts[0].wires[1].dead = True
     with pytest.raises(PeerUnavailable):
         await hosts[0].renew()
     hosts[0].wires[1].dead = False
-    assert await hosts[0].renew() is Renewal.RENEWED
+    assert await hosts[0].renew() is RenewalResult.RENEWED
 
 
 async def test_a_voter_that_answers_slowly_is_asked_once_and_delays_nobody(hosts: list[Host]) -> None:
@@ -118,7 +117,7 @@ async def test_a_voter_that_answers_slowly_is_asked_once_and_delays_nobody(hosts
     hosts[0].wires[2].hanging = True
     asked = hosts[0].wires[2].asked["renew"]
     for _ in range(5):
-        assert await asyncio.wait_for(hosts[0].renew(), 0.5) is Renewal.RENEWED
+        assert await asyncio.wait_for(hosts[0].renew(), 0.5) is RenewalResult.RENEWED
     assert hosts[0].wires[2].asked["renew"] - asked <= 1
 
 
@@ -163,13 +162,13 @@ async def test_a_newer_life_of_the_same_member_ends_the_old_one(cluster: Cluster
     await hosts[0].renew()
     again = Host(cluster, 0)
     new = await again.live()
-    assert await again.renew() is Renewal.RENEWED
+    assert await again.renew() is RenewalResult.RENEWED
     await asyncio.sleep(0.05)
     assert ended == ["end"]
     rows = {row.session: row for row in await hosts[1].sessions.list()}
     assert rows[old.session].evidence is Evidence.NEWER_BOOT
     assert rows[new.session].evidence is None
-    assert await hosts[0].renew() is Renewal.FENCED
+    assert await hosts[0].renew() is RenewalResult.FENCED
     assert not hosts[0].sessions.may_write((cluster.names,))
     assert not hosts[1].heard.blocks(old.session, "somebody")
     assert hosts[1].heard.blocks(new.session, "somebody")
@@ -187,7 +186,7 @@ async def test_a_release_lets_others_claim_at_once(hosts: list[Host], clock: Clo
     row = await hosts[1].sessions.row(session.session)
     assert row is not None
     assert row.evidence is Evidence.RELEASED
-    assert await hosts[0].renew() is Renewal.FENCED
+    assert await hosts[0].renew() is RenewalResult.FENCED
     assert not hosts[0].sessions.may_write((hosts[0].cluster.names,))
 
 
@@ -256,7 +255,7 @@ async def test_after_a_lapse_a_handoff_is_fresh_again_only_once_it_is_proven(
     for wire in owner.wires:
         wire.appends.clear()
     owner.circle.voters = {}
-    assert await hosts[0].renew() is Renewal.RENEWED
+    assert await hosts[0].renew() is RenewalResult.RENEWED
     assert owner.quorum.may_write(TASK)
     assert not owner.quorum.may_act(TASK), "in between it may have been granted to another"
     owner.circle.voters = hosts[0].voters

@@ -11,8 +11,8 @@ from bridge.journal import Draft, Fence, Kind, tip_of
 from bridge.jsontext import write
 from bridge.quorum import Claim, Refusal, Refused
 from bridge.tombstone import Tombstone
-from sidecar.store import Store
 from sidecar.store.erasure import left
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import at, beginning, following, view_of
 
 A, B = Fence(1, "aa"), Fence(2, "bb")
@@ -23,7 +23,7 @@ def secret(task: str) -> str:
     return f"the secret of {task} "
 
 
-async def ended(store: Store, task: str, dice: Random) -> None:
+async def ended(store: SqliteStore, task: str, dice: Random) -> None:
     """A task that says its secret in bodies of any size, in its Task, and in a message that waits."""
     say = secret(task)
     first = beginning(task, A, [Draft(Kind.BOUND, b"{}")])
@@ -38,14 +38,14 @@ async def ended(store: Store, task: str, dice: Random) -> None:
     await store.inbox_put(task, "input", write({"late": say * 300}))
 
 
-def found(store: Store, what: str) -> list[str]:
+def found(store: SqliteStore, what: str) -> list[str]:
     return [
         each.name for each in store.path.parent.iterdir() if each.is_file() and what.encode() in each.read_bytes()
     ]
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_what_is_erased_is_in_no_answer_and_in_no_file(store: Store, seed: int) -> None:
+async def test_what_is_erased_is_in_no_answer_and_in_no_file(store: SqliteStore, seed: int) -> None:
     dice = Random(seed)
     for task in TASKS:
         await ended(store, task, dice)
@@ -73,7 +73,7 @@ async def test_what_is_erased_is_in_no_answer_and_in_no_file(store: Store, seed:
     assert await store.reads.task_ids(told=True) == []
 
 
-async def test_what_is_left_goes_after_its_time(store: Store) -> None:
+async def test_what_is_left_goes_after_its_time(store: SqliteStore) -> None:
     for task in TASKS:
         await ended(store, task, Random(1))
     await store.erase(Tombstone("two", tip_of("two", await store.entries("two"))))
@@ -84,7 +84,7 @@ async def test_what_is_left_goes_after_its_time(store: Store) -> None:
     assert "two" not in await store.over(3, 10)
 
 
-async def test_a_file_that_missed_the_end_keeps_nothing(store: Store) -> None:
+async def test_a_file_that_missed_the_end_keeps_nothing(store: SqliteStore) -> None:
     first = beginning("one", A)
     await store.voter.append(first, view_of("one"))
     tip = tip_of("one", following(first, A, [Draft(Kind.COMPLETED, b"{}")]).entries)

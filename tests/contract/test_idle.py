@@ -5,21 +5,21 @@ from __future__ import annotations
 import sqlite3
 
 from bridge.journal import Draft, Fence, Kind
-from sidecar.store import Store
 from sidecar.store.idle import _COUNT, _UNREPORTED
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning, following, view_of
 
 A = Fence(1, "aa")
 
 
-async def waits(store: Store, task: str, since: int) -> None:
+async def waits(store: SqliteStore, task: str, since: int) -> None:
     first = beginning(task, A)
     await store.voter.append(first, view_of(task, status_at=since))
     asked = following(first, A, [Draft(Kind.BOUND, b"{}"), Draft(Kind.SUSPENDED, b"{}")])
     await store.voter.append(asked, view_of(task, state="suspended", status_at=since))
 
 
-async def test_case_51_a_task_is_reported_once_for_each_question(store: Store) -> None:
+async def test_case_51_a_task_is_reported_once_for_each_question(store: SqliteStore) -> None:
     for task, since in (("old", 10), ("older", 5), ("young", 30)):
         await waits(store, task, since)
     await store.voter.append(beginning("running", A), view_of("running", status_at=1))
@@ -33,7 +33,7 @@ async def test_case_51_a_task_is_reported_once_for_each_question(store: Store) -
     assert [each.task for each in (await store.idling(40, 10))[1]] == ["young"]
 
 
-async def test_an_answered_task_is_idle_no_more_and_its_next_question_counts_anew(store: Store) -> None:
+async def test_an_answered_task_is_idle_no_more_and_its_next_question_counts_anew(store: SqliteStore) -> None:
     first = beginning("t", A)
     await store.voter.append(first, view_of("t", state="suspended", status_at=10))
     _, found = await store.idling(20, 10)
@@ -47,7 +47,7 @@ async def test_an_answered_task_is_idle_no_more_and_its_next_question_counts_ane
     assert [(each.task, each.since) for each in await store.report_idle(found)] == [("t", 12)]
 
 
-async def test_a_look_reads_the_index_of_those_that_wait(store: Store) -> None:
+async def test_a_look_reads_the_index_of_those_that_wait(store: SqliteStore) -> None:
     with sqlite3.connect(store.path) as file:
         for statement, values in ((_COUNT, (1,)), (_UNREPORTED, (1, 1))):
             plan = " ".join(row[3] for row in file.execute(f"EXPLAIN QUERY PLAN {statement}", values))

@@ -16,8 +16,7 @@ from bridge.quorum import VoterView
 from sidecar.peers.heard import Heard
 from sidecar.peers.listeners import LIST, TOPICS, WHO, WORK, Listeners
 from sidecar.peers.sessions import IDLE_AFTER_MS
-from sidecar.records import SessionCard
-from sidecar.store import HandoffRow, Renewal
+from sidecar.records import HandoffRow, RenewalResult, SessionCard
 from tests.contract.cluster import Cluster
 from tests.contract.test_cluster_sessions import MARGIN, TTL, Clock, Host
 
@@ -48,7 +47,7 @@ async def idle(host: Host, clock: Clock) -> None:
     """It has owned nothing for a while, and those that it listens at know that."""
     await host.live()
     clock.ms += IDLE_AFTER_MS
-    assert await host.renew() is Renewal.RENEWED
+    assert await host.renew() is RenewalResult.RENEWED
     await asyncio.sleep(0.05)
 
 
@@ -59,7 +58,7 @@ async def test_who_owns_nothing_renews_only_where_it_does_not_listen(hosts: list
     before = asked(standby)
     for _ in range(4):
         clock.ms += TTL
-        assert await standby.renew() is Renewal.RENEWED
+        assert await standby.renew() is RenewalResult.RENEWED
         await asyncio.sleep(0.01)
     assert asked(standby) == [before[0] + 4, *before[1:]]
 

@@ -15,7 +15,8 @@ from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused
 from bridge.session import Renewal
 from bridge.tombstone import Tombstone, tombstone_in
 from sidecar.records import SessionCard
-from sidecar.store import LocalVoter, Store
+from sidecar.store.localvoter import LocalVoter
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import events
 from tests.contract.peering import BEGIN, Said, begun, grown, journal, part
 
@@ -58,7 +59,7 @@ async def test_who_gave_up_stands_in_nobodys_way_before_that_is_committed(
 
 
 async def test_who_means_another_voter_is_refused_and_changes_nothing(
-    peer_store: Store, local_voter: LocalVoter, said: Said
+    peer_store: SqliteStore, local_voter: LocalVoter, said: Said
 ) -> None:
     log = journal(1)
     answers = await asyncio.gather(
@@ -82,7 +83,7 @@ async def test_who_means_another_voter_is_refused_and_changes_nothing(
 
 @pytest.mark.parametrize("what", ["body", "header", "link"])
 async def test_a_peers_entries_that_are_not_what_was_hashed_are_not_stored(
-    peer_store: Store, local_voter: LocalVoter, what: str
+    peer_store: SqliteStore, local_voter: LocalVoter, what: str
 ) -> None:
     log = journal(3)
     bent = {
@@ -105,7 +106,7 @@ async def test_a_difference_below_what_is_committed_halts_the_voter(local_voter:
 
 
 async def test_a_dispatch_by_another_member_list_is_refused_and_one_by_this_list_is_taken(
-    peer_store: Store, said: Said
+    peer_store: SqliteStore, said: Said
 ) -> None:
     voter = peer_store.local_voter(said)
     members = ["v1", "v2", "v3", "v4"]
@@ -130,13 +131,13 @@ async def test_a_dispatch_by_another_member_list_is_refused_and_one_by_this_list
 
 
 async def test_after_it_was_opened_again_it_has_promises_entries_and_what_it_knows(url: str, said: Said) -> None:
-    store = await Store.open(url, alone=False)
+    store = await SqliteStore.open(url, alone=False)
     log = journal(3)
     voter = store.local_voter(said, listed=False)
     await begun(voter, log, 4)
     await voter.claim(Claim("t", B, "bb"))
     await store.close()
-    store = await Store.open(url, alone=False)
+    store = await SqliteStore.open(url, alone=False)
     again = store.local_voter(said, listed=False)
     assert again.voter == voter.voter
     refused = await again.append_soon(part("t", log, 5, A, 5))
@@ -146,7 +147,7 @@ async def test_after_it_was_opened_again_it_has_promises_entries_and_what_it_kno
 
 
 async def test_a_purged_handoff_refuses_everything_with_what_its_tombstone_says(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     log = grown("t", journal(1), A, [Draft(Kind.COMPLETED, b"{}")])
     await begun(local_voter, log, 4)

@@ -20,7 +20,8 @@ from bridge.push import Standing
 from bridge.quorum import Append, Claim, Refused, VoterView, decide_append, decide_claim
 from bridge.states import TRANSITIONS
 from sidecar.records import NO_RIDERS, Riders
-from sidecar.store import LocalVoter, Store
+from sidecar.store.localvoter import LocalVoter
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import view_of
 from tests.contract.peering import Said, grown, part
 
@@ -144,7 +145,7 @@ class World:
         wrong = folded(folded(Gist(), [entry.kind for entry in log]), added)
         return kept < len(log) and wrong != folded(Gist(), [entry.kind for entry in self.reference.log])
 
-    async def check(self, store: Store, voter: LocalVoter) -> None:
+    async def check(self, store: SqliteStore, voter: LocalVoter) -> None:
         reference, view = self.reference, self.reference.view
         row = await store.handoff_row("t")
         if row is None:
@@ -170,7 +171,7 @@ class World:
         self.seen["row shown"] += seq > self.shown
         self.shown = seq
 
-    async def _check_followers(self, store: Store) -> None:
+    async def _check_followers(self, store: SqliteStore) -> None:
         committed = self.reference.log[: self.reference.view.committed]
         after, limit = self.chance.randint(0, len(committed)), self.chance.randint(1, 5)
         self.seen["from memory"] += store.recent.since("t", after, limit) is not None
@@ -191,14 +192,14 @@ class World:
 
 async def history(seed: int, path: Path) -> Counter[str]:
     world = World(seed)
-    store = await Store.open(path, alone=False)
+    store = await SqliteStore.open(path, alone=False)
     voter = store.local_voter(Said(), listed=False)
     for number in range(STEPS):
         await world.step(voter)
         await world.check(store, voter)
         if number % 25 == 24:
             await store.close()
-            store = await Store.open(path, alone=False)
+            store = await SqliteStore.open(path, alone=False)
             voter = store.local_voter(Said(), listed=False)
             world.seen["opened again"] += 1
     await store.close()

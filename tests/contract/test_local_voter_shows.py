@@ -10,7 +10,8 @@ from bridge.journal import Draft, Fence, Kind
 from bridge.quorum import Append, Appended
 from sidecar.errors import StoreError
 from sidecar.records import NO_RIDERS, KeyRow, Riders
-from sidecar.store import LocalVoter, Store
+from sidecar.store.localvoter import LocalVoter
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import events, view_of
 from tests.contract.peering import Said, begun, grown, journal, part
 
@@ -18,7 +19,7 @@ A, B = Fence(1, "aa"), Fence(2, "bb")
 
 
 async def test_what_it_stores_is_shown_only_up_to_what_the_owner_says_is_committed(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     log = journal(3)
     answer = await local_voter.append_soon(part("t", log, 0, A, 0))
@@ -34,7 +35,7 @@ async def test_what_it_stores_is_shown_only_up_to_what_the_owner_says_is_committ
     assert (row.voter.committed, row.voter.tip.seq) == (4, 5)
 
 
-async def test_an_end_counts_once_it_is_committed(peer_store: Store, local_voter: LocalVoter) -> None:
+async def test_an_end_counts_once_it_is_committed(peer_store: SqliteStore, local_voter: LocalVoter) -> None:
     log = grown("t", journal(0), A, [Draft(Kind.COMPLETED, b"{}")])
     await begun(local_voter, log, 2)
     row = await peer_store.handoff_row("t")
@@ -47,7 +48,7 @@ async def test_an_end_counts_once_it_is_committed(peer_store: Store, local_voter
 
 
 async def test_a_row_for_reads_is_shown_once_what_it_was_made_of_is_committed(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     log, key = journal(6), KeyRow("k", 0, "t", "i", False)
     five, eight = view_of("t", status_at=5), view_of("t", status_at=8)
@@ -61,7 +62,7 @@ async def test_a_row_for_reads_is_shown_once_what_it_was_made_of_is_committed(
 
 
 async def test_a_row_that_comes_with_its_word_is_shown_at_once_and_an_older_one_never_again(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     log = journal(4)
     await local_voter.append_soon(part("t", log, 0, A, 6), Riders(view_of("t", status_at=6), 6))
@@ -71,7 +72,7 @@ async def test_a_row_that_comes_with_its_word_is_shown_at_once_and_an_older_one_
 
 
 async def test_a_row_that_an_earlier_owner_left_is_not_shown_by_a_later_ones_word(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     log = journal(3)
     await local_voter.append_soon(part("t", log, 0, A, 2), Riders(view_of("t", status_at=5), 5))
@@ -82,7 +83,7 @@ async def test_a_row_that_an_earlier_owner_left_is_not_shown_by_a_later_ones_wor
 
 
 async def test_the_inbox_keeps_a_message_until_the_entry_that_took_it_in_is_committed(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     await peer_store.inbox_put("t", "input", b"{}")
     (row,) = await peer_store.inbox_take("t")
@@ -93,7 +94,7 @@ async def test_the_inbox_keeps_a_message_until_the_entry_that_took_it_in_is_comm
     assert await peer_store.inbox_take("t") == []
 
 
-async def test_a_peer_has_no_say_in_this_inbox(peer_store: Store, local_voter: LocalVoter) -> None:
+async def test_a_peer_has_no_say_in_this_inbox(peer_store: SqliteStore, local_voter: LocalVoter) -> None:
     await peer_store.inbox_put("t", "input", b"{}")
     (row,) = await peer_store.inbox_take("t")
     log = journal(1)
@@ -103,7 +104,7 @@ async def test_a_peer_has_no_say_in_this_inbox(peer_store: Store, local_voter: L
 
 
 async def test_followers_here_hear_of_a_word_that_comes_without_entries(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     heard: list[tuple[frozenset[str] | None, bool]] = []
     await peer_store.keep(
@@ -123,7 +124,7 @@ async def test_followers_here_hear_of_a_word_that_comes_without_entries(
     assert heard[1:] == [(frozenset({"t"}), True)]  # somebody has to act
 
 
-async def test_a_repeat_costs_no_row(peer_store: Store, local_voter: LocalVoter) -> None:
+async def test_a_repeat_costs_no_row(peer_store: SqliteStore, local_voter: LocalVoter) -> None:
     log = journal(1)
     await begun(local_voter, log, 3)
     before = await peer_store.handoff_row("t")
@@ -133,7 +134,7 @@ async def test_a_repeat_costs_no_row(peer_store: Store, local_voter: LocalVoter)
 
 
 async def test_a_sweep_sees_what_nobody_living_may_know_to_be_committed(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     asked = grown("t", journal(0), A, [Draft(Kind.BOUND, b"{}"), Draft(Kind.SUSPENDED, b"{}")])
     log = grown("t", asked, A, [Draft(Kind.COMPLETED, b"{}")])
@@ -150,7 +151,7 @@ async def test_a_sweep_sees_what_nobody_living_may_know_to_be_committed(
     assert await peer_store.open_handoffs() == []
 
 
-async def test_after_a_cut_the_row_says_what_is_left(peer_store: Store, local_voter: LocalVoter) -> None:
+async def test_after_a_cut_the_row_says_what_is_left(peer_store: SqliteStore, local_voter: LocalVoter) -> None:
     bound = grown("t", journal(0), A, [Draft(Kind.BOUND, b"{}")])
     asked = grown("t", bound, A, [Draft(Kind.SUSPENDED, b"{}"), *events(2), Draft(Kind.COMPLETED, b"{}")])
     await begun(local_voter, asked, 2)
@@ -180,7 +181,7 @@ async def test_a_row_that_is_older_than_what_was_shown_is_not_shown_after_the_fi
 ) -> None:
     log, six = journal(4), view_of("t", status_at=6)
     for seq in (6, 4):
-        store = await Store.open(url, alone=False)
+        store = await SqliteStore.open(url, alone=False)
         voter = store.local_voter(said, listed=False)
         await voter.append_soon(part("t", log, 0, A, seq, seq), Riders(view_of("t", status_at=seq), seq))
         assert await store.view("t") == six
@@ -188,7 +189,7 @@ async def test_a_row_that_is_older_than_what_was_shown_is_not_shown_after_the_fi
 
 
 async def test_what_waited_is_shown_although_the_write_that_should_have_shown_it_failed(
-    peer_store: Store, local_voter: LocalVoter, monkeypatch: pytest.MonkeyPatch
+    peer_store: SqliteStore, local_voter: LocalVoter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await peer_store.inbox_put("t", "input", b"{}")
     (row,) = await peer_store.inbox_take("t")

@@ -7,7 +7,9 @@ from collections.abc import Sequence
 from bridge.journal import Draft, Entry, Fence, Kind
 from bridge.jsontext import write
 from bridge.quorum import Append, Appended, Claim, Granted
-from sidecar.store import LocalVoter, Store, elsewhere
+from sidecar.store import elsewhere
+from sidecar.store.localvoter import LocalVoter
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import events
 from tests.contract.peering import FIRST, Said, begun, grown, part
 
@@ -21,12 +23,12 @@ def named(voters: Sequence[str], count: int = 2) -> list[Entry]:
     return grown("t", [], FIRST, [*begins, *events(count)])
 
 
-async def committed(store: Store) -> int:
+async def committed(store: SqliteStore) -> int:
     row = await store.reads.handoff_row("t")
     return row.voter.committed if row is not None else -1
 
 
-async def test_the_only_voter_commits_what_it_takes(peer_store: Store, local_voter: LocalVoter) -> None:
+async def test_the_only_voter_commits_what_it_takes(peer_store: SqliteStore, local_voter: LocalVoter) -> None:
     log = named([local_voter.voter])
     answer = await local_voter.append_soon(part("t", log, 0, FIRST, 0, until=2))
     assert isinstance(answer, Appended)
@@ -40,11 +42,11 @@ async def test_the_only_voter_commits_what_it_takes(peer_store: Store, local_vot
 
 
 async def test_it_is_the_only_one_in_its_next_life_too(url: str, said: Said) -> None:
-    store = await Store.open(url, alone=False)
+    store = await SqliteStore.open(url, alone=False)
     log = named([store.voter_id], 3)
     await store.local_voter(said, listed=False).append_soon(part("t", log, 0, FIRST, 0, until=3))
     await store.close()
-    store = await Store.open(url, alone=False)
+    store = await SqliteStore.open(url, alone=False)
     answer = await store.local_voter(said, listed=False).append_soon(part("t", log, 3, FIRST, 3))
     assert isinstance(answer, Appended)
     assert await committed(store) == len(log)
@@ -52,7 +54,7 @@ async def test_it_is_the_only_one_in_its_next_life_too(url: str, said: Said) -> 
 
 
 async def test_whose_dispatch_names_another_commits_nothing_by_itself(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     await begun(local_voter, named([OTHER]), 0)
     assert await committed(peer_store) == 0
@@ -61,7 +63,7 @@ async def test_whose_dispatch_names_another_commits_nothing_by_itself(
 
 
 async def test_a_first_entry_that_takes_anothers_place_names_anew(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     await begun(local_voter, named([OTHER]), 0)
     mine = grown("t", [], Fence(2, "bb"), [Draft(Kind.DISPATCHED, write({"voters": [local_voter.voter]}))])
@@ -71,7 +73,9 @@ async def test_a_first_entry_that_takes_anothers_place_names_anew(
     assert await committed(peer_store) == 1
 
 
-async def test_a_change_of_voters_ends_its_being_the_only_one(peer_store: Store, local_voter: LocalVoter) -> None:
+async def test_a_change_of_voters_ends_its_being_the_only_one(
+    peer_store: SqliteStore, local_voter: LocalVoter
+) -> None:
     log = named([local_voter.voter], 0)
     await begun(local_voter, log, 0)
     change = Draft(Kind.VOTERS, write({"voters": [OTHER]}))
@@ -81,13 +85,13 @@ async def test_a_change_of_voters_ends_its_being_the_only_one(peer_store: Store,
 
 
 async def test_a_sweep_passes_by_what_is_kept_elsewhere(url: str, said: Said) -> None:
-    store = await Store.open(url, alone=False)
+    store = await SqliteStore.open(url, alone=False)
     await begun(store.local_voter(said, listed=False), named([OTHER]), 0)
     assert [row.task for row in await store.handoffs_at_work()] == ["t"]
     await elsewhere.mark(store.writer, ["t", "never heard of"])
     assert await store.handoffs_at_work() == []
     await store.close()
-    store = await Store.open(url, alone=False)
+    store = await SqliteStore.open(url, alone=False)
     voter = store.local_voter(said, listed=False)
     assert await store.handoffs_at_work() == []
     assert isinstance(await voter.claim(Claim("t", Fence(2, "bb"), "bb")), Granted)

@@ -12,7 +12,8 @@ import pytest
 from bridge.journal import Fence
 from bridge.quorum import Appended
 from sidecar.errors import StoreUnavailable
-from sidecar.store import Store, patience, transactions
+from sidecar.store import patience, transactions
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning, events, following
 
 A = Fence(1, "aa")
@@ -31,7 +32,7 @@ def moving(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
 
 
 async def test_case_39_who_waits_is_told_and_what_was_given_is_written_once(
-    store: Store, moving: threading.Event
+    store: SqliteStore, moving: threading.Event
 ) -> None:
     first = beginning("t", A)
     await store.voter.append(first)
@@ -49,7 +50,7 @@ async def test_case_39_who_waits_is_told_and_what_was_given_is_written_once(
 
 
 async def test_time_in_which_this_process_did_not_run_is_not_held_against_the_writer(
-    store: Store, moving: threading.Event
+    store: SqliteStore, moving: threading.Event
 ) -> None:
     first = beginning("t", A)
     await store.voter.append(first)
@@ -62,7 +63,7 @@ async def test_time_in_which_this_process_did_not_run_is_not_held_against_the_wr
 
 
 async def test_a_thread_that_hangs_is_left_behind(url: str, moving: threading.Event) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     moving.clear()
     lost = asyncio.ensure_future(store.voter.append(beginning("t", A)))
     await asyncio.sleep(0)

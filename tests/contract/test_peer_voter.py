@@ -13,7 +13,8 @@ from sidecar.errors import PeerUnavailable
 from sidecar.peers.handshake import Peer
 from sidecar.peers.link import PeerLink
 from sidecar.records import KeyRow, Riders
-from sidecar.store import LocalVoter, Store
+from sidecar.store.localvoter import LocalVoter
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import events, view_of
 from tests.contract.peering import FIRST, grown, journal, part
 from tests.hosts.peer_side import Remembers, link, port
@@ -50,7 +51,7 @@ async def remote(local_voter: LocalVoter) -> AsyncIterator[PeerLink]:
             yield to
 
 
-async def test_appends_of_one_tick_share_a_disk_write(remote: PeerLink, peer_store: Store) -> None:
+async def test_appends_of_one_tick_share_a_disk_write(remote: PeerLink, peer_store: SqliteStore) -> None:
     log = journal(200)
     before = peer_store.writer.commits
     answers = await asyncio.gather(
@@ -72,7 +73,9 @@ async def test_a_claim_and_the_appends_behind_it_are_carried_out_in_order(remote
     assert refused.reason is Refusal.FENCED
 
 
-async def test_a_journal_is_adopted_from_a_peer_and_continued_there(remote: PeerLink, peer_store: Store) -> None:
+async def test_a_journal_is_adopted_from_a_peer_and_continued_there(
+    remote: PeerLink, peer_store: SqliteStore
+) -> None:
     log = journal(20)
     await remote.append_soon(part("t", log, 0, A, 5))
     granted = await remote.claim(Claim("t", B, "bb"))

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from bridge.journal import Draft, Fence, Kind
-from sidecar.store import LocalVoter, Store
+from sidecar.store.localvoter import LocalVoter
+from sidecar.store.store import SqliteStore
 from tests.contract.peering import begun, grown, journal, part
 
 A = Fence(1, "aa")
@@ -14,14 +15,14 @@ LOG = journal(9)
 
 
 @pytest.fixture(autouse=True)
-async def followed(peer_store: Store, local_voter: LocalVoter) -> None:
+async def followed(peer_store: SqliteStore, local_voter: LocalVoter) -> None:
     """Somebody has read the first four entries and waits for more."""
     await begun(local_voter, LOG[:4], 4)
     assert await peer_store.latest("t", 4, 9, ALL) == []
 
 
 async def test_what_came_since_somebody_follows_is_not_read_again(
-    peer_store: Store, local_voter: LocalVoter
+    peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     assert peer_store.recent.since("t", 4, 9) is None
     await local_voter.append_soon(part("t", LOG, 4, A, 6, 8))
@@ -32,13 +33,13 @@ async def test_what_came_since_somebody_follows_is_not_read_again(
     assert await peer_store.latest("t", 3, 2, ALL) == LOG[3:5]
 
 
-async def test_one_entry_at_least_comes_however_large(peer_store: Store, local_voter: LocalVoter) -> None:
+async def test_one_entry_at_least_comes_however_large(peer_store: SqliteStore, local_voter: LocalVoter) -> None:
     await local_voter.append_soon(part("t", LOG, 4, A, 8))
     assert await peer_store.latest("t", 4, 9, 1) == LOG[4:5]
 
 
 async def test_memory_is_bounded(
-    peer_store: Store, local_voter: LocalVoter, monkeypatch: pytest.MonkeyPatch
+    peer_store: SqliteStore, local_voter: LocalVoter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sidecar.store.recent.BYTES_MAX", 100)
     await local_voter.append_soon(part("t", LOG, 4, A, 8))
@@ -46,7 +47,7 @@ async def test_memory_is_bounded(
     assert await peer_store.latest("t", 4, 9, ALL) == LOG[4:8]
 
 
-async def test_a_purged_journal_is_gone_from_memory_too(peer_store: Store, local_voter: LocalVoter) -> None:
+async def test_a_purged_journal_is_gone_from_memory_too(peer_store: SqliteStore, local_voter: LocalVoter) -> None:
     log = grown("t", LOG[:4], A, [Draft(Kind.COMPLETED, b"{}")])
     await local_voter.append_soon(part("t", log, 4, A, 5))
     assert await peer_store.latest("t", 4, 9, ALL) == log[4:]

@@ -7,21 +7,21 @@ import sqlite3
 from bridge.journal import Draft, Fence, Kind
 from bridge.quorum import Claim, Refusal, Refused
 from sidecar.records import KeyRow
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning, events, following, view_of
 
 A, B = Fence(1, "aa"), Fence(2, "bb")
 KEY = KeyRow("k", 0, "over", "i", True)
 
 
-async def kept(store: Store, task: str, at: int, *more: Draft) -> None:
+async def kept(store: SqliteStore, task: str, at: int, *more: Draft) -> None:
     first = beginning(task, A)
     await store.voter.append(first, view_of(task, status_at=at), [KEY] if task == "over" else [])
     done = view_of(task, state="completed", status_at=at, finished=b"{}")
     await store.voter.append(following(first, A, [*events(1, Kind.COMPLETED, b"{}"), *more]), done)
 
 
-async def test_only_what_is_over_old_and_told_is_deleted(store: Store) -> None:
+async def test_only_what_is_over_old_and_told_is_deleted(store: SqliteStore) -> None:
     await kept(store, "over", 10)
     await kept(store, "young", 30)
     await kept(store, "owed", 10, Draft(Kind.PUSH, b'{"set":{"id":"p","host":"h","sealed":"s","after":0}}'))
@@ -43,7 +43,7 @@ async def test_only_what_is_over_old_and_told_is_deleted(store: Store) -> None:
             assert rows.fetchone() == (0,), table
 
 
-async def test_a_purged_task_is_nobodys_any_more(store: Store) -> None:
+async def test_a_purged_task_is_nobodys_any_more(store: SqliteStore) -> None:
     await kept(store, "over", 10)
     assert await store.purge("over")
     assert await store.purge("over")  # another process was faster

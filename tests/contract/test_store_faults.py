@@ -25,9 +25,10 @@ from sidecar.errors import (
     StoreUnavailable,
 )
 from sidecar.records import Caller, ListQuery
-from sidecar.store import Store, transactions, writer
+from sidecar.store import transactions, writer
 from sidecar.store.connect import connect
 from sidecar.store.faults import translate, translated
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import after, at, beginning, events, following
 
 A = Fence(1, "aa")
@@ -83,7 +84,7 @@ def test_only_errors_of_the_tree_leave_the_translating_block(error: Exception) -
         raise error
 
 
-CALLS: dict[str, Callable[[Store], Awaitable[Any]]] = {
+CALLS: dict[str, Callable[[SqliteStore], Awaitable[Any]]] = {
     "claim": lambda store: store.voter.claim(Claim("t", A, "aa")),
     "append": lambda store: store.voter.append(beginning("t", A)),
     "read": lambda store: store.voter.read("t"),
@@ -104,7 +105,7 @@ CALLS: dict[str, Callable[[Store], Awaitable[Any]]] = {
 
 
 @pytest.mark.parametrize("call", CALLS)
-async def test_no_librarys_error_escapes(store: Store, call: str) -> None:
+async def test_no_librarys_error_escapes(store: SqliteStore, call: str) -> None:
     for path in (store.path, store.path.with_name("journal.db-sessions")):
         connection = sqlite3.connect(path, isolation_level=None)
         tables = connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
@@ -145,7 +146,7 @@ def failing(monkeypatch: pytest.MonkeyPatch) -> type[FailingCommit]:
 async def test_a_failing_commit_fails_its_batch_and_nothing_of_it_is_written(
     failing: type[FailingCommit], url: str, code: int
 ) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     first = beginning("t", A)
     await store.voter.append(first)
     failing.failure = code
@@ -163,7 +164,7 @@ async def test_a_failing_commit_fails_its_batch_and_nothing_of_it_is_written(
     await store.close()
 
 
-async def test_an_operation_that_cannot_be_stored_fails_alone(store: Store) -> None:
+async def test_an_operation_that_cannot_be_stored_fails_alone(store: SqliteStore) -> None:
     bad = beginning("bad", A)
     huge = bad.entries[0]._replace(at=1 << 70)
     odd = bad.entries[0]._replace(body_hash="not hex")
@@ -186,7 +187,7 @@ def _relinked(task: str, entry: Entry) -> list[Entry]:
     return [entry._replace(prev=beginning(task, A).after_hash)]
 
 
-async def test_nothing_is_acknowledged_into_a_file_that_was_taken_away(store: Store) -> None:
+async def test_nothing_is_acknowledged_into_a_file_that_was_taken_away(store: SqliteStore) -> None:
     first = beginning("t", A)
     await store.voter.append(first)
     away = store.path.with_name("away.db")
@@ -201,21 +202,21 @@ async def test_nothing_is_acknowledged_into_a_file_that_was_taken_away(store: St
 
 
 async def test_a_closed_store_says_so(url: str) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     await store.close()
     with pytest.raises(StoreUnavailable):
         await store.voter.append(beginning("t", A))
 
 
 async def test_what_was_queued_before_closing_is_written(url: str) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     answer = asyncio.ensure_future(store.voter.append(beginning("t", A)))
     await store.close()
     assert isinstance(await answer, Appended)
 
 
 async def test_a_queue_that_is_full_refuses_and_forgets_nothing(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+    store: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writer, "QUEUED_BYTES_MAX", 10_000)
     first = beginning("t", A)
@@ -250,7 +251,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 async def test_a_full_disk_is_told_at_once_and_writing_goes_on_when_there_is_room(small_disk: Path) -> None:
-    store = await Store.open(small_disk / "journal.db")
+    store = await SqliteStore.open(small_disk / "journal.db")
     filler = small_disk / "filler"
     filler.write_bytes(b"\0" * (4 << 20))
     first = beginning("t", A)
@@ -277,13 +278,13 @@ async def test_a_full_disk_is_told_at_once_and_writing_goes_on_when_there_is_roo
 
 async def test_a_store_on_a_read_only_file_system_is_refused_until_it_is_writable(small_disk: Path) -> None:
     path = small_disk / "journal.db"
-    await (await Store.open(path)).close()
+    await (await SqliteStore.open(path)).close()
     subprocess.run(["mount", "-o", "remount,ro", str(small_disk)], check=True)
     began = time.monotonic()
     with pytest.raises(StoreReadOnly):
-        await Store.open(path)
+        await SqliteStore.open(path)
     assert time.monotonic() - began < 5
     subprocess.run(["mount", "-o", "remount,rw", str(small_disk)], check=True)
-    store = await Store.open(path)
+    store = await SqliteStore.open(path)
     assert isinstance(await store.voter.append(beginning("t", A)), Appended)
     await store.close()

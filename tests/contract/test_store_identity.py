@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 
 from sidecar.errors import StoreUnavailable
-from sidecar.store import Store
 from sidecar.store.connect import writing_engine
 from sidecar.store.engine import prepare
 from sidecar.store.identity import place_of_file
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning, fence
 
 HOLDER = """
 import asyncio, sys
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 
 async def main():
-    store = await Store.open(sys.argv[1], alone=sys.argv[2] == "alone")
+    store = await SqliteStore.open(sys.argv[1], alone=sys.argv[2] == "alone")
     print("open", flush=True)
     await asyncio.sleep(60)
 
@@ -99,13 +99,13 @@ def test_a_place_is_of_the_machine_the_file_system_and_the_inode(tmp_path: Path)
 
 
 async def test_an_open_store_says_who_it_is(url: str) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     id_ = store.voter_id
     await store.close()
-    store = await Store.open(url, alone=False)
+    store = await SqliteStore.open(url, alone=False)
     assert store.voter_id == id_
     await store.close()
-    store = await Store.open(url, alone=False, restored=True)
+    store = await SqliteStore.open(url, alone=False, restored=True)
     assert store.voter_id != id_
     await store.close()
 
@@ -116,13 +116,13 @@ async def test_a_store_of_a_sidecar_with_peers_is_its_own(url: str, theirs: str,
     assert holder.stdout is not None
     assert holder.stdout.readline() == b"open\n"
     with pytest.raises(StoreUnavailable) as refused:
-        await Store.open(url, alone=mine)
+        await SqliteStore.open(url, alone=mine)
     assert "a store of its own" in refused.value.hint
     holder.kill()
     holder.communicate()
-    store = await Store.open(url, alone=mine)  # the kernel has freed it
+    store = await SqliteStore.open(url, alone=mine)  # the kernel has freed it
     await store.close()
-    store = await Store.open(url, alone=not mine)
+    store = await SqliteStore.open(url, alone=not mine)
     await store.close()
 
 
@@ -134,9 +134,9 @@ async def test_a_store_that_could_not_be_opened_is_nobodys(
 
     monkeypatch.setattr("sidecar.store.store.prepare", fails)
     with pytest.raises(StoreUnavailable, match="for a test"):
-        await Store.open(tmp_path / "journal.db", alone=False)
+        await SqliteStore.open(tmp_path / "journal.db", alone=False)
     monkeypatch.undo()
-    store = await Store.open(tmp_path / "journal.db", alone=False)
+    store = await SqliteStore.open(tmp_path / "journal.db", alone=False)
     await store.close()
 
 
@@ -144,11 +144,11 @@ async def test_what_is_no_store_has_nothing_beside_it(tmp_path: Path) -> None:
     path = tmp_path / "notes.txt"
     path.write_text("dear diary")
     with pytest.raises(Exception, match="not a database"):
-        await Store.open(path)
+        await SqliteStore.open(path)
     assert [each.name for each in tmp_path.iterdir()] == ["notes.txt"]
 
 
-async def test_a_voter_whose_file_was_replaced_says_nothing_more(peer_store: Store, tmp_path: Path) -> None:
+async def test_a_voter_whose_file_was_replaced_says_nothing_more(peer_store: SqliteStore, tmp_path: Path) -> None:
     await peer_store.voter.append(beginning("t", fence(1, "aa")))
     prepare(tmp_path / "other.db")
     (tmp_path / "other.db").replace(peer_store.path)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from bridge.journal import Fence
 from sidecar.records import KeyRow
-from sidecar.store import Store
 from sidecar.store.reads import KEYS_MOST
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning
 
 A = Fence(1, "aa")
 
 
-async def test_a_client_that_has_one_id_for_all_messages_has_its_last_ones_read(store: Store) -> None:
+async def test_a_client_that_has_one_id_for_all_messages_has_its_last_ones_read(store: SqliteStore) -> None:
     rows = [KeyRow("k", generation, f"t{generation}", "i", True) for generation in range(KEYS_MOST + 9)]
     await store.voter.append(beginning("t", A), keys=rows)
     assert await store.keys("k") == rows[9:]

@@ -12,19 +12,20 @@ import pytest
 
 from bridge.journal import Fence
 from bridge.quorum import Append, Appended
-from sidecar.store import Store, place
+from sidecar.store import place
 from sidecar.store.ahead import LOG_BYTES, PART_BYTES
 from sidecar.store.place import look, place_of
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning, bodies, events, following
 
 A = Fence(1, "aa")
 
 
-def log_of(store: Store) -> Path:
+def log_of(store: SqliteStore) -> Path:
     return store.path.with_name(f"{store.path.name}-wal")
 
 
-async def written(store: Store, last: Append, count: int, body: bytes = b'{"n":1}') -> Append:
+async def written(store: SqliteStore, last: Append, count: int, body: bytes = b'{"n":1}') -> Append:
     """So many commits, one entry each."""
     for _ in range(count):
         last = following(last, A, events(1, body=body))
@@ -32,13 +33,13 @@ async def written(store: Store, last: Append, count: int, body: bytes = b'{"n":1
     return last
 
 
-async def begun(store: Store) -> Append:
+async def begun(store: SqliteStore) -> Append:
     first = beginning("t", A)
     assert isinstance(await store.voter.append(first), Appended)
     return first
 
 
-async def test_the_log_does_not_grow_with_each_commit(store: Store) -> None:
+async def test_the_log_does_not_grow_with_each_commit(store: SqliteStore) -> None:
     last, sizes = await written(store, await begun(store), 2), []
     for _ in range(100):
         last = await written(store, last, 1)
@@ -48,7 +49,7 @@ async def test_the_log_does_not_grow_with_each_commit(store: Store) -> None:
     assert len(set(sizes)) <= 8
 
 
-async def test_it_grows_no_further_than_it_would_without(store: Store) -> None:
+async def test_it_grows_no_further_than_it_would_without(store: SqliteStore) -> None:
     body = b'{"text":"' + b"x" * 400_000 + b'"}'
     last, longest = await begun(store), 0
     for _ in range(60):
@@ -58,14 +59,14 @@ async def test_it_grows_no_further_than_it_would_without(store: Store) -> None:
     assert longest < LOG_BYTES + len(body) + 2 * PART_BYTES
 
 
-async def test_what_a_crash_leaves_holds_every_commit(store: Store, tmp_path: Path) -> None:
+async def test_what_a_crash_leaves_holds_every_commit(store: SqliteStore, tmp_path: Path) -> None:
     last = await written(store, await begun(store), 40)
     assert log_of(store).read_bytes().endswith(bytes(4096))  # there is something ahead
     left = tmp_path / "left"
     left.mkdir()
     for file in (store.path, log_of(store)):
         shutil.copy(file, left)
-    found = await Store.open(f"sqlite:///{left / store.path.name}")
+    found = await SqliteStore.open(f"sqlite:///{left / store.path.name}")
     try:
         entries = await found.voter.read("t")
         assert (len(entries), entries[-1].hash) == (42, last.entries[-1].hash)
@@ -87,7 +88,7 @@ def no_file_beyond(size: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-async def test_commits_go_on_where_there_is_room_for_them_and_for_no_more(store: Store) -> None:
+async def test_commits_go_on_where_there_is_room_for_them_and_for_no_more(store: SqliteStore) -> None:
     last = await begun(store)
     full = log_of(store).stat().st_size + 40_000
     with no_file_beyond(full):

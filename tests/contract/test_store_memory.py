@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from bridge.journal import Fence, Kind
 from bridge.quorum import Appended
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning, events, following
 
 A = Fence(1, "aa")
 
 
-async def test_a_writer_holds_no_handoff_that_is_over(store: Store) -> None:
+async def test_a_writer_holds_no_handoff_that_is_over(store: SqliteStore) -> None:
     for task in ("a", "b", "c"):
         first = beginning(task, A)
         await store.voter.append(first)

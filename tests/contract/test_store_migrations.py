@@ -11,9 +11,11 @@ from alembic import command
 from bridge.journal import Draft, Fence, Kind
 from bridge.states import FINAL
 from sidecar.errors import StoreError
-from sidecar.store import Store, engine, open_readonly
+from sidecar.store import engine
+from sidecar.store.backend import SqliteBackend
 from sidecar.store.connect import writing_engine
 from sidecar.store.schema import APPLICATION_ID
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning, events, following, view_of
 
 A = Fence(1, "aa")
@@ -44,7 +46,7 @@ def of_schema(path: Path, revision: str) -> None:
 
 async def write_as_before(path: Path, before: Path) -> None:
     """The same journals in both: by today's voter, and in the rows that the first schema had."""
-    store = await Store.open(path)
+    store = await SqliteStore.open(path)
     for task, (drafts, _) in BEGUN.items():
         begin = beginning(task, A)
         await store.voter.append(begin, view_of(task))
@@ -65,8 +67,8 @@ async def test_the_first_schema_is_migrated_with_what_a_sweep_looks_for(tmp_path
     today, before = tmp_path / "today.db", tmp_path / "before.db"
     await write_as_before(today, before)
     with pytest.raises(StoreError, match="older schema"):
-        open_readonly(before)
-    migrated, fresh = await Store.open(before), await Store.open(today)
+        SqliteBackend().open_inspector(before)
+    migrated, fresh = await SqliteStore.open(before), await SqliteStore.open(today)
     for task, (_, state) in BEGUN.items():
         row = await migrated.handoff_row(task)
         assert row == await fresh.handoff_row(task)
@@ -91,7 +93,7 @@ async def test_the_first_schema_is_migrated_with_what_a_sweep_looks_for(tmp_path
 async def test_a_migrated_store_goes_on(tmp_path: Path) -> None:
     before = tmp_path / "before.db"
     await write_as_before(tmp_path / "today.db", before)
-    store = await Store.open(before)
+    store = await SqliteStore.open(before)
     begin = beginning("c-asked", A)
     log = [*begin.entries, *following(begin, A, BEGUN["c-asked"][0]).entries]
     answer = following(following(begin, A, BEGUN["c-asked"][0]), A, events(1, Kind.INPUT, b"{}"))

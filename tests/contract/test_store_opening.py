@@ -23,10 +23,11 @@ from sidecar.errors import (
     StoreReadOnly,
     StoreUnavailable,
 )
-from sidecar.store import Store, open_readonly
+from sidecar.store.backend import SqliteBackend
 from sidecar.store.connect import BUSY_TIMEOUT_MS, path_of, writing_engine
 from sidecar.store.engine import check_filesystem, prepare
 from sidecar.store.schema import metadata
+from sidecar.store.store import SqliteStore
 from sidecar.worker import Store as Worker
 from sidecar.worker import dispatch, status
 from tests.contract.journals import beginning, fence
@@ -64,10 +65,10 @@ def test_the_migrations_lead_to_the_schema(tmp_path: Path) -> None:
 
 
 async def test_a_store_keeps_what_it_holds_when_opened_again(url: str) -> None:
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     await store.voter.append(beginning("t", fence(1, "aa")))
     await store.close()
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     assert len(await store.entries("t")) == 2
     await store.close()
 
@@ -87,7 +88,7 @@ def test_who_starts_while_a_stopped_process_holds_the_store_waits_for_it(tmp_pat
 async def test_nobody_else_reads_what_stands_beside_a_store(tmp_path: Path) -> None:
     path = tmp_path / "journal.db"
     kept_name(path, 8470)
-    store = await Store.open(path)
+    store = await SqliteStore.open(path)
     session = await store.sessions.register("a")
     await store.voter.append(beginning("t", fence(1, "aa")))
     modes = {each.name: oct(each.stat().st_mode & 0o077) for each in path.parent.rglob("*") if each.is_file()}
@@ -103,12 +104,14 @@ def test_a_store_that_may_not_be_read_says_so(tmp_path: Path, monkeypatch: pytes
 
     monkeypatch.setattr(Path, "exists", forbidden)
     with pytest.raises(StoreReadOnly) as found:
-        open_readonly(tmp_path / "journal.db")
+        SqliteBackend().open_inspector(tmp_path / "journal.db")
     assert "permission to read" in found.value.hint
     assert "by itself" not in found.value.hint
 
 
-@pytest.mark.parametrize("again", [prepare, open_readonly, lambda path: Worker(path.parent).close()])
+@pytest.mark.parametrize(
+    "again", [prepare, SqliteBackend().open_inspector, lambda path: Worker(path.parent).close()]
+)
 def test_a_process_may_open_a_store_again_and_others_leave_it_its_log(
     tmp_path: Path, again: Callable[[Path], object]
 ) -> None:
@@ -121,24 +124,24 @@ def test_a_process_may_open_a_store_again_and_others_leave_it_its_log(
 
 
 async def test_a_newer_schema_is_refused(url: str) -> None:
-    await (await Store.open(url)).close()
+    await (await SqliteStore.open(url)).close()
     with sqlite3.connect(path_of(url)) as connection:
         connection.execute("UPDATE alembic_version SET version_num = 'from_the_future'")
     connection.close()
     with pytest.raises(SchemaNewer):
-        await Store.open(url)
+        await SqliteStore.open(url)
     with pytest.raises(SchemaNewer):
-        open_readonly(url)
+        SqliteBackend().open_inspector(url)
 
 
 async def test_what_is_not_a_database_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
     path = tmp_path / "notes.txt"
     path.write_text("dear diary")
     with pytest.raises(StoreCorrupt):
-        await Store.open(path)
+        await SqliteStore.open(path)
     assert path.read_text() == "dear diary"
     with pytest.raises(StoreCorrupt):
-        await Store.open(tmp_path)
+        await SqliteStore.open(tmp_path)
 
 
 async def test_another_programs_database_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
@@ -147,19 +150,19 @@ async def test_another_programs_database_is_refused_and_left_as_it_is(tmp_path: 
         connection.execute("CREATE TABLE recipes (name TEXT)")
     connection.close()
     with pytest.raises(StoreCorrupt):
-        await Store.open(path)
+        await SqliteStore.open(path)
     with sqlite3.connect(path) as connection:
         assert connection.execute("SELECT name FROM sqlite_master").fetchall() == [("recipes",)]
     connection.close()
 
 
 async def test_a_damaged_database_is_refused(url: str) -> None:
-    await (await Store.open(url)).close()
+    await (await SqliteStore.open(url)).close()
     path = path_of(url)
     data = path.read_bytes()
     path.write_bytes(data[:100] + b"\xff" * (len(data) - 100))
     with pytest.raises(StoreCorrupt):
-        await Store.open(url)
+        await SqliteStore.open(url)
 
 
 @pytest.mark.parametrize("kind", ["nfs4", "cifs", "9p", "fuse.sshfs"])
@@ -182,13 +185,13 @@ def test_only_a_file_is_a_store(url: str) -> None:
 
 async def test_a_read_only_view_creates_nothing_and_reads_everything(url: str, tmp_path: Path) -> None:
     with pytest.raises(StoreUnavailable):
-        open_readonly(url)
+        SqliteBackend().open_inspector(url)
     assert list(tmp_path.iterdir()) == []
-    store = await Store.open(url)
+    store = await SqliteStore.open(url)
     first = beginning("t", fence(1, "aa"))
     await store.voter.append(first)
     await store.close()
-    reads = open_readonly(url)
+    reads = SqliteBackend().open_inspector(url)
     assert await reads.task_ids() == ["t"]
     assert await reads.entries("t") == first.entries
     await reads.close()

@@ -12,17 +12,17 @@ from sqlalchemy import Connection
 
 from bridge.journal import Fence
 from sidecar.records import Caller, ListQuery
-from sidecar.store import Store
 from sidecar.store.pieces import driver
 from sidecar.store.reads import READERS
 from sidecar.store.schema import LISTED, OPEN
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning
 
 A = Fence(1, "aa")
 ME = Caller()
 
 
-async def plans_of(store: Store, reading: Callable[[], Awaitable[object]]) -> list[str]:
+async def plans_of(store: SqliteStore, reading: Callable[[], Awaitable[object]]) -> list[str]:
     """How SQLite goes about each statement of a read, as the driver was given it."""
     asked: list[str] = []
     everybody = threading.Barrier(READERS, timeout=10)
@@ -38,7 +38,7 @@ async def plans_of(store: Store, reading: Callable[[], Awaitable[object]]) -> li
         return [" ".join(row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {each}")) for each in selects]
 
 
-async def test_no_read_by_task_scans_a_table(store: Store) -> None:
+async def test_no_read_by_task_scans_a_table(store: SqliteStore) -> None:
     await store.voter.append(beginning("t", A))
     reads = (store.entries, store.view, store.handoff_row, store.keys, store.inbox_take)
     plans = await plans_of(store, lambda: asyncio.gather(*(read("t") for read in reads)))
@@ -50,7 +50,7 @@ async def test_no_read_by_task_scans_a_table(store: Store) -> None:
     assert [plan for plan in plans if "tasks_by_context" not in plan or "TEMP B-TREE" in plan] == []
 
 
-async def test_the_sweep_and_lists_use_their_partial_indexes(store: Store) -> None:
+async def test_the_sweep_and_lists_use_their_partial_indexes(store: SqliteStore) -> None:
     connection = sqlite3.connect(store.path)
 
     def plan(sql: str) -> str:

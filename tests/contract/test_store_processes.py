@@ -12,7 +12,7 @@ from pathlib import Path
 
 from bridge.journal import Fence, Kind, verify
 from bridge.lease import Evidence
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning
 
 ROOT = Path(__file__).parents[2]
@@ -26,7 +26,9 @@ def start(module: str, *arguments: str) -> subprocess.Popen[str]:
     )  # fmt: skip
 
 
-async def test_of_two_processes_that_claim_the_same_handoffs_exactly_one_wins_each(store: Store, url: str) -> None:
+async def test_of_two_processes_that_claim_the_same_handoffs_exactly_one_wins_each(
+    store: SqliteStore, url: str
+) -> None:
     dead = Fence(1, "dead")
     await asyncio.gather(*(store.voter.append(beginning(f"t{n}", dead)) for n in range(RACED)))
     racers = [start("racing_claimer", url, name, str(RACED)) for name in ("one", "two")]
@@ -49,7 +51,7 @@ async def test_of_two_processes_that_claim_the_same_handoffs_exactly_one_wins_ea
 
 
 async def test_after_a_kill_every_acknowledged_append_is_there_and_the_chain_verifies(
-    store: Store, url: str
+    store: SqliteStore, url: str
 ) -> None:
     """Kind 15."""
     chance = random.Random(4)

@@ -14,16 +14,16 @@ from bridge.quorum import Appended, Claim, Refused, VoterView
 from bridge.states import State
 from sidecar.errors import StoreCorrupt
 from sidecar.records import Caller, KeyRow, ListQuery
-from sidecar.store import Store
 from sidecar.store import pieces as pieces_module
 from sidecar.store.held import COLUMNS, OVER, Held, held_of, row_of
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning, events, following, view_of
 
 A, B = Fence(1, "aa"), Fence(1, "bb")
 ME = Caller()
 
 
-async def filled(store: Store, count: int) -> None:
+async def filled(store: SqliteStore, count: int) -> None:
     await asyncio.gather(
         *(
             store.voter.append(
@@ -35,7 +35,7 @@ async def filled(store: Store, count: int) -> None:
     )
 
 
-async def test_the_row_for_reads_is_as_old_as_the_entries(store: Store) -> None:
+async def test_the_row_for_reads_is_as_old_as_the_entries(store: SqliteStore) -> None:
     first = beginning("t", A)
     await store.voter.append(first, view_of("t"))
     assert await store.view("t") == view_of("t")
@@ -45,7 +45,7 @@ async def test_the_row_for_reads_is_as_old_as_the_entries(store: Store) -> None:
     assert await store.view("unknown") is None
 
 
-async def test_a_refused_append_writes_no_row_and_no_key(store: Store) -> None:
+async def test_a_refused_append_writes_no_row_and_no_key(store: SqliteStore) -> None:
     first = beginning("t", A)
     await store.voter.append(first, view_of("t"))
     await store.voter.claim(Claim("t", Fence(2, "bb"), "bb"))
@@ -56,7 +56,7 @@ async def test_a_refused_append_writes_no_row_and_no_key(store: Store) -> None:
     assert await store.keys("k") == []
 
 
-async def test_pages_hold_every_task_once_newest_status_first(store: Store) -> None:
+async def test_pages_hold_every_task_once_newest_status_first(store: SqliteStore) -> None:
     await filled(store, 23)
     seen, cursor = [], None
     while True:
@@ -69,7 +69,7 @@ async def test_pages_hold_every_task_once_newest_status_first(store: Store) -> N
     assert len(set(seen)) == 23
 
 
-async def test_a_page_is_stable_while_others_arrive(store: Store) -> None:
+async def test_a_page_is_stable_while_others_arrive(store: SqliteStore) -> None:
     await filled(store, 10)
     first, _, cursor = await store.list_tasks(ListQuery(page_size=4), ME)
     await store.voter.append(beginning("new", A), view_of("new", status_at=99))
@@ -87,13 +87,13 @@ async def test_a_page_is_stable_while_others_arrive(store: Store) -> None:
         (ListQuery(context_id="c1", status_after_ms=4), 1),
     ],
 )
-async def test_filters(store: Store, query: ListQuery, expected: int) -> None:
+async def test_filters(store: SqliteStore, query: ListQuery, expected: int) -> None:
     await filled(store, 11)
     page, total, _ = await store.list_tasks(query, ME)
     assert (len(page), total) == (expected, expected)
 
 
-async def test_others_tasks_and_unlisted_ones_do_not_exist(store: Store) -> None:
+async def test_others_tasks_and_unlisted_ones_do_not_exist(store: SqliteStore) -> None:
     await store.voter.append(beginning("mine", A), view_of("mine"))
     await store.voter.append(beginning("theirs", A), view_of("theirs", principal="other"))
     await store.voter.append(beginning("tenant", A), view_of("tenant", tenant="other"))
@@ -103,7 +103,7 @@ async def test_others_tasks_and_unlisted_ones_do_not_exist(store: Store) -> None
     assert total == 1
 
 
-async def test_the_sweep_sees_open_handoffs_with_their_owner_and_no_finished_one(store: Store) -> None:
+async def test_the_sweep_sees_open_handoffs_with_their_owner_and_no_finished_one(store: SqliteStore) -> None:
     open_, done = beginning("open", A), beginning("done", A)
     await store.voter.append(open_, view_of("open"))
     await store.voter.append(done)
@@ -120,7 +120,7 @@ async def test_the_sweep_sees_open_handoffs_with_their_owner_and_no_finished_one
     assert finished.terminal
 
 
-async def test_what_waits_costs_the_sweep_nothing_and_the_living_are_left_out(store: Store) -> None:
+async def test_what_waits_costs_the_sweep_nothing_and_the_living_are_left_out(store: SqliteStore) -> None:
     bound, asked = Draft(Kind.BOUND, b"{}"), Draft(Kind.SUSPENDED, b"{}")
     begun = {
         "at-work": beginning("at-work", A, [bound]),
@@ -144,7 +144,7 @@ async def test_what_waits_costs_the_sweep_nothing_and_the_living_are_left_out(st
     assert len(await store.open_handoffs()) == 5
 
 
-async def test_what_has_ended_is_looked_at_for_as_long_as_somebody_is_owed_news_of_it(store: Store) -> None:
+async def test_what_has_ended_is_looked_at_for_as_long_as_somebody_is_owed_news_of_it(store: SqliteStore) -> None:
     begin = beginning("t", A)
     push, pushed = (Draft(kind, b"{}") for kind in (Kind.PUSH, Kind.PUSHED))
     end = following(begin, A, [pushed, Draft(Kind.COMPLETED, b"{}")])
@@ -170,7 +170,7 @@ def test_what_is_over_and_owes_news_again_waits_for_nobody() -> None:
     assert (again.over, again.waits) == (False, False)
 
 
-async def test_keys_are_kept_by_generation_and_replaced_when_answered(store: Store) -> None:
+async def test_keys_are_kept_by_generation_and_replaced_when_answered(store: SqliteStore) -> None:
     first, second = KeyRow("k", 0, "t", "i", False), KeyRow("k", 1, "t2", "i", False)
     begin = beginning("t", A)
     await store.voter.append(begin, keys=[first])
@@ -180,7 +180,7 @@ async def test_keys_are_kept_by_generation_and_replaced_when_answered(store: Sto
     assert await store.keys("k") == [answered, second]
 
 
-async def test_the_inbox_is_emptied_by_the_append_that_takes_it_in(store: Store) -> None:
+async def test_the_inbox_is_emptied_by_the_append_that_takes_it_in(store: SqliteStore) -> None:
     begin = beginning("t", A)
     await store.voter.append(begin)
     await store.inbox_put("t", "input", b'{"id":1}')
@@ -200,7 +200,7 @@ async def test_the_inbox_is_emptied_by_the_append_that_takes_it_in(store: Store)
     assert (await store.inbox_take("t"))[0].id not in ids
 
 
-async def test_bodies_that_were_changed_in_the_file_are_read_as_they_are(store: Store) -> None:
+async def test_bodies_that_were_changed_in_the_file_are_read_as_they_are(store: SqliteStore) -> None:
     await store.voter.append(beginning("t", A, events(1)))
     with sqlite3.connect(store.path) as connection:
         connection.execute("UPDATE entries SET body = x'ff00fe' WHERE seq = 3")
@@ -214,7 +214,7 @@ async def test_bodies_that_were_changed_in_the_file_are_read_as_they_are(store: 
         await store.entries("t")
 
 
-async def test_a_piece_of_a_journal_is_cut_by_bytes_and_holds_one_entry_at_least(store: Store) -> None:
+async def test_a_piece_of_a_journal_is_cut_by_bytes_and_holds_one_entry_at_least(store: SqliteStore) -> None:
     begin = beginning("t", A)
     await store.voter.append(begin)
     bodies = [b'{"x":"' + b"y" * size + b'"}' for size in (500, 500, 5000, 500)]
@@ -227,7 +227,7 @@ async def test_a_piece_of_a_journal_is_cut_by_bytes_and_holds_one_entry_at_least
     assert len(await store.entries("t", 2, 3, 1 << 20)) == 3
 
 
-async def test_a_whole_journal_is_read_piece_by_piece(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_whole_journal_is_read_piece_by_piece(store: SqliteStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pieces_module, "PIECE_BYTES", 300)
     begin = beginning("t", A, events(20))
     await store.voter.append(begin)
@@ -235,7 +235,7 @@ async def test_a_whole_journal_is_read_piece_by_piece(store: Store, monkeypatch:
     assert await store.entries("t", 3, 7) == list(begin.entries)[3:10]
 
 
-async def test_a_list_may_leave_large_bodies_out(store: Store) -> None:
+async def test_a_list_may_leave_large_bodies_out(store: SqliteStore) -> None:
     for task, size in (("small", 10), ("large", 1000)):
         begin = beginning(task, A)
         await store.voter.append(begin)

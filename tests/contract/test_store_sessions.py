@@ -11,12 +11,13 @@ import pytest
 from bridge.journal import Fence
 from bridge.lease import Evidence
 from bridge.quorum import Claim, Granted, Refusal, Refused
-from sidecar.store import Renewal, Store
+from sidecar.records import RenewalResult
 from sidecar.store.sessionfile import SessionFile
+from sidecar.store.store import SqliteStore
 from tests.contract.journals import beginning
 
 
-async def test_a_session_is_registered_with_what_others_need_to_know(store: Store) -> None:
+async def test_a_session_is_registered_with_what_others_need_to_know(store: SqliteStore) -> None:
     session = await store.sessions.register("a", group="census", role="sidecar", url="http://a")
     assert len(bytes.fromhex(session.session)) == 16
     (row,) = await store.sessions.list()
@@ -27,49 +28,49 @@ async def test_a_session_is_registered_with_what_others_need_to_know(store: Stor
     assert not row.ready
 
 
-async def test_a_renewal_says_what_changed(store: Store) -> None:
+async def test_a_renewal_says_what_changed(store: SqliteStore) -> None:
     session = await store.sessions.register("a", group="")
-    assert await store.sessions.renew(session, ready=True, draining=True, capacity=7) is Renewal.RENEWED
+    assert await store.sessions.renew(session, ready=True, draining=True, capacity=7) is RenewalResult.RENEWED
     row = await store.sessions.row(session.session)
     assert row is not None
     assert (row.ready, row.draining, row.capacity) == (True, True, 7)
 
 
-async def test_a_newer_boot_of_the_name_fences_the_older_session(store: Store) -> None:
+async def test_a_newer_boot_of_the_name_fences_the_older_session(store: SqliteStore) -> None:
     older = await store.sessions.register("a")
     newer = await store.sessions.register("a")
     other = await store.sessions.register("b")
     assert (older.boot, newer.boot, other.boot) == (1, 2, 1)
-    assert await store.sessions.renew(older) is Renewal.FENCED
-    assert await store.sessions.renew(newer) is Renewal.RENEWED
+    assert await store.sessions.renew(older) is RenewalResult.FENCED
+    assert await store.sessions.renew(newer) is RenewalResult.RENEWED
     row = await store.sessions.row(older.session)
     assert row is not None
     assert row.evidence is Evidence.NEWER_BOOT
 
 
-async def test_a_released_session_is_evidence_and_cannot_be_renewed(store: Store) -> None:
+async def test_a_released_session_is_evidence_and_cannot_be_renewed(store: SqliteStore) -> None:
     session = await store.sessions.register("a")
     await store.sessions.release(session)
-    assert await store.sessions.renew(session) is Renewal.FENCED
+    assert await store.sessions.renew(session) is RenewalResult.FENCED
     row = await store.sessions.row(session.session)
     assert row is not None
     assert row.evidence is Evidence.RELEASED
     assert row.lock_free
 
 
-async def test_a_session_of_another_boot_of_the_host_is_dead(store: Store) -> None:
+async def test_a_session_of_another_boot_of_the_host_is_dead(store: SqliteStore) -> None:
     session = await store.sessions.register("a")
     with sqlite3.connect(store.path.with_name("journal.db-sessions")) as connection:
         connection.execute("UPDATE sessions SET host_boot = 'before'")
     connection.close()
-    assert await store.sessions.renew(session) is Renewal.FENCED
+    assert await store.sessions.renew(session) is RenewalResult.FENCED
     row = await store.sessions.row(session.session)
     assert row is not None
     assert not row.this_boot
     assert row.evidence is Evidence.LOCK_FREED
 
 
-async def test_the_lock_of_a_process_that_let_go_is_free_without_a_release(store: Store) -> None:
+async def test_the_lock_of_a_process_that_let_go_is_free_without_a_release(store: SqliteStore) -> None:
     other = SessionFile(store.path)
     session = other.register("b")
     row = await store.sessions.row(session.session)
@@ -81,7 +82,7 @@ async def test_the_lock_of_a_process_that_let_go_is_free_without_a_release(store
     assert row.evidence is Evidence.LOCK_FREED
 
 
-async def test_a_living_owner_keeps_its_handoffs_and_a_dead_one_does_not(store: Store) -> None:
+async def test_a_living_owner_keeps_its_handoffs_and_a_dead_one_does_not(store: SqliteStore) -> None:
     other = SessionFile(store.path)
     holder = other.register("b")
     await store.voter.append(beginning("t", Fence(1, holder.session)))
@@ -95,7 +96,7 @@ async def test_a_living_owner_keeps_its_handoffs_and_a_dead_one_does_not(store: 
 
 
 async def test_an_owner_that_hangs_keeps_its_handoffs_for_one_lease(url: str) -> None:
-    store = await Store.open(url, ttl_ms=200, margin_ms=50)
+    store = await SqliteStore.open(url, ttl_ms=200, margin_ms=50)
     holder = await store.sessions.register("b")
     await store.voter.append(beginning("t", Fence(1, holder.session)))
     mine = await store.sessions.register("a")
@@ -108,13 +109,13 @@ async def test_an_owner_that_hangs_keeps_its_handoffs_for_one_lease(url: str) ->
 
 
 @pytest.mark.parametrize("which", ["renew", "list"])
-async def test_sessions_do_not_wait_behind_a_writer_that_hangs(store: Store, which: str) -> None:
+async def test_sessions_do_not_wait_behind_a_writer_that_hangs(store: SqliteStore, which: str) -> None:
     session = await store.sessions.register("a")
     stuck = sqlite3.connect(store.path, isolation_level=None)
     stuck.execute("BEGIN IMMEDIATE")
     began = time.monotonic()
     if which == "renew":
-        assert await store.sessions.renew(session) is Renewal.RENEWED
+        assert await store.sessions.renew(session) is RenewalResult.RENEWED
     else:
         assert len(await store.sessions.list()) == 1
     assert await store.open_handoffs() == []
@@ -123,11 +124,11 @@ async def test_sessions_do_not_wait_behind_a_writer_that_hangs(store: Store, whi
     stuck.close()
 
 
-async def test_a_death_is_heard_of_when_the_kernel_frees_the_lock(store: Store) -> None:
+async def test_a_death_is_heard_of_when_the_kernel_frees_the_lock(store: SqliteStore) -> None:
     """No clock is asked: whoever listens can look at the facts at once."""
     died: list[float] = []
     await store.sessions.register("a")
-    other = await Store.open(store.path)
+    other = await SqliteStore.open(store.path)
     session = await other.sessions.register("b")
     store.sessions.on_death(lambda: died.append(time.monotonic()))
     await store.sessions.list()

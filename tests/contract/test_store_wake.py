@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from bridge.journal import Fence
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 from sidecar.store.wakeaddress import Mailbox
 from tests.contract.journals import after, at, beginning, events
 
@@ -22,8 +22,8 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.fixture
-async def other(url: str, store: Store) -> AsyncIterator[Store]:
-    other = await Store.open(url)
+async def other(url: str, store: SqliteStore) -> AsyncIterator[SqliteStore]:
+    other = await SqliteStore.open(url)
     yield other
     await other.close()
 
@@ -36,7 +36,7 @@ async def until(condition: Callable[[], object], within_s: float = 5.0) -> float
     return time.monotonic() - began
 
 
-async def test_a_commit_is_told_to_other_sessions_by_its_tasks(store: Store, other: Store) -> None:
+async def test_a_commit_is_told_to_other_sessions_by_its_tasks(store: SqliteStore, other: SqliteStore) -> None:
     heard: list[frozenset[str] | None] = []
     other.on_change(lambda tasks, _: heard.append(tasks))
     await other.sessions.register("b")
@@ -45,7 +45,7 @@ async def test_a_commit_is_told_to_other_sessions_by_its_tasks(store: Store, oth
     await until(lambda: frozenset({"t"}) in heard)
 
 
-async def test_a_session_that_registers_later_is_told_at_once(store: Store, other: Store) -> None:
+async def test_a_session_that_registers_later_is_told_at_once(store: SqliteStore, other: SqliteStore) -> None:
     heard: list[frozenset[str] | None] = []
     await store.sessions.register("a")
     await other.sessions.register("b")
@@ -55,7 +55,7 @@ async def test_a_session_that_registers_later_is_told_at_once(store: Store, othe
     await until(lambda: frozenset({"t"}) in heard)
 
 
-async def test_what_somebody_has_to_act_on_is_marked(store: Store, other: Store) -> None:
+async def test_what_somebody_has_to_act_on_is_marked(store: SqliteStore, other: SqliteStore) -> None:
     heard: list[tuple[frozenset[str] | None, bool]] = []
     await store.sessions.register("a")
     await other.sessions.register("b")
@@ -66,7 +66,9 @@ async def test_what_somebody_has_to_act_on_is_marked(store: Store, other: Store)
     await until(lambda: (frozenset({"t"}), True) in heard)
 
 
-async def test_without_datagrams_the_poll_notices_while_somebody_watches(store: Store, other: Store) -> None:
+async def test_without_datagrams_the_poll_notices_while_somebody_watches(
+    store: SqliteStore, other: SqliteStore
+) -> None:
     heard: list[frozenset[str] | None] = []
     with other.watch():
         await until(lambda: other.writer.commits == 0 and heard == [])
@@ -77,7 +79,7 @@ async def test_without_datagrams_the_poll_notices_while_somebody_watches(store: 
     assert set(heard) == {None}
 
 
-async def test_ones_own_commits_are_no_news(store: Store) -> None:
+async def test_ones_own_commits_are_no_news(store: SqliteStore) -> None:
     heard: list[frozenset[str] | None] = []
     first = beginning("t", A)
     await store.voter.append(first)
@@ -93,7 +95,7 @@ async def test_ones_own_commits_are_no_news(store: Store) -> None:
     assert heard == []
 
 
-async def test_a_foreign_commit_is_seen_before_the_next_decision(store: Store, other: Store) -> None:
+async def test_a_foreign_commit_is_seen_before_the_next_decision(store: SqliteStore, other: SqliteStore) -> None:
     first = beginning("t", A)
     await store.voter.append(first)
     one = at("t", after(first), A, events(1))
@@ -103,7 +105,7 @@ async def test_a_foreign_commit_is_seen_before_the_next_decision(store: Store, o
     assert [entry.seq for entry in await other.entries("t")] == [1, 2, 3, 4]
 
 
-async def test_nobody_watching_means_no_polling(store: Store) -> None:
+async def test_nobody_watching_means_no_polling(store: SqliteStore) -> None:
     with store.watch():
         pass
     await asyncio.sleep(0.05)
@@ -113,7 +115,7 @@ async def test_nobody_watching_means_no_polling(store: Store) -> None:
     assert looks == []
 
 
-async def test_a_change_made_by_a_tool_without_a_session_is_noticed(store: Store) -> None:
+async def test_a_change_made_by_a_tool_without_a_session_is_noticed(store: SqliteStore) -> None:
     heard: list[frozenset[str] | None] = []
     with store.watch():
         await asyncio.sleep(0.05)
@@ -125,7 +127,7 @@ async def test_a_change_made_by_a_tool_without_a_session_is_noticed(store: Store
         await until(lambda: heard)
 
 
-async def test_processes_in_another_network_namespace_are_told_at_once(url: str, store: Store) -> None:
+async def test_processes_in_another_network_namespace_are_told_at_once(url: str, store: SqliteStore) -> None:
     """As between containers that share nothing but the store's directory."""
     if subprocess.run(["unshare", "-n", "true"], capture_output=True, check=False).returncode:
         pytest.skip("network namespaces are not permitted here")

@@ -15,7 +15,7 @@ from sidecar.ops import inspect
 from sidecar.ops.inspect import Screen
 from sidecar.ops.shelf import open_shelf
 from sidecar.records import Riders
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 from tests.contract.peering import Said, grown, part
 from tests.unit.ops.journals import FIRST, SECOND, killed_and_finished, row
 
@@ -23,7 +23,7 @@ TASK, LOG = killed_and_finished(voters=["v1", "v2", "v3"])
 
 
 async def stored(path: Path, committed: int, riders: Riders) -> None:
-    store = await Store.open(path, alone=False)
+    store = await SqliteStore.open(path, alone=False)
     voter = store.local_voter(Said(), listed=False)
     await voter.append_soon(part(TASK, LOG, 0, FIRST, 0, 11))
     await voter.append_soon(part(TASK, LOG, 11, SECOND, committed), riders)
@@ -57,7 +57,7 @@ async def test_what_is_not_committed_is_neither_there_nor_missed(tmp_path: Path)
 async def test_a_copy_that_was_erased_before_it_heard_of_the_order_holds(tmp_path: Path) -> None:
     path = tmp_path / "journal.db"
     log = grown(TASK, LOG, SECOND, [Draft(Kind.RESOLVED, write(word("ada")))])
-    store = await Store.open(path, alone=False)
+    store = await SqliteStore.open(path, alone=False)
     await store.local_voter(Said(), listed=False).append_soon(part(TASK, log, 0, SECOND, len(LOG)))
     assert await store.erase(Tombstone(TASK, tip_of(TASK, log))) == ()
     await store.close()

@@ -28,8 +28,7 @@ from sidecar.peers.sealing import Identity
 from sidecar.peers.shapes import Page
 from sidecar.peers.stands import Begun, Stand
 from sidecar.peers.told import Told
-from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
-from sidecar.store import HandoffRow
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
 
 SECRET = b"the secret of this cluster"
 TASK = "0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11"

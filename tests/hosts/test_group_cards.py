@@ -19,7 +19,7 @@ from sidecar.peers.guests import Guests
 from sidecar.peers.handshake import Peer
 from sidecar.peers.kinds import CARD_BYTES_MAX
 from sidecar.peers.link import PeerLink
-from sidecar.store import SessionRow
+from sidecar.records import SessionRow
 from tests.hosts.peer_side import End, Remembers, identity, link, port, side, until
 
 CARD = b'{"name":"census","version":"1"}'

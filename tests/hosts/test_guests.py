@@ -12,7 +12,7 @@ from sidecar.ops.metrics import Metrics
 from sidecar.peers import guests as module
 from sidecar.peers.guests import Guests
 from sidecar.peers.link import PeerLink
-from sidecar.store import SessionRow
+from sidecar.records import SessionRow
 from tests.hosts.peer_side import identity, link, port, side, until
 
 

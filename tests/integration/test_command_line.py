@@ -17,14 +17,14 @@ import pytest
 from bridge.journal import Entry, genesis
 from bridge.quorum import Append, Appended
 from sidecar.cli import main
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 from tests.unit.ops.journals import SECOND, killed_and_finished, row
 
 TASK, ENTRIES = killed_and_finished()
 
 
 async def write(path: Path, *journals: tuple[str, list[Entry]]) -> None:
-    store = await Store.open(path)
+    store = await SqliteStore.open(path)
     try:
         for task, entries in journals:
             append = Append(task, SECOND, 0, genesis(task).hash, entries, len(entries))

@@ -22,7 +22,7 @@ from sidecar.storm.workers.plan import Job, Kill, Plan
 from sidecar.testing.nursery import Forked, Nursery
 
 LIFE: Final = "sidecar.storm.workers.life"
-IMPORTED: Final = (LIFE, "sidecar.store.direct", "sidecar.store.lookout", "sidecar.supervisor.watch", "jsonschema")
+IMPORTED: Final = (LIFE, "sidecar.store.backend", "sidecar.supervisor.watch", "jsonschema")
 DUE_S: Final = 3.0
 LOOK_S: Final = 0.01
 CALM_S: Final = 60.0

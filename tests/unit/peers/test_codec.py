@@ -17,8 +17,7 @@ from sidecar.peers import kinds
 from sidecar.peers.codec import APPEND_ANSWER, CLAIM_ANSWER, ENTRIES, PREFIX
 from sidecar.peers.packing import Codec, Malformed
 from sidecar.peers.shapes import TaskQuery
-from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
-from sidecar.store import HandoffRow
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
 
 TASK = "0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11"
 FENCE = Fence(3, "a" * 32)

@@ -22,8 +22,7 @@ from sidecar.peers.gossiping import Gossiping, Ways
 from sidecar.peers.hints import Here, Hints
 from sidecar.peers.sessions import INCARNATION
 from sidecar.peers.tenures import Tenures
-from sidecar.records import SessionCard
-from sidecar.store import SessionRow
+from sidecar.records import SessionCard, SessionRow
 
 
 class World:

@@ -13,11 +13,11 @@ from bridge.a2a.faults import A2AFault
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import write
 from bridge.quorum import VoterView
-from sidecar.records import Caller, KeyRow, SendCall, TaskView
+from sidecar.records import Caller, HandoffRow, KeyRow, SendCall, TaskView
 from sidecar.runtime.contexts import hand_on
 from sidecar.runtime.hub import Hub
 from sidecar.runtime.tasks import RuntimeTasks
-from sidecar.store import HandoffRow, Store
+from sidecar.store.store import SqliteStore
 
 ME, FENCE, WORKING = Caller(), Fence(1, "s"), "TASK_STATE_WORKING"
 BEGUN = {"task": {"id": "t", "contextId": "c", "status": {"state": WORKING}}}
@@ -29,13 +29,13 @@ LOOKS = range(1, 5)
 
 
 class Elsewhere:
-    """Store and ownership of a sidecar that does not own the task. The row for reads lags, as a voter's may.
+    """SqliteStore and ownership of a sidecar that does not own the task. The row for reads lags, as a voter's may.
 
     Args:
         ends_at: the look at the store from which on the task has ended; at the latest when its owner is told.
     """
 
-    once_started = Store.once_started
+    once_started = SqliteStore.once_started
 
     def __init__(self, ends_at: int) -> None:
         self.owners: dict[str, Any] = {}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from bridge.journal import Fence, Tip
 from bridge.quorum import VoterView
+from sidecar.records import HandoffRow
 from sidecar.runtime.orphans import Orphans
-from sidecar.store import HandoffRow
 
 
 def row(committed: int, *, released: bool) -> HandoffRow:

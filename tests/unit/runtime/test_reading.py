@@ -15,7 +15,7 @@ from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, ListQuery, TaskView
 from sidecar.runtime import reading
 from sidecar.runtime.reading import Reading
-from sidecar.store import Store
+from sidecar.store.store import SqliteStore
 
 ME = Caller()
 BIG = 10_000
@@ -35,7 +35,7 @@ def journal(task: str, chunks: int) -> list[Entry]:
 class World:
     """A store with tasks that run elsewhere or have ended."""
 
-    once_started = Store.once_started
+    once_started = SqliteStore.once_started
 
     def __init__(self, **finished: bytes) -> None:
         self.finished, self.store, self.owners = finished, self, dict[str, Any]()

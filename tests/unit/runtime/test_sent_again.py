@@ -10,10 +10,9 @@ import pytest
 from bridge.envelope import MessageKey
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.quorum import VoterView
-from sidecar.records import KeyRow
+from sidecar.records import HandoffRow, KeyRow
 from sidecar.runtime.hub import Hub
 from sidecar.runtime.intake import _sent
-from sidecar.store import HandoffRow
 
 FENCE = Fence(1, "s")
 QUESTION = [Draft(Kind.EVENT, b'{"event":{}}'), Draft(Kind.SUSPENDED, b"{}")]

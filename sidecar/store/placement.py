@@ -1,0 +1,52 @@
+"""The ``ports.Placement`` of a store that is the only voter of its handoffs, whichever database it uses."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from typing import TypeVar
+
+from bridge.journal import Fence
+from sidecar.records import HandoffRow, Json
+
+T = TypeVar("T")
+
+
+class SingleVoterPlacement:
+    """A stateless base class for stores whose handoffs never move and are always reachable."""
+
+    def names(self, task: str) -> Json:  # noqa: ARG002 - a single store holds every task
+        """Returns the fields of a task's ``dispatched`` entry that name its voters."""
+        return {"voters": ["self"]}
+
+    def holds(self, task: str) -> bool:  # noqa: ARG002
+        """Returns whether this session can keep writing to a handoff it owned without a new claim; here always."""
+        return True
+
+    def outdone(self, row: HandoffRow, fence: Fence) -> bool:
+        """Returns whether the ownership under ``fence`` has ended because a higher fence was promised."""
+        return row.voter.promised > fence
+
+    def step_back(self) -> Sequence[str]:
+        """Drops the handoffs whose fence can no longer commit and returns them to be claimed again; here none."""
+        return ()
+
+    def moving(self, task: str) -> Json | None:  # noqa: ARG002
+        """Returns the entry body that would move an owned handoff to other voters; None if no move is needed."""
+        return None
+
+    def let_go(self, task: str) -> None:
+        """Tells the store that this sidecar currently has no work for a handoff. A single store ignores it."""
+
+    def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:  # noqa: ARG002
+        """Returns the names of the sidecars that replicate a handoff; empty if all do, unless ``all_too``."""
+        return ()
+
+    async def started(self) -> None:
+        """Waits until a newly opened store can accept tasks. A single store always can."""
+
+    def once_started(self, operation: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        """Runs an idempotent operation for a client, retrying it after ``started`` if it came too early."""
+        return operation()
+
+    async def in_reach(self, task: str) -> None:
+        """Raises StoreUnavailable if a client's request for a handoff cannot be stored now; here it never does."""
