@@ -2,9 +2,9 @@
 
 usage: python -m benchmarks.agent_http [--events 20000] [--requests 3000] [--rounds 3]
 
-Prints, for each candidate: events/s of one stream, parsed to dicts, and the median and 99th percentile of one
-small JSON-RPC POST on a kept-alive connection; then the same for the product's own layer, which checks every
-event. A bare asyncio protocol (no HTTP library) is the floor for the latter.
+Prints, for each candidate: events/s of one stream, parsed to dicts; the median and 99th percentile of one small
+JSON-RPC POST on a kept-alive connection; and the client's CPU time per POST. It then prints the same for the
+product's own layer, which checks every event. A bare asyncio protocol (no HTTP library) is the floor for a POST.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from collections.abc import Awaitable, Callable
 
 import aiohttp
 import httpx
-import httpx_aiohttp
 import orjson
 import uvloop
 
@@ -80,17 +79,21 @@ async def linked_stream(link: HttpAgentLink, steps: int) -> int:
     return events
 
 
-async def latency(post: Callable[[], Awaitable[object]], requests: int) -> tuple[float, float]:
+async def latency(post: Callable[[], Awaitable[object]], requests: int) -> str:
+    """Returns the latency percentiles and this process's CPU time per request, formatted for printing."""
+    cpu_before = time.process_time()
     times = []
     for _ in range(requests):
         begun = time.perf_counter()
         await post()
         times.append(time.perf_counter() - begun)
+    cpu = (time.process_time() - cpu_before) / requests * 1e3
     times.sort()
-    return statistics.median(times) * 1e3, times[int(len(times) * 0.99)] * 1e3
+    p50, p99 = statistics.median(times) * 1e3, times[int(len(times) * 0.99)] * 1e3
+    return f"POST p50 {p50:.3f} ms  p99 {p99:.3f} ms  CPU {cpu:.3f} ms"
 
 
-async def bare(port: int, requests: int) -> tuple[float, float]:
+async def bare(port: int, requests: int) -> str:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     data = body("SendMessage")
     head = b"POST /rpc HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n" % len(data)
@@ -110,8 +113,7 @@ async def measure(port: int, args: argparse.Namespace) -> None:
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=2)
     async with (
         aiohttp.ClientSession(timeout=timeout, read_bufsize=2**18, auto_decompress=False) as session,
-        httpx.AsyncClient(timeout=None) as plain,
-        httpx.AsyncClient(timeout=None, transport=httpx_aiohttp.AiohttpTransport()) as over,
+        httpx.AsyncClient(timeout=None, trust_env=False) as plain,
     ):
 
         async def send_aiohttp() -> None:
@@ -123,10 +125,6 @@ async def measure(port: int, args: argparse.Namespace) -> None:
                 lambda: httpx_stream(plain, url, stream),
                 lambda: plain.post(url, content=small, headers=HEADERS),
             ),
-            "httpx over aiohttp": (
-                lambda: httpx_stream(over, url, stream),
-                lambda: over.post(url, content=small, headers=HEADERS),
-            ),
             "aiohttp": (lambda: aiohttp_stream(session, url, stream), send_aiohttp),
         }
         for name, (streamed, post) in candidates.items():
@@ -135,8 +133,8 @@ async def measure(port: int, args: argparse.Namespace) -> None:
                 begun = time.perf_counter()
                 events = await streamed()
                 rates.append(events / (time.perf_counter() - begun))
-            p50, p99 = await latency(post, args.requests)
-            print(f"{name:20} {statistics.median(rates):9,.0f} events/s   POST p50 {p50:.3f} ms  p99 {p99:.3f} ms")
+            posts = await latency(post, args.requests)
+            print(f"{name:20} {statistics.median(rates):9,.0f} events/s   {posts}")
     link = HttpAgentLink(f"http://127.0.0.1:{port}")
     await link.refresh()
     rates = []
@@ -144,12 +142,12 @@ async def measure(port: int, args: argparse.Namespace) -> None:
         begun = time.perf_counter()
         events = await linked_stream(link, args.events)
         rates.append(events / (time.perf_counter() - begun))
-    p50, p99 = await latency(lambda: link.get("t"), args.requests)
+    posts = await latency(lambda: link.get("t"), args.requests)
     await link.close()
     rate = statistics.median(rates)
-    print(f"{'HttpAgentLink':20} {rate:9,.0f} events/s   POST p50 {p50:.3f} ms  p99 {p99:.3f} ms")
-    p50, p99 = await bare(port, args.requests)
-    print(f"{'no HTTP library':20} {'':18}   POST p50 {p50:.3f} ms  p99 {p99:.3f} ms")
+    print(f"{'HttpAgentLink':20} {rate:9,.0f} events/s   {posts}")
+    posts = await bare(port, args.requests)
+    print(f"{'no HTTP library':20} {'':18}   {posts}")
 
 
 def main() -> None:
