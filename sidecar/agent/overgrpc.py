@@ -167,7 +167,7 @@ class GrpcRun(Run):
         if failed is not None:
             self._ended = failed
             return
-        heard = False
+        end = _EMPTY
         try:
             while (message := await self._next(self._call.read())) is not grpc.aio.EOF:
                 if message.ByteSize() > self._sizes.event and not message.HasField("task"):
@@ -178,12 +178,14 @@ class GrpcRun(Run):
                     self._ended = event
                     return
                 if events := read_events(event):
-                    heard = True
+                    end = RunEnd(EndKind.CLEAN)
                     yield events
+                elif end is _EMPTY:
+                    end = RunEnd(EndKind.MALFORMED, "the answer is not a StreamResponse")
         except grpc.aio.AioRpcError as error:
             self._ended = _failure(error, self._sizes)
         else:
-            self._ended = RunEnd(EndKind.CLEAN) if heard else _EMPTY
+            self._ended = end
 
     def _abandon(self) -> None:
         super()._abandon()

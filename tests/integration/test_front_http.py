@@ -271,7 +271,7 @@ async def test_case_102_a_batch_without_requests_is_refused(body: bytes) -> None
 async def test_case_102_a_method_that_is_not_offered_passes_and_a_notification_answered(name: str) -> None:
     """The card offers 1.0 alone, so names of 0.3 are as unknown as any other."""
     async with serving() as served:
-        answer = await post(served, rpc(name, {"message": MESSAGE}))
+        answer = await post(served, rpc(name, {"message": MESSAGE | {"kind": "message"}}))
         if name:
             assert (answer.json(), answer.headers["dhp-unjournalled"]) == ({"passed": True}, "?1")
         else:

@@ -18,12 +18,20 @@ PLACES = {"/rpc": "JSONRPC", "/rest": "HTTP+JSON"}
 _numbers = itertools.count()
 
 
+def is_call(exchange: Exchange) -> bool:
+    """Whether a request is JSON-RPC. The sidecar passes other requests at the same path through."""
+    try:
+        return exchange.method == "POST" and "method" in exchange.rpc and "jsonrpc" in exchange.rpc
+    except (ValueError, TypeError, RecursionError):
+        return False
+
+
 async def obliging(exchange: Exchange) -> None:
     """A run, a refusal, or (where it is not A2A) what was sent."""
     if exchange.path.partition("?")[0].endswith(("/extendedAgentCard", "/v1/card")):
         await exchange.answer(b'{"name":"raw"}')
         return
-    if not exchange.path.startswith("/rpc"):
+    if not exchange.path.startswith("/rpc") or not is_call(exchange):
         body = b"" if exchange.method == "HEAD" else exchange.body
         await exchange.answer(body, content_type="application/octet-stream")
         return
