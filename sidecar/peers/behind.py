@@ -18,8 +18,8 @@ from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.peers.link import PeerLink
 from sidecar.peers.stands import BEHIND_MAX, Stand
 from sidecar.records import HandoffRow
-from sidecar.store.reads import Reads
 from sidecar.store.stands import committed
+from sidecar.store.store import SqliteStore
 
 log = logging.getLogger(__name__)
 
@@ -32,11 +32,11 @@ SEEN = "seen "
 
 
 class Own(Protocol):
-    """The part of the local ``Store`` that catch-up uses."""
+    """The part of ``ClusterStore`` that catch-up uses."""
 
     @property
-    def reads(self) -> Reads:
-        """Read access to the local store."""
+    def local(self) -> SqliteStore:
+        """This host's store."""
         ...
 
     async def open_handoffs(self) -> list[HandoffRow]:
@@ -137,7 +137,7 @@ class Behind:
         name, found = f"{SEEN}{link.voter} {self._version()}", set[str]()
         at = kept = seen = int(await self._own.kept(name) or 0)
         while begun := await link.begun(at):
-            known = await committed(self._own.reads, [task for _, task, _ in begun])
+            known = await committed(self._own.local.reads, [task for _, task, _ in begun])
             for number, task, _ in begun:
                 if not known.get(task) and await self._mine(link, task):
                     found.add(task)

@@ -17,7 +17,7 @@ from sidecar.config import Config
 from sidecar.peers.behind import Behind
 from sidecar.peers.changing import Change, Changing, no_list, of_a_pair
 from sidecar.peers.circle import Circle
-from sidecar.peers.clusterstore import ClusterStore
+from sidecar.peers.clusterstore import ClusterStore, MemberReads
 from sidecar.peers.erasing import Erasing
 from sidecar.peers.forcing import Means
 from sidecar.peers.forwarding import Forwarding
@@ -37,6 +37,7 @@ from sidecar.peers.misfits import Misfits
 from sidecar.peers.near import Near
 from sidecar.peers.others import Others
 from sidecar.peers.pair import AnyMembers, Pair
+from sidecar.peers.pairstore import PairReads
 from sidecar.peers.port import PeerPort
 from sidecar.peers.quorum import QuorumVoter
 from sidecar.peers.reach import Reach
@@ -59,7 +60,7 @@ class Cluster:
 
     Args:
         config: the complete configuration.
-        store: the local store, opened as one voter among several.
+        store: the node's store, which ``begin`` joins to the cluster.
         observer: records metrics.
         clock: wall and monotonic time.
         listener: the peer port's listening socket.
@@ -90,7 +91,7 @@ class Cluster:
         lease, proof = config.lease, config.takeover.refused_is_dead
         self._patience_ms = lease.ttl_ms + lease.margin_ms
         self._heard = Heard(self._now_ms, lease.ttl_ms, lease.margin_ms, refused_is_dead=proof)
-        self._local = store.local_voter(self._heard, listed=not config.pair)
+        self._local = store.local.local_voter(self._heard, listed=not config.pair)
         self._listeners = Listeners(self._heard, store)
         self._own: dict[str, RemoteVoter] = {} if config.join else {store.voter_id: self._local}
         self._voters = {**self._own}
@@ -126,7 +127,7 @@ class Cluster:
         self._sessions.on_contact(self._quorum.contact)
         near = Near(self.links, self._members, self._keepers)
         others = Others(near, self.members, self.links, self.reach.voter, config.name)
-        store.join(self._quorum, self._sessions, self.members, self._peers, others)
+        store.join(self._quorum, self._sessions, self.members, self._read_policy(others))
         self._guests = Guests(self.links, self._living, session.session, self._dial, self._members)
         store.guests, self.reach.guests = self._guests, self._guests.links
         what = "pair" if config.pair else "cluster"
@@ -136,9 +137,11 @@ class Cluster:
         self.change = of_a_pair if config.pair else no_list
         if isinstance(self.members, Members) and not config.join:
             who = Around(self._living, (self.links, self._guests.links), self._patience_ms)
-            means = Means(self.members, self._quorum, self.reach, store.reads, who)
+            means = Means(self.members, self._quorum, self.reach, store.local.reads, who)
             self.change = Changing(means, self._guests).carry_out
-            self.rehoming = self.report.rehoming = Rehoming(self._of_list()[0], self.members, store.reads, who)
+            self.rehoming = self.report.rehoming = Rehoming(
+                self._of_list()[0], self.members, store.local.reads, who
+            )
         if not config.pair:  # two hosts talk directly and need no gossip
             here = Here(config, circle, self._quorum, self._sessions, store, self._observer)
             self.gossip = self.report.gossip = Hints(here, self._lines, self._side)
@@ -150,14 +153,18 @@ class Cluster:
             return Pair(store.voter_id, config.peer_urls, self.reach, store, self._read, self._clock)
         return Members(*self._of_list())
 
+    def _read_policy(self, others: Others) -> MemberReads:
+        parts = self.store.local, self._quorum, self.members, others, self.store.swept
+        return PairReads(*parts, links=self._peers) if self._config.pair else MemberReads(*parts)
+
     def _of_list(self) -> tuple[Own, Sources, Reach, Clock, InForce]:
         own = Own(self.reach.voter, self._config.name, self.session.session)
         used = InForce(self._clock, int(repeated_s(self._config.journal) * 1000))
-        return own, sources_of(self.store), self.reach, self._clock, used
+        return own, sources_of(self.store.local, self.store), self.reach, self._clock, used
 
     async def _read(self, task: str, after: int, limit: int) -> list[Entry]:
         """Returns committed entries from the nearest store."""
-        return await self.store.reads.entries(task, after, limit)
+        return await self.store.local.reads.entries(task, after, limit)
 
     @property
     def problem(self) -> str:
@@ -193,7 +200,7 @@ class Cluster:
             parts += [port.run_forever(self._listener), self.members.run_forever(self._quorum)]
             parts += [self._lives.run_forever(), self._forwarding.run_forever(), self.erasing.run_forever()]
             if not self._config.pair:
-                parts += [self._guests.run_forever(), self.store.tails.compare_forever()]
+                parts += [self._guests.run_forever(), self.store.policy.tails.compare_forever()]
                 parts += [self._lost.part_forever(port)]
             parts += [each.run_forever() for each in (self.gossip, self._behind) if each is not None]
             if self.rehoming is not None:

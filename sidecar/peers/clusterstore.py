@@ -1,4 +1,4 @@
-"""The ``SqliteStore`` of a cluster member: the local store, with fallback to peers.
+"""The ``Store`` of a cluster node, and the read policy of a voting member.
 
 Writes go to a majority (``quorum``). Reads use the local store, and peers are queried only for what it lacks, so a
 task that a majority holds is never reported as *not found*. Input for a handoff that another host owns is
@@ -9,12 +9,13 @@ reachable owner.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Any, TypeVar
 
 from bridge.journal import Entry, Fence
 from bridge.placement import MEMBERS
+from bridge.tombstone import Tombstone
 from sidecar.errors import PeerUnavailable, StoreUnavailable
 from sidecar.peers.guests import Guests
 from sidecar.peers.link import PeerLink
@@ -27,105 +28,55 @@ from sidecar.peers.shapes import Page
 from sidecar.peers.startup import Startup
 from sidecar.peers.votertails import VoterTails
 from sidecar.peers.work import WorkElsewhere
-from sidecar.ports import Leases
-from sidecar.records import Caller, HandoffRow, Json, KeyRow, ListQuery, TaskView
+from sidecar.ports import Leases, OnChange
+from sidecar.records import Caller, HandoffRow, IdleTask, InboxRow, Json, KeyRow, ListQuery, TaskView
 from sidecar.store.recent import cut
 from sidecar.store.stands import committed
 from sidecar.store.store import SqliteStore
 
 T = TypeVar("T")
 
+Swept = Callable[[Collection[str], Sequence[HandoffRow]], None]
+
 PIECE_BYTES = 1 << 20
 HERE_KEPT = 20_000
 TOLD_S, TOLD_LOOKS = 0.02, 25
 
 
-class ClusterStore(SqliteStore):
-    """A store that is backed by a cluster. It is usable only after ``join``.
+class MemberReads:
+    """The read policy of a voting member, and the base of the other policies.
+
+    Args:
+        local: this host's store.
+        quorum: holds the journals that this session owns.
+        members: the member list.
+        others: reads from the peers.
+        swept: see ``ClusterStore.swept``.
 
     Attributes:
-        links: links to peers, by voter id.
-        guests: finds the link to any possible owner, including non-voters.
-        said_owner: returns the name of a handoff's owner according to gossip, or "". It is tried first.
-        swept: called after each sweep with the live sessions and the active handoffs found in the local store.
-        left: set whenever the local inbox holds input for a remote owner.
-        startup: holds clients' requests until the cluster is reached for the first time.
+        tails: subscriptions at voters, for tasks that the local store lacks.
     """
 
-    links: Mapping[str, PeerLink]
-    guests: Guests
-    members: AnyMembers
-    quorum: QuorumVoter
-    others: Others
-    tails: VoterTails
-    said_owner: Callable[[str], str]
-    swept: Callable[[Collection[str], Sequence[HandoffRow]], None]
-    left: asyncio.Event
-    startup: Startup
-
-    _of_file: Leases
-    _work: WorkElsewhere
-
-    def join(
-        self, voter: QuorumVoter, sessions: Leases, members: AnyMembers, links: Mapping[str, PeerLink],
-        others: Others,
-    ) -> None:  # fmt: skip
-        """Attaches the store to the cluster.
-
-        Args:
-            voter: writes to a majority.
-            sessions: the cluster's sessions.
-            members: the member list.
-            links: links to peers by voter id, updated as peers are met.
-            others: reads from the peers.
-        """
+    def __init__(
+        self, local: SqliteStore, quorum: QuorumVoter, members: AnyMembers, others: Others, swept: Swept
+    ) -> None:
+        self._local, self._reads = local, local.reads
+        self._quorum, self._members, self._swept = quorum, members, swept
         self.others, self.tails = others, VoterTails(others.near, self._news)
-        self._work, self._here = WorkElsewhere(others.near, self._due), dict[str, None]()
-        self.voter = self.quorum = voter
-        self._of_file, self.sessions = self.sessions, sessions
-        self.members, self.links = members, links
-        self.said_owner, self.left = _nobody, asyncio.Event()
+        self._work = WorkElsewhere(others.near, self._due)
+        self._here: dict[str, None] = {}
 
-    async def close(self) -> None:
-        """See ``SqliteStore.close``."""
+    def close(self) -> None:
+        """Ends the subscriptions and queries at peers."""
         self.tails.close()
         self._work.close()
-        await super().close()
-        await self._of_file.close()
-
-    def names(self, task: str) -> Json:
-        """See ``Members.names``."""
-        return self.members.names(task)
-
-    def holds(self, task: str) -> bool:
-        """Returns whether this session still owns the task."""
-        return self.quorum.owned(task) is not None
-
-    def outdone(self, row: HandoffRow, fence: Fence) -> bool:
-        """See ``SqliteStore.outdone``. A higher promise by the local voter alone does not end the ownership."""
-        hand = self.quorum.owned(row.task)
-        return hand is None or hand.fence != fence
-
-    def step_back(self) -> Sequence[str]:
-        """See ``QuorumVoter.step_back``."""
-        return [task for task in self.quorum.step_back() if task != MEMBERS]
-
-    def moving(self, task: str) -> Json | None:
-        """See ``SqliteStore.moving``."""
-        return named_anew(self.quorum.owned(task), self.members)
-
-    def let_go(self, task: str) -> None:
-        """See ``QuorumVoter.let_go``."""
-        self.quorum.let_go(task)
-
-    # --- reads ------------------------------------------------------------------------------------------------
 
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
         """Returns committed entries, from the local store if it knows the task."""
-        found = await super().entries(task, after, limit, bytes_max)
-        hand = self.quorum.owned(task)
+        found = await self._reads.entries(task, after, limit, bytes_max)
+        hand = self._quorum.owned(task)
         if hand is not None and hand.committed > after + len(found):  # the local store lags the commit slightly
             return max(found, cut(hand.log[after : min(hand.committed, after + limit)], bytes_max), key=len)
         if found or (not self.others.has_shown(task, after) and await self._heard_of(task)):
@@ -135,7 +86,7 @@ class ClusterStore(SqliteStore):
     async def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
         """Returns committed entries for a task's subscribers, from memory where possible."""
         here = task in self._here
-        known = self.recent.since(task, after, limit) if here else self.tails.since(task, after, limit)
+        known = self._local.recent.since(task, after, limit) if here else self.tails.since(task, after, limit)
         if known is None or (not known and self._has_more(task, after)):
             return await self.entries(task, after, limit, bytes_max)
         if not here:
@@ -143,12 +94,12 @@ class ClusterStore(SqliteStore):
         return cut(known, bytes_max)
 
     def _has_more(self, task: str, after: int) -> bool:
-        hand = self.quorum.owned(task)
+        hand = self._quorum.owned(task)
         return hand is not None and hand.committed > after
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
         """Watches a task locally if the local store has it, otherwise through a subscription at a voter."""
-        return super().watch(task, after) if task in self._here else self.tails.waiting(task, after)
+        return self._local.watch(task, after) if task in self._here else self.tails.waiting(task, after)
 
     async def view(self, task: str) -> TaskView | None:
         """Returns the task's view, or None if the task is unknown or purged.
@@ -173,13 +124,13 @@ class ClusterStore(SqliteStore):
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
         """Returns a handoff's row from the local voter, or else from a peer."""
-        return await super().handoff_row(task) or await self.others.find(
+        return await self._reads.handoff_row(task) or await self.others.find(
             task, f"task {task}", lambda peer: peer.row(task)
         )
 
     async def keys(self, key_hash: str) -> list[KeyRow]:
         """Returns the dispatches recorded under a message key."""
-        known = await super().keys(key_hash)
+        known = await self._reads.keys(key_hash)
         if known and not self.others.scattered:
             return known
         return await self.others.keys(key_hash, known)
@@ -187,39 +138,42 @@ class ClusterStore(SqliteStore):
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
         """Returns one page of a caller's tasks, from the local store if it holds all tasks."""
         if not self.others.scattered:
-            return await super().list_tasks(query, caller, body_max)
-        return await self.others.list_tasks(query, caller, body_max, self.reads)
+            return await self._reads.list_tasks(query, caller, body_max)
+        return await self.others.list_tasks(query, caller, body_max, self._reads)
 
     async def open_handoffs(self) -> list[HandoffRow]:
         """Returns all unfinished handoffs, excluding the member list's journal."""
-        return [row for row in await super().open_handoffs() if row.task != MEMBERS]
+        return [row for row in await self._reads.open_handoffs() if row.task != MEMBERS]
 
     async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
         """Returns the handoffs to sweep, including other members': their voters may be unable to run them."""
-        rows = [row for row in await super().handoffs_at_work(but_of, promised) if row.task != MEMBERS]
-        if self.members.list.members and not self.members.formed:
+        rows = [row for row in await self._reads.handoffs_at_work(but_of, promised) if row.task != MEMBERS]
+        if self._members.list.members and not self._members.formed:
             rows = []  # a removed member receives no updates, so its rows are stale
-        self.swept({*but_of, promised}, rows)
+        self._swept({*but_of, promised}, rows)
         if not self.others.scattered:
             return rows
         there = self._work.rows(but_of, promised)
-        known = await committed(self.reads, [row.task for row in there])
+        known = await committed(self._reads, [row.task for row in there])
         return [*rows, *(row for row in there if row.task not in known)]
 
     def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:
-        """See ``SqliteStore.keepers``."""
+        """See ``Placement.keepers``."""
         return self.others.keepers(task) if all_too or self.others.scattered else ()
+
+    async def check_reachable(self, task: str) -> None:
+        """Raises StoreUnavailable if the policy needs a host that does not reply. A member needs none."""
 
     async def _piece(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
         what = f"task {task}"
         return await self.others.entries(task, what, after, lambda at: at.entries(task, after, limit, bytes_max))
 
     async def _own_view(self, task: str) -> TaskView | None:
-        return await super().view(task)
+        return await self._reads.view(task)
 
     async def _seen(self, task: str) -> TaskView | None:
         """Returns the first settled view from a peer, else the local owner's view, else any unsettled one."""
-        what, hand = f"task {task}", self.quorum.owned(task)
+        what, hand = f"task {task}", self._quorum.owned(task)
         best: list[TaskView] = []
 
         async def ask(peer: PeerLink) -> TaskView | None:
@@ -238,7 +192,7 @@ class ClusterStore(SqliteStore):
         """Returns whether the local voter has a row for the task."""
         if task in self._here:
             return True
-        row = await super().handoff_row(task)
+        row = await self._reads.handoff_row(task)
         if row is not None and row.voter.committed:
             self._keeps(task)
         return row is not None
@@ -249,10 +203,10 @@ class ClusterStore(SqliteStore):
         self._here[task] = None
 
     def _news(self, task: str) -> None:
-        self.wake.told(frozenset((task,)))
+        self._local.wake.told(frozenset((task,)))
 
     def _due(self, tasks: frozenset[str]) -> None:
-        self.wake.told(tasks, urgent=True)
+        self._local.wake.told(tasks, urgent=True)
 
     def look(self) -> None:
         """Triggers a sweep now."""
@@ -262,6 +216,190 @@ class ClusterStore(SqliteStore):
         """Queries a handoff's voters at once, because gossip says that its owner has released it."""
         if self.others.scattered:
             self._work.let_go(task)
+
+
+class ClusterStore:
+    """The ``ports.Store`` of a cluster node: a local store, a majority to write to, and a read policy.
+
+    Until ``join``, only the methods that use the local store alone may be called.
+
+    Attributes:
+        local: this host's store, opened as one voter among several.
+        policy: decides where reads go: ``MemberReads``, ``PairReads`` or ``NonVoterReads``.
+        guests: finds the link to any possible owner, including non-voters.
+        said_owner: returns the name of a handoff's owner according to gossip, or "". It is tried first.
+        swept: called after each sweep with the live sessions and the active handoffs found in the local store.
+        left: set whenever the local inbox holds input for a remote owner.
+        startup: holds clients' requests until the cluster is reached for the first time.
+    """
+
+    voter: QuorumVoter
+    sessions: Leases
+    members: AnyMembers
+    policy: MemberReads
+    guests: Guests
+    swept: Swept
+    startup: Startup
+
+    def __init__(self, local: SqliteStore) -> None:
+        self.local, self.voter_id = local, local.voter_id
+        self.said_owner: Callable[[str], str] = _nobody
+        self.left = asyncio.Event()
+
+    def join(self, voter: QuorumVoter, sessions: Leases, members: AnyMembers, policy: MemberReads) -> None:
+        """Attaches the store to the cluster.
+
+        Args:
+            voter: writes to a majority.
+            sessions: the cluster's sessions.
+            members: the member list.
+            policy: decides where reads go.
+        """
+        self.voter, self.sessions, self.members, self.policy = voter, sessions, members, policy
+
+    async def close(self) -> None:
+        """See ``Maintenance.close``."""
+        self.policy.close()
+        await self.local.close()
+        await self.sessions.close()
+
+    # --- placement --------------------------------------------------------------------------------------------
+
+    def names(self, task: str) -> Json:
+        """See ``Members.names``."""
+        return self.members.names(task)
+
+    def holds(self, task: str) -> bool:
+        """Returns whether this session still owns the task."""
+        return self.voter.owned(task) is not None
+
+    def outdone(self, row: HandoffRow, fence: Fence) -> bool:
+        """See ``Placement.outdone``. A higher promise by the local voter alone does not end the ownership."""
+        hand = self.voter.owned(row.task)
+        return hand is None or hand.fence != fence
+
+    def step_back(self) -> Sequence[str]:
+        """See ``QuorumVoter.step_back``."""
+        return [task for task in self.voter.step_back() if task != MEMBERS]
+
+    def moving(self, task: str) -> Json | None:
+        """See ``Placement.moving``."""
+        return named_anew(self.voter.owned(task), self.members)
+
+    def let_go(self, task: str) -> None:
+        """See ``QuorumVoter.let_go``."""
+        self.voter.let_go(task)
+
+    # --- reads, by policy; these return the policy's coroutine, so they add no await --------------------------
+
+    def entries(
+        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
+    ) -> Coroutine[Any, Any, list[Entry]]:
+        """See ``TaskReader.entries``."""
+        return self.policy.entries(task, after, limit, bytes_max)
+
+    def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> Coroutine[Any, Any, list[Entry]]:
+        """See ``TaskReader.tailed``."""
+        return self.policy.tailed(task, after, limit, bytes_max)
+
+    def view(self, task: str) -> Coroutine[Any, Any, TaskView | None]:
+        """See ``TaskReader.view``."""
+        return self.policy.view(task)
+
+    def handoff_row(self, task: str) -> Coroutine[Any, Any, HandoffRow | None]:
+        """See ``TaskReader.handoff_row``."""
+        return self.policy.handoff_row(task)
+
+    def keys(self, key_hash: str) -> Coroutine[Any, Any, list[KeyRow]]:
+        """See ``TaskReader.keys``."""
+        return self.policy.keys(key_hash)
+
+    def list_tasks(
+        self, query: ListQuery, caller: Caller, body_max: int | None = None
+    ) -> Coroutine[Any, Any, Page]:
+        """See ``TaskReader.list_tasks``."""
+        return self.policy.list_tasks(query, caller, body_max)
+
+    def open_handoffs(self) -> Coroutine[Any, Any, list[HandoffRow]]:
+        """See ``TaskReader.open_handoffs``."""
+        return self.policy.open_handoffs()
+
+    def handoffs_at_work(
+        self, but_of: Collection[str] = (), promised: str = ""
+    ) -> Coroutine[Any, Any, list[HandoffRow]]:
+        """See ``TaskReader.handoffs_at_work``."""
+        return self.policy.handoffs_at_work(but_of, promised)
+
+    def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
+        """See ``ChangeFeed.watch``."""
+        return self.policy.watch(task, after)
+
+    def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:
+        """See ``Placement.keepers``."""
+        return self.policy.keepers(task, all_too=all_too)
+
+    def look(self) -> None:
+        """See ``MemberReads.look``."""
+        self.policy.look()
+
+    def let_go_elsewhere(self, task: str) -> None:
+        """See ``MemberReads.let_go_elsewhere``."""
+        self.policy.let_go_elsewhere(task)
+
+    # --- the local store alone --------------------------------------------------------------------------------
+
+    @property
+    def commits(self) -> int:
+        """See ``Maintenance.commits``."""
+        return self.local.commits
+
+    def on_change(self, listener: OnChange) -> None:
+        """See ``ChangeFeed.on_change``."""
+        self.local.on_change(listener)
+
+    def inbox_take(self, task: str) -> Coroutine[Any, Any, list[InboxRow]]:
+        """See ``Inbox.inbox_take``."""
+        return self.local.inbox_take(task)
+
+    def inbox_waiting(self) -> Coroutine[Any, Any, list[str]]:
+        """See ``Inbox.inbox_waiting``."""
+        return self.local.inbox_waiting()
+
+    def keep(self, name: str, value: str) -> Coroutine[Any, Any, None]:
+        """See ``KeyValue.keep``."""
+        return self.local.keep(name, value)
+
+    def kept(self, name: str) -> Coroutine[Any, Any, str | None]:
+        """See ``KeyValue.kept``."""
+        return self.local.kept(name)
+
+    def kept_names(self, prefix: str) -> Coroutine[Any, Any, set[str]]:
+        """See ``KeyValue.kept_names``."""
+        return self.local.kept_names(prefix)
+
+    def attempt(self) -> Coroutine[Any, Any, None]:
+        """See ``Maintenance.attempt``."""
+        return self.local.attempt()
+
+    def over(self, before_ms: int, limit: int) -> Coroutine[Any, Any, list[str]]:
+        """See ``Maintenance.over``."""
+        return self.local.over(before_ms, limit)
+
+    def purge(self, task: str) -> Coroutine[Any, Any, bool]:
+        """See ``Maintenance.purge``."""
+        return self.local.purge(task)
+
+    def erase(self, stone: Tombstone) -> Coroutine[Any, Any, Sequence[str]]:
+        """Erases a task on this host. ``Erasing`` carries the order to the others."""
+        return self.local.erase(stone)
+
+    def idling(self, before_ms: int, limit: int) -> Coroutine[Any, Any, tuple[int, list[IdleTask]]]:
+        """See ``Maintenance.idling``."""
+        return self.local.idling(before_ms, limit)
+
+    def report_idle(self, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, list[IdleTask]]:
+        """See ``Maintenance.report_idle``."""
+        return self.local.report_idle(tasks)
 
     # --- handoffs owned elsewhere -----------------------------------------------------------------------------
 
@@ -279,7 +417,7 @@ class ClusterStore(SqliteStore):
         if peer is not None and peer is not first:
             with suppress(PeerUnavailable):  # it may have arrived; the next owner detects the duplicate
                 return int(await peer.deliver(task, kind, body))
-        position = await super().inbox_put(task, kind, body)
+        position = await self.local.inbox_put(task, kind, body)
         self.left.set()
         return position
 
@@ -292,12 +430,13 @@ class ClusterStore(SqliteStore):
         return self.startup.retrying(operation)
 
     async def in_reach(self, task: str) -> None:
-        """See ``SqliteStore.in_reach``. Either a majority of the task's voters or its owner must be reachable."""
+        """See ``Placement.in_reach``. Either a majority of the task's voters or its owner must be reachable."""
         try:
-            await self.quorum.in_reach(task)
+            await self.voter.in_reach(task)
         except StoreUnavailable:
             if self.guests.leading_to(await self.owner_of(task)) is None:
                 raise
+        await self.policy.check_reachable(task)
 
     async def owner_of(self, task: str) -> str:
         """Returns the session that last owned a handoff, or "" if there is none or it released the handoff."""

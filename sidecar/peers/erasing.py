@@ -71,7 +71,7 @@ class Erasing:
     async def run_forever(self) -> None:
         """Resends erasures to the peers that have not confirmed them, until cancelled."""
         for task in await self._store.kept_names(ERASED):
-            row = await self._store.reads.handoff_row(task)
+            row = await self._store.local.reads.handoff_row(task)
             if row is not None:
                 self._stones[task] = Tombstone(task, row.voter.tip)
         while True:
@@ -81,7 +81,7 @@ class Erasing:
             await asyncio.sleep(LOOK_S)
 
     async def _here(self, stone: Tombstone) -> None:
-        hand = self._store.quorum.owned(stone.task)
+        hand = self._store.voter.owned(stone.task)
         if hand is not None:  # it holds the whole journal in memory and must append nothing more
             hand.drop(hand.standing.refusal("purged", hand.fence))
         await self._store.erase(stone)

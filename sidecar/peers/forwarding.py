@@ -42,7 +42,7 @@ class Forwarding:
 
     def taken_in(self, ids: Sequence[int]) -> None:
         """Deletes inbox rows that are now committed in a journal of which this host is not a voter."""
-        emptying = asyncio.get_running_loop().create_task(inbox.done(self._store.writer, ids))
+        emptying = asyncio.get_running_loop().create_task(inbox.done(self._store.local.writer, ids))
         self._emptying.add(emptying)
         emptying.add_done_callback(self._emptied)
 
@@ -78,6 +78,6 @@ class Forwarding:
             with suppress(PeerUnavailable):
                 for row in await self._store.inbox_take(task):
                     await link.deliver(task, row.kind, row.body)
-                    await inbox.done(self._store.writer, [row.id])
+                    await inbox.done(self._store.local.writer, [row.id])
                 return True
         return False

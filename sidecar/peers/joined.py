@@ -18,10 +18,12 @@ from bridge.journal import Entry
 from sidecar.config import Config
 from sidecar.errors import PeerUnavailable
 from sidecar.peers.cluster import Cluster
+from sidecar.peers.clusterstore import ClusterStore
 from sidecar.peers.joinedmembers import JoinedMembers
-from sidecar.peers.joinedstore import JoinedStore
+from sidecar.peers.joinedstore import NonVoterReads
 from sidecar.peers.listeners import WHO, WORK
 from sidecar.peers.listening import Listening
+from sidecar.peers.others import Others
 from sidecar.peers.whoami import url_of
 from sidecar.ports import Clock, Observer
 from sidecar.records import Session
@@ -35,11 +37,11 @@ HEAR_MISSING_S, HEAR_TOLD_S = 0.1, 60.0
 class Joined(Cluster):
     """A cluster node without a vote; see ``Cluster``."""
 
-    store: JoinedStore
     members: JoinedMembers
+    _policy: NonVoterReads
 
     def __init__(
-        self, config: Config, store: JoinedStore, observer: Observer, clock: Clock, listener: socket.socket
+        self, config: Config, store: ClusterStore, observer: Observer, clock: Clock, listener: socket.socket
     ) -> None:
         super().__init__(config, store, observer, clock, listener)
         self._news = asyncio.Event()
@@ -51,13 +53,17 @@ class Joined(Cluster):
         self._guests.keeps = lambda row: self.gossip is not None and self.gossip.votes(row.name)
         self._sessions.owns = lambda: bool(self._quorum.hands)
         self._sessions.listens = self._listening.voters
-        self.store.told_of_work(lambda: self._listening.everywhere, lambda: self._sessions.card.idle)
+        self._policy.told_of_work(lambda: self._listening.everywhere, lambda: self._sessions.card.idle)
         return session
 
     def _list(self) -> JoinedMembers:
         members = JoinedMembers(*self._of_list())
         members.told = lambda: self._listening.everywhere
         return members
+
+    def _read_policy(self, others: Others) -> NonVoterReads:
+        self._policy = NonVoterReads(self.store.local, self._quorum, self.members, others, self.store.swept)
+        return self._policy
 
     async def _read(self, task: str, after: int, limit: int) -> list[Entry]:
         return await self.store.entries(task, after, limit)
@@ -73,7 +79,7 @@ class Joined(Cluster):
         if topic == WHO:
             self._news.set()
         elif topic == WORK:
-            self.store.look_elsewhere()
+            self._policy.look_elsewhere()
         else:
             self.members.news()
 
@@ -86,7 +92,7 @@ class Joined(Cluster):
         while True:
             pause = HEAR_MISSING_S
             self._news.clear()
-            link = self.store.others.near.link()
+            link = self._policy.others.near.link()
             told = False
             if link is not None:
                 try:
@@ -98,7 +104,7 @@ class Joined(Cluster):
                     pause = HEAR_TOLD_S if told else self._config.lease.ttl_ms / 4000
                 except PeerUnavailable as error:
                     log.debug("could not get the session list from %s: %s", link.name, error)
-                    self.store.others.near.leave(link)
+                    self._policy.others.near.leave(link)
             self._heard.stands(told=told)
             if told:
                 self.store.look()  # the set of live sessions may have changed

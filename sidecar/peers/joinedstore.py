@@ -1,4 +1,4 @@
-"""The ``Store`` of a non-voter, whose local store holds no journals.
+"""The read policy of a non-voter, whose local store holds no journals.
 
 The local store holds only the incarnation number, the inbox and the group's cards. Tasks are read from a voter and
 written to a majority. One voter's ignorance of a task is not enough to report it as *not found*.
@@ -10,22 +10,20 @@ from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
 
 from bridge.journal import Entry
-from sidecar.peers.clusterstore import PIECE_BYTES, ClusterStore
+from sidecar.peers.clusterstore import PIECE_BYTES, MemberReads
 from sidecar.peers.shapes import Page
 from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, TaskView
 from sidecar.store.recent import cut
 
 
-class JoinedStore(ClusterStore):
-    """A store that reads from the voters. It is usable only after ``join``."""
-
-    # --- reads ------------------------------------------------------------------------------------------------
+class NonVoterReads(MemberReads):
+    """The read policy of a node without a vote, which reads from the voters."""
 
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
         """Returns committed entries: from memory for a handoff owned here, otherwise from a voter."""
-        hand = self.quorum.owned(task)
+        hand = self._quorum.owned(task)
         if hand is not None and hand.committed > after:
             return cut(hand.log[after : min(hand.committed, after + limit)], bytes_max)
         found = await self._piece(task, after, limit, bytes_max or PIECE_BYTES)

@@ -8,12 +8,11 @@ from sidecar.config import Config
 from sidecar.peers.cluster import Cluster
 from sidecar.peers.clusterstore import ClusterStore
 from sidecar.peers.joined import Joined
-from sidecar.peers.joinedstore import JoinedStore
-from sidecar.peers.pairstore import PairStore
 from sidecar.peers.whoami import role_of
 from sidecar.ports import Clock, Observer, Store
 from sidecar.records import Session
 from sidecar.store.backends import backend_for
+from sidecar.store.store import SqliteStore
 
 
 async def opened(
@@ -29,11 +28,7 @@ async def opened(
         store = await backend_for(config.store.url).open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms)
         session = await store.sessions.register(config.name, group=config.group, role=role, url=config.public_url)
         return store, session, None
-    if config.join:
-        joined = await JoinedStore.open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms, alone=False)
-        cluster: Cluster = Joined(config, joined, observer, clock, listener)
-        return joined, await cluster.begin(role), cluster
-    kind = PairStore if config.pair else ClusterStore
-    own = await kind.open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms, alone=False)
-    cluster = Cluster(config, own, observer, clock, listener)
+    # A voter among several is always a SQLite file: the cluster replicates it.
+    own = ClusterStore(await SqliteStore.open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms, alone=False))
+    cluster = (Joined if config.join else Cluster)(config, own, observer, clock, listener)
     return own, await cluster.begin(role), cluster

@@ -1,4 +1,4 @@
-"""The ``Store`` of one host of a pair.
+"""The read policy of one host of a pair.
 
 Each host stores the complete journals of the tasks that the other host dispatched, and serves those locally. Of
 the tasks that it dispatched itself it stores only the first entries, which prevent a duplicate dispatch and are
@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from bridge.journal import Entry
 from sidecar.errors import PeerUnavailable, StoreUnavailable
-from sidecar.peers.clusterstore import PIECE_BYTES, ClusterStore
+from sidecar.peers.clusterstore import PIECE_BYTES, MemberReads, Swept
 from sidecar.peers.hand import Hand
 from sidecar.peers.link import PeerLink
 from sidecar.peers.others import Others
@@ -22,10 +22,10 @@ from sidecar.peers.pair import AnyMembers
 from sidecar.peers.quorum import QuorumVoter
 from sidecar.peers.shapes import Page
 from sidecar.peers.tails import Tails
-from sidecar.ports import Leases
 from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, TaskView
 from sidecar.store import elsewhere
 from sidecar.store.recent import cut
+from sidecar.store.store import SqliteStore
 
 T = TypeVar("T")
 
@@ -33,21 +33,23 @@ ASKED_S = 0.3
 """How long a sweep for orphans waits for the other host; far shorter than a lease."""
 
 
-class PairStore(ClusterStore):
-    """The store of one host of a pair. It is usable only after ``join``."""
+class PairReads(MemberReads):
+    """The read policy of one host of a pair.
 
-    def join(
-        self, voter: QuorumVoter, sessions: Leases, members: AnyMembers, links: Mapping[str, PeerLink],
-        others: Others,
+    It takes the arguments of ``MemberReads`` and ``links``: the link to the other host, by voter id, once met.
+    """
+
+    def __init__(
+        self, local: SqliteStore, quorum: QuorumVoter, members: AnyMembers, others: Others, swept: Swept,
+        *, links: Mapping[str, PeerLink],
     ) -> None:  # fmt: skip
-        """See ``ClusterStore.join``."""
-        super().join(voter, sessions, members, links, others)
-        self._tails = Tails(links, lambda task: self.wake.told(frozenset({task})))
+        super().__init__(local, quorum, members, others, swept)
+        self._links, self._tails = links, Tails(links, self._news)
 
-    async def close(self) -> None:
-        """See ``Store.close``."""
+    def close(self) -> None:
+        """See ``MemberReads.close``."""
         self._tails.close()
-        await super().close()
+        super().close()
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
         """Watches a task locally if this host stores it, otherwise through a subscription at the other host."""
@@ -67,7 +69,7 @@ class PairStore(ClusterStore):
         if hand is not None:
             return cut(hand.log[after : min(hand.committed, after + limit)], bytes_max)
         if await self._kept_here(task):
-            return await self.reads.entries(task, after, limit, bytes_max)
+            return await self._reads.entries(task, after, limit, bytes_max)
         size = bytes_max or PIECE_BYTES
         return await self._there(f"task {task}", lambda peer: peer.entries(task, after, limit, size)) or []
 
@@ -77,7 +79,7 @@ class PairStore(ClusterStore):
         if hand is not None and hand.baggage.view is not None:
             return hand.baggage.view
         if await self._kept_here(task):
-            return await self.reads.view(task)
+            return await self._reads.view(task)
         found = await self._there(f"task {task}", lambda peer: peer.view(task))
         if found is None and (row := await self.handoff_row(task)) is not None and not row.voter.purged:
             text = (
@@ -89,20 +91,19 @@ class PairStore(ClusterStore):
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
         """Returns the row from the task's only voter or, if that has none, the local row of its dispatch."""
-        own = await self.reads.handoff_row(task)
+        own = await self._reads.handoff_row(task)
         if own is not None and own.voter.committed:
             return own
         return await self._there(f"task {task}", lambda peer: peer.row(task)) or own
 
-    async def in_reach(self, task: str) -> None:
-        """See ``Store.in_reach``. If the other host is the task's only voter, that host must reply."""
-        await super().in_reach(task)
+    async def check_reachable(self, task: str) -> None:
+        """Raises StoreUnavailable if the other host is the task's only voter and does not reply."""
         await self.handoff_row(task)
 
     async def keys(self, key_hash: str) -> list[KeyRow]:
         """Returns the dispatches under a message key. Both hosts record each; only its voter marks it answered."""
         rows: dict[int, KeyRow] = {}
-        own = await self.reads.keys(key_hash)
+        own = await self._reads.keys(key_hash)
         try:
             there = await self._there("the outcome of this message", lambda peer: peer.keys(key_hash)) or []
         except StoreUnavailable:
@@ -116,14 +117,14 @@ class PairStore(ClusterStore):
 
     def _driven(self, task: str) -> Hand | None:
         """Returns the local owner's replicator, or None once it has given the task up and may be out of date."""
-        hand = self.quorum.owned(task)
+        hand = self._quorum.owned(task)
         return None if hand is None or hand.standing.given_up else hand
 
     async def _kept_here(self, task: str) -> bool:
         """Returns whether this host is the task's voter. Only the voter's store has committed entries."""
         if task in self._here:
             return True
-        row = await self.reads.handoff_row(task)
+        row = await self._reads.handoff_row(task)
         if row is None or not row.voter.committed:
             return False
         self._keeps(task)
@@ -146,7 +147,7 @@ class PairStore(ClusterStore):
         begun: list[HandoffRow] = []
         for row in await super().handoffs_at_work(but_of, promised):
             (found if row.voter.committed else begun).append(row)
-        peer = next(iter(self.links.values()), None)
+        peer = next(iter(self._links.values()), None)
         if peer is None or not peer.connected:
             return found
         try:
@@ -157,11 +158,11 @@ class PairStore(ClusterStore):
             return found
         kept = [row.task for row, taken in zip(begun, there, strict=True) if taken]
         if kept:
-            await elsewhere.mark(self.writer, kept)
+            await elsewhere.mark(self._local.writer, kept)
         return [*found, *(row for row, taken in zip(begun, there, strict=True) if not taken)]
 
     async def _taken_there(self, peer: PeerLink, row: HandoffRow) -> bool:
-        hand = self.quorum.owned(row.task)
+        hand = self._quorum.owned(row.task)
         return (hand is not None and hand.committed > 0) or await peer.row(row.task) is not None
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
@@ -170,7 +171,7 @@ class PairStore(ClusterStore):
         Raises:
             StoreUnavailable: the other host, which stores the tasks dispatched here, does not reply.
         """
-        views, total, more = await self.reads.list_tasks(query, caller, body_max)
+        views, total, more = await self._reads.list_tasks(query, caller, body_max)
         there = await self._there(
             "the list of tasks started on this host", lambda peer: peer.list_tasks(query, caller, body_max)
         )
@@ -188,7 +189,7 @@ class PairStore(ClusterStore):
             StoreUnavailable: the other host does not reply.
         """
         try:
-            for peer in list(self.links.values()):
+            for peer in list(self._links.values()):
                 return await ask(peer)
         except PeerUnavailable as error:
             raise StoreUnavailable(f"{what} is stored on the other host, which does not answer", _LATER) from error

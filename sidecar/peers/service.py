@@ -14,6 +14,7 @@ from bridge.journal import Entry, Tip
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.session import Renewal
 from sidecar.errors import PeerUnavailable
+from sidecar.peers.clusterstore import ClusterStore
 from sidecar.peers.counting import TaskCount, count
 from sidecar.peers.erasing import Orders
 from sidecar.peers.handshake import Peer
@@ -25,7 +26,6 @@ from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, Sessi
 from sidecar.runtime.cards import of_group
 from sidecar.store.localvoter import LocalVoter
 from sidecar.store.stands import begun_after, committed
-from sidecar.store.store import SqliteStore
 
 TAIL_ENTRIES = 500
 TAIL_BYTES = 1 << 20
@@ -51,7 +51,7 @@ class PeerService:
 
     Args:
         voter: the local voter.
-        store: the local store; requests are never passed on to other peers.
+        store: the node's store. Only its local part is read; requests are never passed on to other peers.
         deliver: passes input to a local owner (``Mail.brought``).
         misfits: reports requests from misconfigured peers.
         orders: handlers for peers' orders, by kind (``Erasing.orders``).
@@ -59,12 +59,12 @@ class PeerService:
     """
 
     def __init__(
-        self, voter: LocalVoter, store: SqliteStore, deliver: Deliver, misfits: Misfits, orders: Orders,
+        self, voter: LocalVoter, store: ClusterStore, deliver: Deliver, misfits: Misfits, orders: Orders,
         hearsay: Hearsay,
     ) -> None:  # fmt: skip
         self._hearsay = hearsay
-        self._voter, self._store, self._deliver, self._misfits = voter, store, deliver, misfits
-        self._orders = orders
+        self._voter, self._deliver, self._misfits, self._orders = voter, deliver, misfits, orders
+        self._store, self._sessions = store.local, store.sessions
         self._waiting: dict[str, list[asyncio.Event]] = {}
         store.on_change(self._changed)
 
@@ -145,7 +145,7 @@ class PeerService:
 
     async def sessions(self, peer: Peer) -> Sequence[Told]:
         """Returns the sessions of ``ClusterSessions.list``, except those that have long been silent."""
-        return told(await self._store.sessions.list())
+        return told(await self._sessions.list())
 
     async def at_work(self, peer: Peer, but_of: Sequence[str], promised: str, after: str) -> Sequence[HandoffRow]:
         """Returns one page of active local handoffs, leaving out those with nothing committed here."""

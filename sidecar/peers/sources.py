@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from bridge.journal import Entry
 from bridge.voterset import Voters, VoterSets
+from sidecar.ports import TaskReader
 from sidecar.records import HandoffRow
 from sidecar.store.store import SqliteStore
 
@@ -58,6 +59,6 @@ async def sets_of(given: Sequence[Voters], task: str, read: Read) -> tuple[Voter
     return sets.needed(known)
 
 
-def sources_of(store: SqliteStore) -> Sources:
+def sources_of(local: SqliteStore, cluster: TaskReader) -> Sources:
     """Returns a store's ``Sources``. Only ``entries`` may query peers."""
-    return Sources(store.reads.entries, store.reads.handoff_row, store.entries, store.kept, store.keep)
+    return Sources(local.reads.entries, local.reads.handoff_row, cluster.entries, local.kept, local.keep)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sidecar.peers.clusterstore import ClusterStore
+from sidecar.peers.clusterstore import MemberReads
 
 TASK = "t"
 
@@ -30,7 +30,7 @@ class Elsewhere:
     """Another member, which has seven; as many were shown here or not."""
 
     def __init__(self, shown: int) -> None:
-        self.shown, self.asked = shown, 0
+        self.shown, self.asked, self.near = shown, 0, None
 
     def has_shown(self, task: str, after: int) -> bool:
         return self.shown > after
@@ -43,9 +43,9 @@ class Elsewhere:
 @pytest.mark.parametrize(("shown", "seqs"), [(0, 3), (3, 3), (7, 7)])
 async def test_no_read_ends_before_what_was_shown_here(shown: int, seqs: int) -> None:
     """Else a client that waited for a question is answered with the task as it was before."""
-    store: Any = object.__new__(ClusterStore)
-    store.reads, store.others, store._here = File(), Elsewhere(shown), {}
-    store.quorum = SimpleNamespace(owned=lambda _: None)
+    local, quorum = SimpleNamespace(reads=File()), SimpleNamespace(owned=lambda _: None)
+    parts: Any = (local, quorum, None, Elsewhere(shown), None)
+    store: Any = MemberReads(*parts)
     read: list[int] = []
     while more := await store.entries(TASK, read[-1] if read else 0):
         read += [entry.seq for entry in more]
