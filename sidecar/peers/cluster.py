@@ -119,19 +119,21 @@ class Cluster:
         self.members = self._list()
         await self._lives.recall()
         await self.members.recall()  # handshakes need the cluster id
-        circle = Circle(session.session, self.reach.voter, self._voters, self._sessions, self._now_ms)
-        circle.taken_in, circle.lost = self._forwarding.taken_in, self.members.lost
-        circle.reached = self.reach.reached
+        circle = Circle(
+            session.session, self.reach.voter, self._voters, self._sessions, self._now_ms,
+            taken_in=self._forwarding.taken_in, lost=self.members.lost, reached=self.reach.reached,
+        )  # fmt: skip
         self._lost = LostVoters(self.reach.voter, lambda: self.members.list.lost)
         self._quorum = QuorumVoter(circle, self.members, self._read)
         self._sessions.on_contact(self._quorum.contact)
         near = Near(self.links, self._members, self._keepers)
         others = Others(near, self.members, self.links, self.reach.voter, config.name)
-        store.join(self._quorum, self._sessions, self.members, self._read_policy(others))
         self._guests = Guests(self.links, self._living, session.session, self._dial, self._members)
-        store.guests, self.reach.guests = self._guests, self._guests.links
+        self.reach.guests = self._guests.links
         what = "pair" if config.pair else "cluster"
-        store.startup = Startup(self.members, self.reach, self._sessions, config.agent.absent_timeout_s, what)
+        startup = Startup(self.members, self.reach, self._sessions, config.agent.absent_timeout_s, what)
+        policy = self._read_policy(others)
+        store.join(self._quorum, self._sessions, self.members, policy, guests=self._guests, startup=startup)
         store.on_change(self._written)
         self.report = Report(config.name, store, self.members, self.reach, self._sessions.known, self._patience_ms)
         self.change = of_a_pair if config.pair else no_list

@@ -246,7 +246,10 @@ class ClusterStore:
         self.said_owner: Callable[[str], str] = _nobody
         self.left = asyncio.Event()
 
-    def join(self, voter: QuorumVoter, sessions: Leases, members: AnyMembers, policy: MemberReads) -> None:
+    def join(
+        self, voter: QuorumVoter, sessions: Leases, members: AnyMembers, policy: MemberReads,
+        *, guests: Guests, startup: Startup,
+    ) -> None:  # fmt: skip
         """Attaches the store to the cluster.
 
         Args:
@@ -254,8 +257,11 @@ class ClusterStore:
             sessions: the cluster's sessions.
             members: the member list.
             policy: decides where reads go.
+            guests: finds the link to any possible owner.
+            startup: holds requests until the cluster is first reached.
         """
         self.voter, self.sessions, self.members, self.policy = voter, sessions, members, policy
+        self.guests, self.startup = guests, startup
 
     async def close(self) -> None:
         """See ``Maintenance.close``."""
