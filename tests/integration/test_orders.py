@@ -86,7 +86,7 @@ async def test_an_unknown_payment_waits_for_a_person_and_happens_once(
     assert ledger.read_text("utf-8").count("\n") == paid
     assert await listed(stage, "review") == []
     status, out = await order(stage, a, "review", "resolve", task[:8], word)
-    assert (status, "has already ended: completed" in out) == (1, True), out
+    assert (status, "has already ended (state: completed)" in out) == (1, True), out
     await stage.verify()
 
 

@@ -112,4 +112,4 @@ def test_every_refusal_has_words(code: Rejection) -> None:
 
 def test_a_detail_of_the_other_side_is_told_as_its_word() -> None:
     why = Rejected(Rejection.VERSION, "versions 2 to 3 there, 1 to 1 here", told=True)
-    assert reason(why).endswith("(version: it says: versions 2 to 3 there, 1 to 1 here)")
+    assert reason(why).endswith("(version: the peer reports: versions 2 to 3 there, 1 to 1 here)")
