@@ -132,3 +132,13 @@ def test_help_teaches(capsys: pytest.CaptureFixture[str]) -> None:
     assert ended.value.code == 0
     said = capsys.readouterr().out
     assert all(word in said for word in ("--kills", "lost", "repeated", "stuck", "exit codes"))
+
+
+def test_the_report_claims_one_receipt_per_payment_only_if_nothing_is_broken() -> None:
+    plan = Plan(seed=1)
+    told = report.figures(plan, {}, {}, {}, [], ([], [], []))
+    assert "payments, each with one receipt" in report.text(told)
+    told["broken"] = ["job 1: repeated: h/pay-5 was paid 2 times"]
+    assert "payments, NOT each with one receipt" in report.text(told)
+    told["broken"] = ["job 1: stuck: counter: it has no end"]
+    assert "receipt" not in report.text(told)

@@ -30,7 +30,7 @@ def test_a_broken_promise_is_told_with_what_happened(capsys: pytest.CaptureFixtu
     said = capsys.readouterr().out
     assert "20  failed" in said
     assert "a non-owner took the handoff from a live worker" in said
-    assert " 2  not here  A death" in said, "its handoffs are in the memory of this process"
+    assert " 2  not here  A crash" in said, "its handoffs are in the memory of this process"
     assert said.endswith("1 passed, 1 failed, 1 cannot be shown here\n")
 
 
