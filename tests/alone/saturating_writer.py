@@ -1,4 +1,4 @@
-"""A process that appends as fast as the store takes it, and reports how long its commits were waited for."""
+"""A process that appends as fast as possible and reports its commit latencies."""
 
 from __future__ import annotations
 

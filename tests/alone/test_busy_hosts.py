@@ -1,4 +1,4 @@
-"""Hosts on a machine whose cores others want all the time: they are late, and nobody takes them for gone."""
+"""CPU contention delays hosts but causes no false takeover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How soon a sidecar knows that its agent was killed in the middle of a run."""
+"""How quickly a sidecar detects that its agent was killed during a run."""
 
 from __future__ import annotations
 

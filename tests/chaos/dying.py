@@ -1,8 +1,8 @@
-"""A stage whose sidecar dies at named points, clients that insist, and what must hold afterwards.
+"""A stage whose sidecar dies at failpoints, retrying clients, and the checks that follow.
 
-A client that insists does what 2-protocol.md tells clients: whatever ends without success is sent again, with the
-same messageId. What must hold after any death: the message has led to one task, which ended as it would have ended
-without the death, and no agent was asked more often than the journal says.
+A client resends every unsuccessful request with the same messageId. After any crash, the message must have created
+exactly one task, with the same result as without the crash, and no agent may have been called more often than the
+journal records.
 """
 
 from __future__ import annotations

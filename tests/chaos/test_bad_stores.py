@@ -1,4 +1,4 @@
-"""A store that fails now and then, or stands still: nobody who lives by it gives up, and nobody waits for ever."""
+"""Intermittently failing and stalled stores: no process gives up, and no request waits for ever."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sidecars that crash over and over, also while they start: in the end all of them agree that all is well."""
+"""Sidecars that crash repeatedly, including during startup, end in a consistent and healthy state."""
 
 from __future__ import annotations
 

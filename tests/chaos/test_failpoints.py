@@ -1,7 +1,7 @@
-"""A sidecar dies at each named place around its commits: nothing is lost, nothing is done or told twice.
+"""A sidecar dies at each failpoint around its commits, and nothing is lost or duplicated.
 
-Each story leads through some failpoints, one death after the other, on one stage; stories run beside each other.
-The last test holds the list against ``sidecar.failpoints``: a new point needs a story.
+Each scenario passes several failpoints in turn on one stage, and scenarios run concurrently. The last test
+compares them with ``sidecar.failpoints``, so a new failpoint needs a scenario.
 """
 
 from __future__ import annotations

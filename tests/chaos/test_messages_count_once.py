@@ -1,4 +1,4 @@
-"""A message counts once: whatever dies, hangs up or repeats itself around it."""
+"""A message takes effect once, despite crashes, disconnects and retries."""
 
 from __future__ import annotations
 

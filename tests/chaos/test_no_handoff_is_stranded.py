@@ -1,6 +1,6 @@
-"""Every state that a handoff can be left in, under an owner that died and under one that forgot it: work goes on.
+"""Work continues from every state in which a dead or forgetful owner can leave a handoff.
 
-The journals are written straight to the store, so no memory of a process helps: only what is durable counts.
+The journals are written directly to the store, so recovery can use only durable state.
 """
 
 from __future__ import annotations

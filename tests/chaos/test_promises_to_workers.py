@@ -1,4 +1,4 @@
-"""``dhp-conform`` finds nothing to complain of: the five guarantees, and each of the 24 kinds of fault."""
+"""``dhp-conform`` passes: the five guarantees, and each of the 24 kinds of fault."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Agents that know the durability extension go on from what is kept: no turn comes twice, no payment either."""
+"""Durable agents resume from their checkpoints and repeat neither a turn nor a payment."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A short storm for every check, and proof that its judge can find fault.
+"""A short chaos run, and proof that its checker detects faults.
 
-``dhp-sidecar chaos`` is the long one. Here the same clients, faults and promises have six seconds.
+It runs the clients, faults and checks of ``dhp-sidecar chaos`` for six seconds.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A short storm over hosts that share nothing, and proof that the judge of their files can find fault."""
+"""A short chaos run on a cluster, and proof that the checker of its stores detects faults."""
 
 from __future__ import annotations
 

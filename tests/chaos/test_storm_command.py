@@ -1,4 +1,4 @@
-"""``dhp-sidecar chaos`` as a command: what it takes, what it refuses, and that a seed is a schedule."""
+"""The arguments of ``dhp-sidecar chaos``, and that a seed determines the schedule."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a storm measures and what it can do to a host: growth, harm, clocks, full disks; each is noticed."""
+"""A chaos run's measurements and host faults: growth, damage, clocks and full disks are each detected."""
 
 from __future__ import annotations
 

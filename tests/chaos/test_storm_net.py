@@ -1,4 +1,4 @@
-"""A short storm over hosts in network namespaces, whose network fails as well."""
+"""A short chaos run on hosts in network namespaces, with network faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``dhp-chaos``: a short storm over workers and supervisors, and proof that its judge can find fault."""
+"""A short ``dhp-chaos`` run on workers and supervisors, and proof that its checker detects faults."""
 
 from __future__ import annotations
 

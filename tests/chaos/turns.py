@@ -1,4 +1,4 @@
-"""An agent that keeps its conversations and pays for each page: ``tests.integration.agents`` with one more kind.
+"""Adds to ``tests.integration.agents`` an agent that stores its conversations and pays for each page.
 
     python -m tests.chaos.turns --agent steady …    (``steady``: the kind whose card declares durability)
 

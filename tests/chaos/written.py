@@ -1,4 +1,4 @@
-"""Journals as a sidecar that died in the middle of something would have left them, written straight to a store."""
+"""Journals as a crashed sidecar would leave them, written directly to a store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The agent of the conformance suite: on the SDK's own server, it does what the first word of a message says.
+"""The conformance suite's agent, on the SDK's server. The first word of a message selects its behaviour.
 
     python -m tests.conformance.agent --port P [--grpc-port P] [--bare] [--guarded DIRECTORY]
 
@@ -11,7 +11,7 @@
 
 ``--bare`` has it offer nothing that is optional. ``--guarded`` has it demand tokens, sign its card and speak TLS,
 with the keys that are there. Agents elsewhere may know these words, too; what a test needs and does not get there,
-it skips. This file must not know what a test wants to see.
+it skips.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""What tests of conformance say to an agent again and again, and how its refusals must look.
-
-This file must not know which agent it is, nor what runs before it.
-"""
+"""Common requests of the conformance tests, and assertions on error responses."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Many random programs, at an agent and through a sidecar, and every kind of difference once.
+"""Runs random client programs directly and through a sidecar, and reports each kind of difference once.
 
     python -m tests.conformance.compare --programs 2000 [--seed 1] [--steps 15]
 
-The first that differs in a test ends it and is made short; here all are collected. Exit code 1 where there were
-any.
+Unlike the test, it does not stop at the first difference or shrink it. It exits with 1 if it found any.
 """
 
 from __future__ import annotations

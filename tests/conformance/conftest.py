@@ -1,9 +1,9 @@
-"""Whom the conformance suite asks: its own agent, a sidecar before it and a gateway, or whoever is at ``--url``.
+"""The suite's targets: its own agent, a sidecar and a gateway, or the server at ``--url``.
 
     pytest tests/conformance                             # all three, over all three bindings
     pytest tests/conformance --url http://127.0.0.1:9000 # one agent, or what stands before it
 
-Everything is started once and shared by all tests, so no test may need to be alone with it.
+All tests share these processes, so no test may need exclusive use of them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What an agent on the SDK and a sidecar answer differently on purpose, each with its reason."""
+"""Intended differences between an SDK agent and a sidecar, each with its reason."""
 
 from __future__ import annotations
 

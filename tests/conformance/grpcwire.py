@@ -1,7 +1,6 @@
-"""A2A over gRPC, asked and answered in the words of the other bindings, so that the same tests can use it.
+"""A2A over gRPC behind the same interface as the HTTP bindings.
 
-Of the SDK only the messages are used, which are compiled from the normative a2a.proto. This file must not know
-what a right answer is.
+It uses only the SDK's message classes, which are compiled from the normative a2a.proto.
 """
 
 from __future__ import annotations

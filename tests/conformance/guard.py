@@ -1,6 +1,6 @@
-"""What makes the suite's agent one for production: it knows its callers by their tokens, and signs its card.
+"""Token authentication and card signing for the suite's agent.
 
-The SDK's stores keep callers apart once they are told who calls. This file must not know what a test wants to see.
+The SDK's stores isolate callers once they are given the caller's identity.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A key with its certificate, and signatures of cards by the words of §8.4; nothing is shared with the sidecar."""
+"""A key, its certificate and card signatures per §8.4, implemented independently of the sidecar."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Stand up an agent and sidecars before it, run somebody else's kit against them, and kill agents meanwhile.
+r"""Runs an external test kit against an agent behind sidecars, and kills agents meanwhile.
 
-    python -m tests.conformance.kit --agent "python my_agent.py --port {port} --grpc-port {grpc}" \\
+    python -m tests.conformance.kit --agent "python my_agent.py --port {port} --grpc-port {grpc}" \
         --through gateway --kill-every 10 -- pytest tests/compatibility --sut-host={url}
 
-Exit code and output are the kit's. This file must not know what it asks.
+The exit code and output are the kit's.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Where the SDK's own server does not do what the specification demands, and where a sidecar does not yet.
+"""Known deviations of the SDK's server and of the sidecar from the specification.
 
-Each is expected to fail, strictly: once either does better, its line has to go.
+Each is a strict expected failure, so its entry must be removed once it is fixed.
 """
 
 from __future__ import annotations

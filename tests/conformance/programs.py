@@ -1,8 +1,7 @@
-"""Random programs of a client, which two sides must answer alike: the agent itself, and a sidecar before another.
+"""Random client programs that an agent and a sidecar in front of another must answer alike.
 
-Hypothesis writes them, and makes one that fails as short as it can. Every step is asked of both sides and
-compared at once. What takes its time is waited for before the next step, so that no answer depends on who was
-faster. Where the two may differ, and why, stands in ``differences``.
+Hypothesis generates and shrinks them. Each step is sent to both sides and compared at once. Asynchronous work
+finishes before the next step, so no answer depends on timing. ``differences`` lists the permitted differences.
 """
 
 from __future__ import annotations

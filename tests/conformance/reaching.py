@@ -1,4 +1,4 @@
-"""From an address to a card, and from a card to what can be asked. This file must not know what is asked."""
+"""Fetches the card at an address and finds the interfaces that it offers."""
 
 from __future__ import annotations
 

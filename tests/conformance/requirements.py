@@ -1,7 +1,7 @@
-"""What A2A 1.0 demands of a server, in our own words, by section.
+"""The server requirements of A2A 1.0, paraphrased, by section.
 
-A test names what it shows with ``@shows("3.1.1 either")``. The table in docs/conformance.md is drawn from both.
-This file must not know how anything is shown.
+A test names those it covers with ``@shows("3.1.1 either")``. The table in docs/conformance.md is generated from
+both.
 """
 
 from __future__ import annotations

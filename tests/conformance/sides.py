@@ -1,8 +1,7 @@
-"""Two who are asked the same, and their answers in common words, so that any difference between them shows.
+"""Sends the same requests to two servers and normalises their responses for comparison.
 
-Ids are made up by whoever answers: each side's first one is called ``<1>`` here, its second ``<2>``, and what is
-asked may name them so. Times and tokens are told apart only by whether they are there. This file must not know
-what a right answer is, nor which of the two is right.
+Each side's generated ids are replaced by ``<1>``, ``<2>`` and so on, which requests may use too. Timestamps and
+tokens are compared only by presence.
 """
 
 from __future__ import annotations

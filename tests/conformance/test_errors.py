@@ -1,4 +1,4 @@
-"""What is refused, and how each binding says it (§3.3.2, §3.6, §5.4, §5.7, §9.5, §11.6, §13.4)."""
+"""Rejected requests, and their errors in each binding (§3.3.2, §3.6, §5.4, §5.7, §9.5, §11.6, §13.4)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How answers are written (§4, §5, §9, §11), whatever they say."""
+"""The format of responses (§4, §5, §9, §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a message leads to: an answer, a stream, a task that goes on (§3.1.1, §3.1.2, §3.2.2, §3.4)."""
+"""Sending messages: responses, streams and continued tasks (§3.1.1, §3.1.2, §3.2.2, §3.4)."""
 
 from __future__ import annotations
 

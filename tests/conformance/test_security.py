@@ -1,4 +1,4 @@
-"""Who may ask what, who can listen, and whose card it is (§3.3.2, §7.1, §7.4, §8.4, §13.1, §13.3)."""
+"""Authorization, transport security and card signatures (§3.3.2, §7.1, §7.4, §8.4, §13.1, §13.3)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What can be asked of a task: as it stands, listed, canceled, followed (§3.1.3 to §3.1.6, §3.5.2)."""
+"""Getting, listing, canceling and subscribing to tasks (§3.1.3 to §3.1.6, §3.5.2)."""
 
 from __future__ import annotations
 

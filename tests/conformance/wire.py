@@ -1,7 +1,6 @@
-"""A2A over plain HTTP, as either of its HTTP bindings writes it: a call goes out, an answer or events come back.
+"""A client for both HTTP bindings of A2A.
 
-Made from the specification alone: nothing here is shared with the sidecar or the SDK, so that neither can excuse
-the other. This file must not know what a right answer is.
+It is written from the specification alone and shares no code with the sidecar or the SDK.
 """
 
 from __future__ import annotations

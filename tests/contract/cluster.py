@@ -1,4 +1,4 @@
-"""Several voters with real files in one process, candidates that claim at them, and what can go wrong between."""
+"""An in-process cluster of voters on real files, with candidates and injectable network faults."""
 
 from __future__ import annotations
 

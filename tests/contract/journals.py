@@ -1,4 +1,4 @@
-"""Journals for the store's tests: short ones that are right, to be bent by each test."""
+"""Short valid journals that the store's tests modify."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A process that appends, says what was acknowledged, and waits to be killed."""
+"""A process that appends entries, prints each acknowledgement and waits to be killed."""
 
 from __future__ import annotations
 

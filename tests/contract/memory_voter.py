@@ -1,4 +1,4 @@
-"""A voter in memory, driven by the same rules: the SQL voter must not differ from it in any answer."""
+"""An in-memory voter on the same rules, as the reference for the SQL voter's answers."""
 
 from __future__ import annotations
 

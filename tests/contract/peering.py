@@ -1,4 +1,4 @@
-"""A store as one voter among several, for tests: what it has heard of sessions is said by the test."""
+"""A store as one voter of a cluster, with session liveness controlled by the test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A process that claims every orphan it is told of, and finishes what it won."""
+"""A process that claims every orphan it is given and finishes those that it wins."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A process that appends one task under a session of its own, and leaves."""
+"""A process that appends one task under its own session and exits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sessions among several hosts: who stands by whom, for how long, and what ends one at once."""
+"""Session leases in a cluster: which voters honour them, for how long, and what ends one immediately."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A person's data goes: from every answer, and from the disk. That it was there, and who had it erased, stays."""
+"""Erasure removes content from all reads and from the disk, and records that it happened and who ordered it."""
 
 from __future__ import annotations
 

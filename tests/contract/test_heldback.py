@@ -1,4 +1,4 @@
-"""What waits for a commit: bounded, and of one fence."""
+"""The buffer of uncommitted data is bounded and belongs to one fence."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tasks that wait for their clients for too long are counted, and each is told of once by one process."""
+"""Idle tasks are counted, and each is reported once by one process."""
 
 from __future__ import annotations
 

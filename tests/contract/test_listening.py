@@ -1,4 +1,4 @@
-"""Sidecars without a vote that own nothing: they hear of news, and live without saying so again and again."""
+"""Non-voters that own no task receive updates and stay live without constant renewals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A store as one voter among several: what it promises, stores and refuses."""
+"""A store as one voter of a cluster: promises, appends, rejections and reads."""
 
 from __future__ import annotations
 

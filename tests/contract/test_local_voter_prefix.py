@@ -1,4 +1,4 @@
-"""What a candidate reads at a voter: exactly the journal that was granted, in chunks."""
+"""A candidate reads exactly the granted journal from a voter, in chunks."""
 
 from __future__ import annotations
 

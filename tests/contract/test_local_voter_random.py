@@ -1,6 +1,6 @@
-"""A voter's file against the rules in memory: owners come and go, adopt, cut, repeat themselves and die.
+"""Random claims, adoptions, truncations, repeats and crashes, compared between a voter's file and the rules.
 
-After every answer the file must say what the rules say, show what is committed, and keep the gist of all of it.
+After each answer the file must agree with the rules, expose what is committed, and hold a correct gist.
 """
 
 from __future__ import annotations

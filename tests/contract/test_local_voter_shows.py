@@ -1,4 +1,4 @@
-"""A voter among several shows what is committed: entries, rows for reads, the inbox, followers."""
+"""A cluster voter exposes only committed entries, views, inbox rows and subscription events."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What holds entries of a journal is freed when it is over: in a cycle it would wait for the collector."""
+"""A finished journal's entries are freed by reference counting, without waiting for the garbage collector."""
 
 from __future__ import annotations
 

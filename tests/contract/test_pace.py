@@ -1,4 +1,4 @@
-"""Appends that may wait share commits; what somebody waits for does not wait, and nothing changes its order."""
+"""Deferred appends share commits, awaited appends are not delayed, and order is preserved."""
 
 from __future__ import annotations
 

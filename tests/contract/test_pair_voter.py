@@ -1,4 +1,4 @@
-"""A store as the only voter of what the other host of a pair dispatches, and its part in what its host does."""
+"""A store in a two-host pair: sole voter for the other host's tasks, and its part in its own host's tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A writer's thread that stands still: told in time, refused meanwhile, and no harm where it moves again."""
+"""A stalled writer thread is reported in time, writes are refused meanwhile, and it can resume safely."""
 
 from __future__ import annotations
 

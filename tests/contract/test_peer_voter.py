@@ -1,4 +1,4 @@
-"""A voter's file behind a real connection: what one process has of it, a peer has too, and as cheaply."""
+"""A voter behind a real connection behaves like a local one, at the same cost."""
 
 from __future__ import annotations
 

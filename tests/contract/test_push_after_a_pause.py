@@ -1,4 +1,4 @@
-"""A receiver's pause outlasts the time for which a cluster's sidecar holds a journal that has ended."""
+"""A webhook's pause outlasts the time for which a cluster sidecar keeps a finished journal in memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a quorum does while answers are lost, late and out of order, and while voters are away."""
+"""A quorum under lost, late and reordered responses, and with absent voters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which fences a session forgets, and that it never writes two journals under one."""
+"""A session forgets old fences, but never writes two journals under one fence."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who keeps others from a handoff, and for how long: a living owner, one that is fenced, one that has let go."""
+"""How long a live, a fenced and a released owner each block other claims."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a sidecar stops holding a journal in memory: as soon as that is of no use to anybody."""
+"""A sidecar drops a journal from memory as soon as no host needs it."""
 
 from __future__ import annotations
 

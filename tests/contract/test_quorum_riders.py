@@ -1,4 +1,4 @@
-"""What travels beside the entries: rows for reads, message keys and what an inbox held, over a quorum."""
+"""Views, message keys and inbox deletions are replicated together with their entries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A voter that a commit does not need is written to once for an entry, and is there when it is needed."""
+"""A voter that a commit does not need receives each entry once, and can step in when needed."""
 
 from __future__ import annotations
 

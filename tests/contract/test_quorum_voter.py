@@ -1,4 +1,4 @@
-"""Three files as one voter: what a majority has is committed, and nothing else is."""
+"""Three stores acting as one voter: entries are committed by a majority, under one owner and fence."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Followers of a journal are served from memory where it reaches, and never but with what the file has."""
+"""Subscribers are served from the cache of recent entries, which always agrees with the file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What was kept for long enough is deleted, its tombstone stays, and nothing that is still needed goes with it."""
+"""Retention deletes expired journals, leaves tombstones, and keeps everything that is still needed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A disk that does not do what it should: clear errors, nothing half written, and no need to restart."""
+"""Disk faults give clear errors, leave no partial writes and need no restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Files of a store that somebody removes, replaces or silences under running processes."""
+"""Store files that are removed, replaced or silenced while processes use them."""
 
 from __future__ import annotations
 

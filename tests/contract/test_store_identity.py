@@ -1,4 +1,4 @@
-"""Which voter a store is: a copy is another one, and one process has it to itself."""
+"""A store's voter identity: a copy is a different voter, and only one process may use it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a store remembers of messages, however many of them have one id."""
+"""Message keys, including many messages with the same id."""
 
 from __future__ import annotations
 

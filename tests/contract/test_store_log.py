@@ -1,4 +1,4 @@
-"""The log of a store: written ahead of its commits, no longer than it has to be, and whole after a crash."""
+"""The WAL is preallocated, bounded in size and intact after a crash."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A store that runs for months holds what is at work, not what ever was."""
+"""A store's memory use depends on running tasks, not on its history."""
 
 from __future__ import annotations
 

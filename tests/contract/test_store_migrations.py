@@ -1,4 +1,4 @@
-"""A store of an earlier schema is brought up to date with what it holds."""
+"""Migrations upgrade a store with an earlier schema and keep its data."""
 
 from __future__ import annotations
 

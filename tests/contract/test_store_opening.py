@@ -1,4 +1,4 @@
-"""Which files are opened, which are refused, and that any number of processes may be the first."""
+"""Which files a store opens or refuses, and concurrent creation by several processes."""
 
 from __future__ import annotations
 

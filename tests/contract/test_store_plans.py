@@ -1,4 +1,4 @@
-"""How SQLite goes about what is asked again and again: by indexes, whatever the store holds."""
+"""Frequent queries use indexes, whatever the store holds."""
 
 from __future__ import annotations
 

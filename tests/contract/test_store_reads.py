@@ -1,4 +1,4 @@
-"""Rows for reads, lists and the sweep; keys and the inbox: written with the entries they belong to."""
+"""Views, lists, the orphan scan, message keys and the inbox are committed together with their entries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sessions: facts about who is alive, from a file that never waits behind appends."""
+"""Session liveness is kept in a separate file that never waits for appends."""
 
 from __future__ import annotations
 

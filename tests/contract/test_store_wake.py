@@ -1,4 +1,4 @@
-"""Other processes hear of commits: by datagram at once, by the poll in any case."""
+"""Other processes learn of commits at once by datagram, and otherwise by polling."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The queue of writers: in order, across processes, never stuck behind the dead or the stopped."""
+"""The write lock is first come, first served across processes, and skips dead or stopped waiters."""
 
 from __future__ import annotations
 

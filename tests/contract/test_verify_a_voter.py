@@ -1,4 +1,4 @@
-"""The reading commands on the store of a voter among several: what is not committed is not there, nor missed."""
+"""Inspection commands on a cluster voter's store ignore uncommitted entries."""
 
 from __future__ import annotations
 

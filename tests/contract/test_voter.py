@@ -1,4 +1,4 @@
-"""What every voter must answer, in memory and on disk."""
+"""The voter contract, for the in-memory and the SQLite voter."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A line between two sidecars that is slow, changes a byte, goes silent, or is cut."""
+"""A connection between two sidecars that can be delayed, corrupted, silenced or cut."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""One sidecar's end of the peer wire for tests: a port on loopback, a link to one, and a handler that remembers.
+"""One end of the peer protocol: a loopback server, a client for it, and a handler that records calls.
 
-Run as a program it is such a port in a process of its own: ``python -m tests.hosts.peer_side NAME SECRET``.
+``python -m tests.hosts.peer_side NAME SECRET`` runs the server in its own process.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Hosts of a cluster on one machine: a sidecar each, with an agent and a store of its own, nothing in common."""
+"""A cluster on one machine, in which each host has its own sidecar, agent and store."""
 
 from __future__ import annotations
 

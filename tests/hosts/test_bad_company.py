@@ -1,4 +1,4 @@
-"""One host of three that has another secret, another version, no answers or slow ones: the other two go on."""
+"""Two hosts keep working when the third has another secret or version, or answers slowly or never."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A host that was away when a task ended, and whose owner has died since: nobody sends it what it missed."""
+"""A host catches up on a task that ended during its absence and whose owner has since died."""
 
 from __future__ import annotations
 

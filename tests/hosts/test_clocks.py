@@ -1,4 +1,4 @@
-"""Wall clocks of hosts that are wrong, differ and jump: nobody is taken for gone, and who is gone is replaced."""
+"""Wrong, skewed and jumping wall clocks cause no false takeovers and prevent no real ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``dhp-sidecar cluster show`` against running sidecars: what an operator sees, as text, as JSON, as exit code."""
+"""Text, JSON and exit code of ``dhp-sidecar cluster show`` against running sidecars."""
 
 from __future__ import annotations
 

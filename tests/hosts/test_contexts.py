@@ -1,4 +1,4 @@
-"""A conversation at one of several hosts: its agent is told the context, and earlier tasks, as it knows them."""
+"""In a cluster, an agent receives context ids and references to earlier tasks in its own ids."""
 
 from __future__ import annotations
 

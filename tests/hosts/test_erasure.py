@@ -1,4 +1,4 @@
-"""Every host erases its copy of a task, also one that was away when an operator ordered it."""
+"""Every host erases its copy of a task, including one that was down when the erasure was ordered."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A host whose own store stands still: nothing is stranded, and the others go on."""
+"""A stalled store on one host strands no task and does not stop the others."""
 
 from __future__ import annotations
 

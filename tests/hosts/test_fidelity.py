@@ -1,4 +1,4 @@
-"""Cases 63 and 103 among hosts that share nothing: the corpus crosses the links between peers, and a takeover."""
+"""JSON values are preserved across peer connections and a takeover."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Five members, three voters for each task: what a client does at a host that is none of the three.
+"""Five members and three voters per task: client requests at a host that is not one of the task's voters.
 
-One cluster stands for all tests of this file: two hosts with agents that write, one with an agent that asks, and
-two gateways.
+All tests share one cluster: two hosts whose agents write, one whose agent asks for input, and two gateways.
 """
 
 from __future__ import annotations

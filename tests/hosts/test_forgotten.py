@@ -1,4 +1,4 @@
-"""A task whose client never answers is kept by several hosts, and one of them tells of it."""
+"""An idle task is stored on several hosts and reported by only one."""
 
 from __future__ import annotations
 

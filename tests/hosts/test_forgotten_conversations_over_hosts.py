@@ -1,4 +1,4 @@
-"""The host that had a conversation dies: the turn that it ran, and the next one, say that it is forgotten."""
+"""When a conversation's host dies, the interrupted turn and the next one are flagged as having lost context."""
 
 from tests.hosts.peers import cluster, verify
 from tests.integration.chat_agent import CHAT

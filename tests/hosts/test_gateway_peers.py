@@ -1,4 +1,4 @@
-"""A gateway among hosts without a store in common: it has its group's card, and its streams outlive any host."""
+"""A gateway in a cluster serves its group's card, and its streams survive the loss of any host."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a group's card reaches a gateway over the lines to its peers: once for each card, from whoever has it."""
+"""A gateway fetches each card of its group once, from any peer that has it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lines to those that have no vote: they follow who is there, and lead nowhere that is configured."""
+"""Connections to non-voters follow the live sessions and never lead to a configured address."""
 
 from __future__ import annotations
 

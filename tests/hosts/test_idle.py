@@ -1,4 +1,4 @@
-"""Sidecars without a vote and with nothing to do: they cost the others nothing, and are there at once."""
+"""Idle non-voters cost the other hosts nothing and are available immediately."""
 
 from __future__ import annotations
 

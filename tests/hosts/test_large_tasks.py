@@ -1,4 +1,4 @@
-"""Tasks that are larger than what one message between peers carries, or than a journal may be."""
+"""Tasks that exceed the size of one peer message, or the journal size limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A port that closes while somebody dials it leaves no socket for a later test to stumble over."""
+"""A server that closes during a connection attempt leaks no socket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What nobody living can tell: an owner dies when a majority has its entry and nobody else knows of the commit."""
+"""An owner dies after a majority stored its entry, but before any other host learnt of the commit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``dhp-sidecar cluster add`` and ``remove``: hosts that come to a living cluster, and hosts that leave it."""
+"""Adding and removing hosts of a running cluster with ``dhp-sidecar cluster add`` and ``remove``."""
 
 from __future__ import annotations
 

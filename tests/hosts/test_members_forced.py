@@ -1,4 +1,4 @@
-"""``dhp-sidecar cluster force``: a majority of the hosts is gone for good, and an operator has the rest go on."""
+"""Recovery with ``dhp-sidecar cluster force`` after a majority of hosts is lost for good."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A host that comes back with an empty disk: it says so, has no vote, and leaves the others' list alone."""
+"""A host that returns with an empty disk reports it, does not vote and leaves the member list unchanged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A sidecar that knows that it reaches no majority: new work is refused at once, in each binding's own words."""
+"""A sidecar that cannot reach a majority rejects new work at once, with each binding's own error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stores that are copies: the host's own old one, copied back or set back in place, and another host's."""
+"""Hosts whose store was restored from an old copy, rolled back in place or copied from another host."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two hosts, each the only voter of what the other one takes in: nothing is lost with one, and nothing forks."""
+"""In a two-host pair, each votes for the other's tasks: losing one loses nothing, and no journal forks."""
 
 from __future__ import annotations
 

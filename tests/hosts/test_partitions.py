@@ -1,4 +1,4 @@
-"""Hosts that live and do not hear each other: of each task one of them writes, and the others show nothing new."""
+"""During a partition, each task has one writer and the other hosts show no new entries."""
 
 from __future__ import annotations
 

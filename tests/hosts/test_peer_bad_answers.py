@@ -1,4 +1,4 @@
-"""A proven peer that answers what it was not asked, what cannot be read, or not at all: none of it is believed."""
+"""Unsolicited, unreadable and missing responses of an authenticated peer are never trusted."""
 
 from __future__ import annotations
 

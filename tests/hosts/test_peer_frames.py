@@ -1,4 +1,4 @@
-"""Frames on a connection that was proven: counted, and one that is not the next ends it and nothing is done."""
+"""Frames on an authenticated connection are numbered; one out of sequence closes it and has no effect."""
 
 from __future__ import annotations
 

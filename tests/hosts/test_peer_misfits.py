@@ -1,4 +1,4 @@
-"""Who is configured wrongly, or asks for what is not here, is told so, counted and logged; the others go on."""
+"""Misconfigured peers and unsupported requests are rejected, counted and logged without affecting others."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Peers that are dead, slow, silent, or do not take what they asked for: others and memory do not suffer."""
+"""Dead, slow, silent or non-reading peers neither delay other peers nor exhaust memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lines that are cut, silent, or only quiet: the first two are dialled anew, the last is kept."""
+"""Cut and unresponsive connections are redialled; idle ones are kept."""
 
 from __future__ import annotations
 

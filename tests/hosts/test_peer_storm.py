@@ -1,4 +1,4 @@
-"""A line that flips bits, is cut and goes silent, under load: what is heard was said, once and in order."""
+"""Under load, bit flips, cuts and silence, each delivered message is genuine, unique and in order."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whoever is no peer, or is one no more, is refused: told why, counted, logged once, and nothing is done."""
+"""Unknown and removed peers are rejected with a reason, counted and logged once, and have no effect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two sidecars over a real connection: everything travels, in order, together, and past what is long or slow."""
+"""Messages over a real connection: ordering, batching, and overtaking of long or slow ones."""
 
 from __future__ import annotations
 

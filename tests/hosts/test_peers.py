@@ -1,4 +1,4 @@
-"""Hosts without a store in common: what one accepts is at a majority, and another one goes on where it dies."""
+"""Accepted tasks are stored at a majority, and another host continues them when their owner dies."""
 
 from __future__ import annotations
 

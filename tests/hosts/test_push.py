@@ -1,4 +1,4 @@
-"""Hosts without a store in common: whoever goes on with a task goes on telling of it, with the same secrets."""
+"""In a cluster, a task's new owner continues its push notifications with the same secrets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``takeover.refused_is_dead``: where addresses are never reused, a host that is gone is not waited for."""
+"""With ``takeover.refused_is_dead``, a host that refuses connections is replaced without waiting."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hosts that are restarted: all at once, one after the other, and a standby whose agent comes late."""
+"""Simultaneous and rolling restarts, and a standby whose agent starts late."""
 
 from __future__ import annotations
 

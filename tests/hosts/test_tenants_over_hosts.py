@@ -1,4 +1,4 @@
-"""The same among hosts that share nothing: whose a task is travels with everything that is asked about it."""
+"""Tenant isolation in a cluster: every request about a task carries its tenant."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the operators of a cluster read in its logs: what happened, to whom, what to do; once, and its end."""
+"""Cluster logs report each fault once, with the peer and the remedy, and report its end."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lines for a message: made where none leads, used again, and left when nobody needs them."""
+"""On-demand connections are opened when needed, reused, and closed when idle."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is followed at a voter: whole, once, in order, whichever voter breaks, stops or is cut off."""
+"""A subscription at a voter delivers each entry once and in order, whichever voter fails or is cut off."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""What stands between hosts: every peer is reached through a gate of its own, and gates can be shut.
+"""Network partitions: each peer is reached through its own proxy, which a test can block.
 
-A shut gate says nothing: bytes wait in it, and who dials meets silence, as behind a cable that was pulled. On one
-machine that needs neither namespaces nor rights. This file must not know what travels.
+A blocked proxy holds bytes back and stays silent, like an unplugged cable. It needs no namespaces or privileges.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The card and the server of the agents in ``tests.integration.agents``."""
+"""The card and the HTTP server of the agents in ``tests.integration.agents``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The gRPC side of an SDK agent, as the SDK serves it."""
+"""The gRPC server of an SDK agent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Push notifications as the SDK has them, for the agents of tests."""
+"""The SDK's push notification components, set up for the test agents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Driving agents in tests: a link to a scripted agent, and waiting with deadlines."""
+"""Helpers for agent tests: a link to a scripted agent, and waits with deadlines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Agents for tests: small, real, on the A2A SDK's own server, and unaware of durability.
+"""Small test agents on the A2A SDK's own server.
 
     python -m tests.integration.agents --agent long --port P [--exec-log FILE] [--no-streaming] [--public-url URL]
         [--offer "JSONRPC 1.0,JSONRPC 0.3"] [--push] [--grpc HOST:PORT [--grpc-alone]]

@@ -1,4 +1,4 @@
-"""An agent that drops two tables, each with somebody's word. Its first message says how long it waits for one."""
+"""An agent that drops two tables, each after an approval. The first message sets the approval timeout."""
 
 from __future__ import annotations
 

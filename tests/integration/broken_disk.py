@@ -1,8 +1,7 @@
-"""Disks that stop taking writes and later take them again, under processes that keep their files open.
+"""Disks that reject writes for a while, under processes that keep their files open.
 
-Modes of files are no fault to root, so these are real ones: a small file system that is full, and files that the
-kernel lets nobody write (``chattr +i``). Where the machine does not permit them the test is skipped, with the
-reason. This file must not know what lies on the disk.
+File modes do not stop root, so these use a small full file system and immutable files (``chattr +i``). The test is
+skipped where the machine permits neither.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""A client that takes a card only if its signature is good, by the SDK's own resolver and verifier.
+"""A client that verifies a card's signature with the SDK's own resolver and verifier.
 
     python card_reader.py URL PUBLIC_KEY_FILE [PACKAGES]
 
-It prints the card's name and the id of the key, or fails. Both the SDK of today and the one before 1.0 run it;
-``PACKAGES`` is where the former finds what it needs for signatures. It imports nothing of the project.
+It prints the card's name and the key id, or fails. It runs on the current SDK and on the one before 1.0;
+``PACKAGES`` is where the current one finds its signing dependencies. It imports nothing from this project.
 """
 
 from __future__ import annotations

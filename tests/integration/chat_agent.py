@@ -1,4 +1,4 @@
-"""A stock SDK agent that behaves like one around a model: it remembers in memory, and words things anew each run.
+"""A stock SDK agent that imitates an LLM agent: its memory is volatile and its wording differs between runs.
 
 Its commands, separated by ";" in a message:
 

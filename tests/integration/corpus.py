@@ -1,8 +1,7 @@
-"""Values that a careless peer changes, wherever JSON of A2A can have them, and texts that are none.
+"""JSON values that careless implementations alter, for every place in A2A that can hold them, and invalid JSON.
 
-Python's values have neither long decimals nor duplicate keys: ``spelled`` puts those into the text, and ``read``
-finds them there. Not among them, since JSON's own users disagree on it: ``-0`` without a fraction. This file must
-not know who sends them.
+Python values cannot express long decimals or duplicate keys, so ``spelled`` writes them into the text and ``read``
+finds them there. ``-0`` without a fraction is left out, because JSON implementations disagree on it.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""Processes that are forked off one which has imported everything already: real ones, at a twentieth of the cost.
+"""A fork server that starts test processes from a parent with all imports loaded.
 
-Starting an interpreter and importing the SDK takes most of a second of a core, a fork takes milliseconds; a suite
-starts hundreds. What is forked runs its module as ``python -m`` would, with its own arguments, environment and
-log, and is a process like any other: it can be killed, stopped and measured. ``STAGE_FORK=0`` starts interpreters
-instead.
+Starting an interpreter and importing the SDK takes most of a second, a fork takes milliseconds, and a suite starts
+hundreds of processes. A child runs its module as ``python -m`` would, with its own arguments, environment and log,
+and can be killed, stopped and measured. ``STAGE_FORK=0`` starts interpreters instead.
 
-One parent for each module to run, so that a sidecar does not hold what only an agent imports. A parent ends with
-the tests, and takes its children along. This file must not know what the modules do.
+Each module has its own parent, so that a sidecar does not hold modules that only an agent imports. A parent exits
+with the tests and kills its children.
 """
 
 from __future__ import annotations

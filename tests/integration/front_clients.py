@@ -1,4 +1,4 @@
-"""Stock SDK clients of a front, for either binding."""
+"""Stock SDK clients for both HTTP bindings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An agent whose card, and the place of its card, need not match what its endpoint does.
+"""An agent whose card, and the card's location, may contradict its endpoint.
 
 It answers in exactly one binding and version at exactly one path, and records every request.
 """

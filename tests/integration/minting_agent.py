@@ -1,7 +1,6 @@
-"""An agent whose ids cannot be relied upon: a new task and a new context for every message, or old ids once more.
+"""An agent with unreliable ids: it makes a new task and context for every message, or reuses old ids.
 
-It keeps what it has said under each id, as agents do, and knows nothing else: whoever asks for a task by an id
-that it has not given out is told that there is none. This file must not know the sidecar.
+It stores its answers by task id and reports any other id as not found.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""An agent on the A2A SDK before 1.0, unaware of everything newer: ``long`` of ``tests.integration.agents``.
+"""The ``long`` agent of ``tests.integration.agents`` on the A2A SDK before 1.0.
 
     python old_agent.py --port P --binding JSONRPC|HTTP+JSON --log FILE
 
-It runs where ``old_sdk.environment`` is in force, and imports nothing of the project. The log has a line for each
-execution; before step ``hold`` it waits for a file "go" beside the log.
+It needs ``old_sdk.environment`` and imports nothing from this project. It logs one line per execution, and before
+step ``hold`` waits for a file named "go" beside the log.
 """
 
 from __future__ import annotations

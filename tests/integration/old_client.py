@@ -1,8 +1,8 @@
-"""A stock client of the A2A SDK before 1.0: it asks one thing and writes each answer as a line of JSON.
+"""A stock client on the A2A SDK before 1.0. It makes one request and prints each response as a line of JSON.
 
     python old_client.py URL JSONRPC|HTTP+JSON|GRPC send TEXT | subscribe TASK | get TASK
 
-It runs where ``old_sdk.environment`` is in force, and imports nothing of the project.
+It needs ``old_sdk.environment`` and imports nothing from this project.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""The A2A SDK as it was before 1.0, for processes of their own: what people have who did not upgrade.
+"""Subprocesses that run on the A2A SDK before 1.0.
 
-It is installed once, beside the environment that runs the tests, and found before the newer one there; all else
-that it needs is the same. This file must not know what is asked of it.
+That SDK is installed once as an overlay, which shadows the newer one and shares all other packages.
 """
 
 from __future__ import annotations

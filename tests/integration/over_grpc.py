@@ -1,4 +1,4 @@
-"""A plain gRPC client: any operation by its name, requests and answers as JSON."""
+"""A plain gRPC client that calls any operation by name, with requests and responses as JSON."""
 
 from __future__ import annotations
 

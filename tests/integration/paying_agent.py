@@ -1,6 +1,6 @@
-"""An agent that dies while it pays: its process kills itself inside the call.
+"""An agent that kills its own process in the middle of a payment.
 
-With ``--ledger FILE`` it does so only the first time; what was paid stands in the file, a line each.
+With ``--ledger FILE`` it does so only the first time, and records each payment as a line in the file.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The library's processes as this suite starts them: forked off a warm parent, from the root of the repository."""
+"""The process classes of ``sidecar.testing``, set to use the fork server and run in the repository root."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""What stands between clients and sidecars: TCP proxies that cut idle connections, or collect before they pass on.
+"""TCP proxies that imitate load balancers: they cut idle connections or buffer responses.
 
-Small models of what load balancers and gateways do, so that no test needs one installed. This file must not know
-HTTP beyond where a header ends.
+Small models of what load balancers and gateways do, so that no test needs one installed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A fake agent on bare sockets: says exactly the bytes that a script tells it to, right or wrong.
+"""A fake agent on bare sockets that sends exactly the bytes of a script, valid or not.
 
 Real servers cannot be made to answer half a JSON document or to end a line never. In a test's own loop::
 

@@ -1,4 +1,4 @@
-"""What the fake agent can do wrong (and right): one short script each, listed in ``SCRIPTS``."""
+"""Scripts for the fake agent, one per correct or faulty behaviour, listed in ``SCRIPTS``."""
 
 from __future__ import annotations
 

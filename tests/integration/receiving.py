@@ -1,4 +1,4 @@
-"""A client's receiver of push notifications: what was posted to it, as it came, and how it answers."""
+"""A webhook that records push notifications and responds as the test tells it."""
 
 from __future__ import annotations
 

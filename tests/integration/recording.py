@@ -1,4 +1,4 @@
-"""What clients saw: ``sidecar.testing.recording`` under the name by which tests know it."""
+"""Re-exports ``sidecar.testing.recording``."""
 
 from sidecar.testing.recording import Frame, Json, Recording, from_raw, from_sdk
 

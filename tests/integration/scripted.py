@@ -1,4 +1,4 @@
-"""Agents that a test writes down as data: what each A2A method is answered, in which order, and with what pauses.
+"""Agents defined as data: the responses to each A2A method, their order and the pauses between them.
 
 For ``RawAgent``, in the test's own loop::
 
@@ -6,8 +6,6 @@ For ``RawAgent``, in the test's own loop::
     async with RawAgent(play) as agent:
         ...
         assert play.asked.count("GetTask") == 1
-
-This file must not know the sidecar.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The library's stage (``sidecar.testing``) with the agents of these tests on it.
+"""The ``Stage`` of ``sidecar.testing``, extended with the test agents.
+
+Example::
 
     async def test_…(stage: Stage) -> None:
         agents = [stage.agent("long"), stage.agent("long")]
@@ -11,8 +13,6 @@
         await seen.ended()
         assert seen.completed
         await stage.verify()
-
-This file must not know what a test wants to see.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Every operation on a task, over either binding, as a client of some tenant asks for it.
-
-For the tests of who sees whose tasks. This file must not know what the answer should be.
-"""
+"""Every task operation over both HTTP bindings, sent on behalf of a tenant."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An agent that is not there when its sidecar is: clear answers meanwhile, and no restart once it comes."""
+"""While the agent is down clients get clear errors, and the sidecar needs no restart when it appears."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What agents do wrong on the wire, and what the runtime is told."""
+"""Protocol faults of agents, and how they are reported to the runtime."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an agent that has gRPC alone may do to a sidecar, and how it is understood. The agent is scripted."""
+"""How the sidecar interprets the responses of a scripted gRPC-only agent."""
 
 from __future__ import annotations
 

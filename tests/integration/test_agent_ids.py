@@ -1,4 +1,4 @@
-"""Agents whose task ids change, come again, or name another task than the one asked about: clients see one id."""
+"""Clients see one task id, even if the agent changes or reuses ids or answers about another task."""
 
 from __future__ import annotations
 

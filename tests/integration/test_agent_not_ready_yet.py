@@ -1,4 +1,4 @@
-"""An agent that answers, but not yet with A2A: no run is given up before it, and the others, had a fair chance."""
+"""An agent that accepts HTTP but does not yet serve A2A: no run is abandoned before every agent had a chance."""
 
 from __future__ import annotations
 

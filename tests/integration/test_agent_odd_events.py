@@ -1,4 +1,4 @@
-"""Events that are too large, too late, or about something else: one task is touched, its neighbours are not."""
+"""Oversized, late or unrelated events affect only their own task."""
 
 from __future__ import annotations
 

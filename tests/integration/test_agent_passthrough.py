@@ -1,4 +1,4 @@
-"""Everything that is not A2A passes to the agent, streamed both ways."""
+"""Requests that are not A2A are proxied to the agent and streamed in both directions."""
 
 from __future__ import annotations
 

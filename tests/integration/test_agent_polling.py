@@ -1,4 +1,4 @@
-"""Agents without streams, scripted: what real ones would need luck for. And cards that are hard to find."""
+"""Polling of scripted agents that cannot stream, and cards in unusual locations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real agents on the SDK's server, killed and stopped for real."""
+"""The agent link against SDK agents whose processes are killed or stopped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests to the agent: what they carry, and that every one of them can be given up."""
+"""The content of requests to the agent, and their cancellation."""
 
 from __future__ import annotations
 

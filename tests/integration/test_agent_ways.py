@@ -1,4 +1,4 @@
-"""The runtime gets the same of an agent by whichever binding and version it is asked."""
+"""The runtime receives the same events from an agent over every binding and protocol version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Agents that do not offer JSON-RPC of A2A 1.0 are killed like the others, and their clients notice nothing."""
+"""Takeovers are invisible to clients when the agent does not offer A2A 1.0 over JSON-RPC."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An agent's request for an approval: who asked, until when, and what was answered outlive agent and sidecar."""
+"""An approval request keeps its requester, deadline and answer across agent and sidecar crashes."""
 
 from __future__ import annotations
 

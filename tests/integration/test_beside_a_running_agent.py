@@ -1,6 +1,6 @@
-"""A sidecar is put beside an agent that is at work: the agent's tasks are taken in when a client names them.
+"""A sidecar added to a running agent adopts the agent's tasks when a client refers to them.
 
-Clients begin at the agent itself, as they did before there was a sidecar, and go on at the sidecar's address.
+Clients start their tasks directly at the agent and continue at the sidecar's address.
 """
 
 from __future__ import annotations

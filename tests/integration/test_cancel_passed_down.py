@@ -1,4 +1,4 @@
-"""A cancel reaches every task that the agent is known to have begun for the one that is canceled."""
+"""A cancellation reaches every agent task known to have been started for the canceled task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command line on a real store: what it shows, what it finds, and what its exit codes say."""
+"""Output and exit codes of the command line on a real store."""
 
 from __future__ import annotations
 

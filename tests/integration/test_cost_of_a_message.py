@@ -1,4 +1,4 @@
-"""What one message costs the store, and that saving there changes nothing that a client can see."""
+"""The store's cost per message, and that the optimisations are invisible to clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Case 99, with an agent that wants to know with every request who asks, and answers 401 where nobody says it."""
+"""Credentials reach an agent that authenticates every request and otherwise answers 401."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients that go away: at any moment, in any way, it changes nothing about the work."""
+"""A client's disconnect never affects its task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A sidecar that is told to stop takes nothing new and hands over what it has; nobody who follows hears of it."""
+"""A draining sidecar accepts no new tasks and hands over its own without interrupting subscribers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An operator has a finished task erased: nobody gets its content any more, and its chain still holds."""
+"""Erasing a finished task removes its content and keeps its hash chain valid."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The extended card of agents that do not understand what their clients speak: asked for in their words."""
+"""The extended card is requested in the agent's own binding and version, whatever the client uses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values arrive as they were sent: whatever JSON can say, both ways, live, from the journal, after a restart."""
+"""JSON values are preserved in both directions: live, from the journal and after a restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cases 63 and 103 over every hop of one host: gateway, sidecar, agent and back; the agent dies in the middle."""
+"""JSON values are preserved through gateway, sidecar and agent, including across a takeover."""
 
 from __future__ import annotations
 

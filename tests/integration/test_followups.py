@@ -1,4 +1,4 @@
-"""A task that asks its client something outlives whatever dies while it waits for the answer."""
+"""A task that waits for input survives crashes of its agent and sidecar."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A turn at an agent process that has not seen the earlier turns says so; no other turn does."""
+"""A turn is flagged if, and only if, it runs at an agent process that has not seen the earlier turns."""
 
 import asyncio
 import io

@@ -1,4 +1,4 @@
-"""Ports for tests: a test finds nothing at its port that an earlier one has left there."""
+"""A port given to a test has no leftovers from an earlier test."""
 
 from __future__ import annotations
 

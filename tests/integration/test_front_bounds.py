@@ -1,4 +1,4 @@
-"""What a client may cost before its request is understood: heads, connections, descriptors."""
+"""Limits that apply before a request is parsed: header size, connections and file descriptors."""
 
 from __future__ import annotations
 

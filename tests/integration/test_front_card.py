@@ -1,4 +1,4 @@
-"""Where the front is found: the paths of A2A, the card, and what passes through."""
+"""The front's routes: A2A paths, the card, and proxied requests."""
 
 from __future__ import annotations
 

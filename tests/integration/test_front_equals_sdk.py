@@ -1,4 +1,4 @@
-"""A client cannot tell the front from an SDK agent by its refusals: asked the same, both answer the same."""
+"""Over JSON-RPC, the front rejects the same requests as an SDK agent, with the same errors."""
 
 from __future__ import annotations
 

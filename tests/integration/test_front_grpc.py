@@ -1,4 +1,4 @@
-"""What stands between gRPC and the operations: metadata, values, errors, pings. The runtime is a fake."""
+"""The gRPC front over a fake runtime: metadata, values, errors and pings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the front answers byte by byte: envelope, stream frames, card, limits, departures."""
+"""The JSON-RPC front at byte level: envelope, stream frames, card, limits and disconnects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""HTTP+JSON byte by byte: frames, queries, paths, limits, and what goes on to the agent."""
+"""The HTTP+JSON front at byte level: frames, queries, paths, limits and proxied requests."""
 
 from __future__ import annotations
 

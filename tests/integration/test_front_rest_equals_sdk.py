@@ -1,4 +1,4 @@
-"""The same over HTTP+JSON: what an SDK agent refuses, the front refuses in the same way; answers look alike."""
+"""Over HTTP+JSON, the front's errors and responses match those of an SDK agent."""
 
 from __future__ import annotations
 

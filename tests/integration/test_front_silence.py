@@ -1,4 +1,4 @@
-"""What a stock client makes of silence, and of errors that come after it."""
+"""How a stock client handles a silent response, and errors that follow the silence."""
 
 from __future__ import annotations
 

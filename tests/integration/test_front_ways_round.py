@@ -1,4 +1,4 @@
-"""Ways round the journal: cards that change or are odd, spellings of paths, answers without end."""
+"""Requests that could evade the journal: changing or odd cards, alternative path spellings, endless responses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A gateway has no agent: it serves what its group does, whoever of it dies, and keeps no work to itself."""
+"""A gateway serves its group's tasks through any crash, and owns none itself."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""gRPC through real sidecars: what its clients see while agents and sidecars die, and what they can do wrong."""
+"""gRPC clients of real sidecars: agent and sidecar crashes, and invalid requests."""
 
 from __future__ import annotations
 

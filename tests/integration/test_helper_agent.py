@@ -1,4 +1,4 @@
-"""The agent's side with the real SDK, server and client over HTTP, and no sidecar: an agent that can resume.
+"""The agent helper on the real SDK server and client, without a sidecar.
 
 The sidecar is played by the test: it reads a checkpoint from the stream of a first run and puts it into the
 message of a second run in another process.

@@ -1,4 +1,4 @@
-"""Repeats of answered messages: clients with the durability extension attach, for a while, by a random id."""
+"""Within the idempotency window, extension clients that repeat a random message id attach to the same task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tasks whose client never answers are told of to operators, once, and wait on."""
+"""A task whose client never answers is reported to operators once and keeps waiting."""
 
 from __future__ import annotations
 

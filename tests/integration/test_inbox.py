@@ -1,4 +1,4 @@
-"""What reaches a sidecar that does not own the task is not lost with the one that does, however that one dies."""
+"""Requests received by a sidecar that does not own the task survive the owner's death."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs that take long, say nothing, or say much: nothing on the way gives up on them, nothing is thrown away."""
+"""Long, silent and verbose runs do not time out or lose events."""
 
 from __future__ import annotations
 

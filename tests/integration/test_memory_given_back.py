@@ -1,4 +1,4 @@
-"""What has ended costs no memory: bounded memory is a promise about every task that a sidecar has ever run."""
+"""A sidecar's memory does not grow with the number of finished tasks."""
 
 from __future__ import annotations
 

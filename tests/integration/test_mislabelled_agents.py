@@ -1,4 +1,4 @@
-"""Clients of real sidecars and gateways get journalled tasks from agents whose cards are odd or wrong."""
+"""Sidecars and gateways journal the tasks of agents whose cards are unusual or wrong."""
 
 import json
 

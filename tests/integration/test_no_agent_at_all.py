@@ -1,4 +1,4 @@
-"""A stock client, with the five seconds of patience that it comes with, lives through twenty without any agent."""
+"""A stock client with its default 5 s timeout survives 20 s without any agent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients of A2A 0.3, of the SDK as it was then, at real sidecars: an agent is killed, and they notice nothing."""
+"""Takeovers are invisible to A2A 0.3 clients on the old SDK."""
 
 from __future__ import annotations
 

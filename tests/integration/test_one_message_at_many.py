@@ -1,4 +1,4 @@
-"""One message that several sidecars get at once is one message; two messages under one id are two."""
+"""A message sent to several sidecars at once counts once; different messages with the same id count twice."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients can ask of a task while it runs, waits, is moved and is over: the same answer everywhere."""
+"""Task operations give the same answer at every sidecar while a task runs, waits, moves and ends."""
 
 from __future__ import annotations
 

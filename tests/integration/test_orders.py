@@ -1,4 +1,4 @@
-"""What operators order of tasks, by the command line: reviews, dead letters, and tasks that are at work."""
+"""Operator commands for reviews, dead letters and running tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an operator may prefer: messages go past a journal that cannot be written, or the sidecar only observes."""
+"""Bypass mode while the journal cannot be written, and observe-only mode."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nothing that a sidecar serves leads to the agent's own address, and what it does not serve passes through."""
+"""Responses never expose the agent's own address, and paths that the sidecar does not serve are proxied."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients are told of a task's events where they want to be: each event, in order, whoever dies meanwhile."""
+"""Push notifications deliver every event in order, across crashes."""
 
 from __future__ import annotations
 

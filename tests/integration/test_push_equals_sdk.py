@@ -1,7 +1,7 @@
-"""Asked for push notifications, the sidecar answers as its agent would: the same words, but for secrets.
+"""The sidecar's push configuration responses match the agent's, except for secrets.
 
-The agent is the SDK's own, with the SDK's store of configurations and the SDK's sender; each is asked directly and
-through a sidecar. What is posted is compared, too.
+The agent uses the SDK's configuration store and sender. Each request is made directly and through a sidecar, and
+the posted notifications are compared too.
 """
 
 from __future__ import annotations

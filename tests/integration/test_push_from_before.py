@@ -1,4 +1,4 @@
-"""Webhooks that an agent was given before there was a sidecar stay its own, and the sidecar manages them."""
+"""Webhooks registered before the sidecar was added stay with the agent and can be managed through the sidecar."""
 
 from __future__ import annotations
 

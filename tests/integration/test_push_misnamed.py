@@ -1,4 +1,4 @@
-"""A webhook under the name that the other version of A2A has for it is none, and its secrets are kept nowhere."""
+"""A webhook under the other A2A version's field name is ignored, and its secrets are not stored."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A task is known wherever it is asked for, from the moment that somebody has heard of it."""
+"""Once any client has seen a task, every sidecar can serve it."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Renewals of a session fail: that alone loses nothing; where it lasts, the run that was taken over is stopped.
+"""A failed lease renewal loses nothing; if failures persist, the run that was taken over is stopped.
 
-Only the owner's fail, and nothing else of it does: on one host that is what a partition between sidecars is.
+Only the owner's renewals fail, which imitates a partition between sidecars on one host.
 """
 
 from __future__ import annotations

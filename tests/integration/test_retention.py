@@ -1,4 +1,4 @@
-"""Finished tasks go after their time; who asks for one is told so, and its message may come again."""
+"""Finished tasks are purged after the retention period, reads report that, and the message id can be reused."""
 
 from __future__ import annotations
 

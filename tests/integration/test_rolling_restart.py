@@ -1,4 +1,4 @@
-"""Every sidecar is stopped and started again under load: the gateway's clients see no error, and nothing twice."""
+"""A rolling restart under load causes no errors or duplicate events at the gateway's clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cards that a sidecar signs, read by the verifiers of both SDKs; and keys with which it does not start."""
+"""Both SDKs verify the cards that a sidecar signs, and unusable keys prevent startup."""
 
 from __future__ import annotations
 

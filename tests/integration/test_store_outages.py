@@ -1,4 +1,4 @@
-"""A store that cannot be written for a while: clients are told in time, and afterwards nothing is missing."""
+"""During a store outage clients get timely errors, and afterwards nothing is missing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stores that a sidecar must not use: it says which and why, exits with 3, and leaves the file as it was."""
+"""Given an unusable store, a sidecar explains why, exits with status 3 and leaves the file unchanged."""
 
 from __future__ import annotations
 

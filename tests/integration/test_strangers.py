@@ -1,4 +1,4 @@
-"""Whom the agent would refuse gets in by nobody else's credentials: not the sidecar's, not the task's client's."""
+"""A caller that the agent would reject cannot borrow the credentials of the sidecar or of the task's client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who follows a task, from wherever and however late, is told the same under the same ids in the same order."""
+"""All subscribers get the same events, ids and order, wherever and whenever they subscribe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An agent is killed; its tasks end as if nothing had happened, on the streams that their clients hold."""
+"""After an agent is killed, its tasks complete on the streams that their clients already hold."""
 
 from __future__ import annotations
 

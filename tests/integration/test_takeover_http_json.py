@@ -1,4 +1,4 @@
-"""HTTP+JSON through real sidecars: an agent is killed, and its clients notice nothing on this binding either."""
+"""Takeovers are invisible to HTTP+JSON clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sidecars are killed, stopped, started twice: the task goes on, and no run that lives is run twice."""
+"""Tasks continue when sidecars are killed, stopped or started twice, and no live run is duplicated."""
 
 from __future__ import annotations
 

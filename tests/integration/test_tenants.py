@@ -1,4 +1,4 @@
-"""A tenant's tasks are its own, wherever and however they are asked for, and its agent hears whose they are."""
+"""Tenants are isolated at every sidecar and binding, and the agent is told the tenant."""
 
 from __future__ import annotations
 

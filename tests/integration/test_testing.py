@@ -1,4 +1,4 @@
-"""The pytest plugin as others meet it: in a run of their own, in which most tests do not know that it is there."""
+"""The pytest plugin in a separate pytest run, where most tests do not use it."""
 
 from __future__ import annotations
 

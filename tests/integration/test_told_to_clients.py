@@ -1,4 +1,4 @@
-"""Clients that activate the durability extension are told who has their task; all others see nothing of it."""
+"""Only clients that activate the durability extension see which sidecar owns their task."""
 
 from __future__ import annotations
 

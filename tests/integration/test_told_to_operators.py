@@ -1,4 +1,4 @@
-"""What operators find in log, metrics and journal when agents and sidecars die: every change once, and why."""
+"""Logs, metrics and the journal record each change after a crash once, with its reason."""
 
 from __future__ import annotations
 

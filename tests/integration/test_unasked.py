@@ -1,4 +1,4 @@
-"""What a client says to a task at work without having been asked reaches its agent, and the next one."""
+"""A message sent to a working task reaches its agent, and the next agent after a takeover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients that run in web pages: browsers let them do at the sidecar what the agent permits, and nothing more."""
+"""CORS: browsers may do at the sidecar exactly what the agent permits."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The example in TypeScript: packages of its own lock file, installed once, and its programs, built for each run.
+"""Installs the TypeScript example's locked packages once and builds its programs for each run.
 
-This file must not know what the example is for. A machine without Node.js, or without packages for it, skips.
+Tests are skipped where Node.js or the packages are unavailable.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Ask every endpoint of a sidecar nonsense for a while, all beside each other, and say what came of it.
+"""Sends malformed requests to all endpoints of a sidecar concurrently and reports the results.
 
     python -m tests.malformed --minutes 10 [--seed 1] [--only "JSON-RPC" --only gRPC] [--only peers]
 
-A seed is the same requests again, in nearly the same order. Exit code 1 says that something was wrong.
+A seed reproduces the same requests in nearly the same order. Exit code 1 means that a fault was found.
 """
 
 from __future__ import annotations

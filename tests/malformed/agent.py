@@ -1,8 +1,8 @@
-"""The agent behind a sidecar that is asked nonsense: it completes every message at once and knows no other task.
+"""A minimal agent that completes every message at once and knows no other task.
 
     python -m tests.malformed.agent --port P
 
-On bare sockets, so that it costs little and has no faults of its own that would be taken for the sidecar's.
+It uses bare sockets, so that it is cheap and has no faults that could be mistaken for the sidecar's.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""How requests travel: whole, torn, chunked, many at once, given up half-way; and what comes back, as HTTP has it.
+"""Sends requests whole, split, chunked, pipelined or aborted, and parses the HTTP responses.
 
-This file must not know what is asked. The failure it finds: a server that waits for ever, or answers what was
-never asked.
+It detects a server that hangs or sends an unsolicited response.
 """
 
 from __future__ import annotations

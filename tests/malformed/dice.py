@@ -1,7 +1,6 @@
-"""JSON and bytes with something wrong in them: everything follows from the dice that are given.
+"""Seeded corruption of JSON values and bytes.
 
-Begins with what is right, since what is wrong everywhere is refused at the door. This file must not know what the
-text is for.
+It starts from valid input, because wholly invalid input is rejected before it reaches deeper code.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""What stands on the field: a sidecar that every binding leads to, and an agent without faults of its own. Where
-sidecars are to be asked as peers, three hosts.
-
-This file must not know what they are asked.
-"""
+"""The processes under test: a sidecar with every binding and its agent, or three hosts for the peer port."""
 
 from __future__ import annotations
 

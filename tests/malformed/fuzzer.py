@@ -1,8 +1,8 @@
-"""A fuzzer that sees which lines of ``bridge/`` run (``atheris``, installed on its own), on what reads bytes.
+"""A coverage-guided fuzzer for the parsers in ``bridge/``. It needs ``atheris``, installed separately.
 
     python -m tests.malformed.fuzzer [DIRECTORY] -max_total_time=600
 
-What it finds interesting is kept in the directory, and gone on with next time.
+The directory keeps the corpus between runs.
 """
 
 from __future__ import annotations

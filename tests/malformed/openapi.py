@@ -1,9 +1,9 @@
-"""A fuzzer that knows what requests should be (``schemathesis``, installed on its own), at both HTTP bindings.
+"""A schema-based fuzzer for both HTTP bindings. It needs ``schemathesis``, installed separately.
 
     python -m tests.malformed.openapi --minutes 10 [--schemathesis PROGRAM]
 
-A2A has no OpenAPI description, so one is made of the SDK's protocol buffers: what is asked here owes nothing to
-the sidecar's own tables. Exit code 1 says that something was wrong.
+A2A has no OpenAPI description, so one is generated from the SDK's protocol buffers, independently of the sidecar's
+tables. Exit code 1 means that a fault was found.
 """
 
 from __future__ import annotations

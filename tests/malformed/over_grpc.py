@@ -1,7 +1,4 @@
-"""gRPC calls whose requests are almost right, or damaged.
-
-This file must not know what a right answer is.
-"""
+"""Nearly valid and corrupted gRPC calls."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The port for peers, as strangers, sidecars with another secret and peers that say nonsense use it.
+"""Bad input for the peer port, from unauthenticated clients, wrong secrets and misbehaving peers.
 
-Whoever is no peer has to be turned away, and whoever is one has to be answered or told why the connection ends:
-after anything else it is asked something that has an answer. This file must not know what a right answer is.
+A client that is not a peer must be rejected. A peer must get a response or a reason for the disconnect, so each
+bad message is followed by a valid request.
 """
 
 from __future__ import annotations

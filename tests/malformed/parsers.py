@@ -1,7 +1,6 @@
-"""What reads bytes in ``bridge/``, all behind one door for fuzzers.
+"""One entry point to all parsers in ``bridge/``, for fuzzers.
 
-Whatever comes in, a parser either refuses it with an error of its own or gives back what it can write again. This
-file must not know sockets.
+A parser must either raise its own error type or return a value that it can serialise again.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""HTTP requests that are almost right, for each endpoint of a sidecar: as bytes, from dice.
-
-This file must not know how they are sent, nor what is answered.
-"""
+"""Seeded, nearly valid HTTP requests for each endpoint of a sidecar, as bytes."""
 
 from __future__ import annotations
 

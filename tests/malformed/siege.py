@@ -1,7 +1,7 @@
-"""A sidecar under odd requests from all sides, and what it must not do then.
+"""Sends malformed requests to a sidecar concurrently and checks its behaviour.
 
-No answer may be a fault of the server, none may fail to come, nothing may be written into the log as unforeseen,
-and when everybody has gone, nothing of them may be left. This file must not know how requests are made.
+There must be no server error, missing response or unexpected log line, and no leaked resources once all clients
+have left.
 """
 
 from __future__ import annotations

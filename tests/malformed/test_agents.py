@@ -1,4 +1,4 @@
-"""Agents whose streams are almost right, torn at any byte: each run ends with a reason, events are whole ones."""
+"""Nearly valid agent streams, split at any byte: each run ends with a reason and yields only whole events."""
 
 from __future__ import annotations
 

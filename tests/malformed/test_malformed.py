@@ -1,4 +1,4 @@
-"""Nonsense at every endpoint: no fault of the server, no silence, nothing left of it (docs/testing.md)."""
+"""Malformed requests at every endpoint cause no server error, hang or leak (docs/testing.md)."""
 
 from __future__ import annotations
 

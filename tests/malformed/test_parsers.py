@@ -1,4 +1,4 @@
-"""Whatever reads bytes in ``bridge/`` refuses them with an error of its own, or can write what it has read."""
+"""Each parser in ``bridge/`` rejects its input with its own error, or can serialise what it parsed."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Agent processes: the model agents of reconciliation, behind something like A2A.
+"""Simulated agent processes: the model agents of reconciliation behind an A2A-like interface.
 
-An agent runs beside a sidecar and knows nothing of it: it begins runs, tells what they do to whoever is attached,
-answers GetTask, takes later messages and cancels. Its runs die with its process. It may hang, or its connections
-may break. This file must not know journals. What a run means is kept by the model agent itself (``made`` and
-``told``), independently of every rule under test.
+An agent starts runs, streams their events, answers GetTask, and accepts follow-up messages and cancellations. Its
+runs die with its process. It may hang, and its connections may break. The model agent tracks the expected result
+(``made`` and ``told``) independently of the rules under test.
 """
 
 from __future__ import annotations

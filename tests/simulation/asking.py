@@ -1,8 +1,6 @@
-"""Requests of an owner to the agent beside it: recorded first, sent once that is committed, under a living lease.
+"""An owner's requests to its agent: journalled first, and sent only after the commit and under a live lease.
 
-What comes back counts only for the request that was sent last, and only as long as the handoff is this sidecar's.
-This file must not know what an answer means. The failure it must not add: an agent that is asked under a lease
-that has lapsed, or before anybody could know that it was asked.
+A response counts only for the latest request, and only while this sidecar owns the handoff.
 """
 
 from __future__ import annotations

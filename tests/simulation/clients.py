@@ -1,8 +1,8 @@
-"""Model clients: they see what a client of A2A sees, and nothing else.
+"""Model clients that see only what an A2A client sees.
 
-A client sends a message, follows its stream, answers questions, moves to another front when a stream breaks or
-falls silent, repeats what was not answered, and reads the Task at the end. Its fold is the test's own
-(``model_client``), not the one under test. This file must not know sidecars' insides.
+A client sends a message, follows its stream, answers questions, switches fronts when a stream breaks or falls
+silent, retries unanswered requests and finally reads the Task. It uses the fold of ``model_client``, not the one
+under test.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Clocks of hosts: each counts in its own way, and none of them is the world's.
+"""Per-host clocks, which all differ from the simulation's true time.
 
-The monotonic clock of a host drifts, and begins at zero after a power loss; its wall clock jumps. Rules get what
-these say and nothing else. This file must not know what is done with a time. The failure it prevents: a rule that
-holds only while all hosts agree what time it is.
+A monotonic clock drifts and restarts at zero after a power loss; a wall clock jumps. The rules see only these
+clocks, which exposes any rule that needs hosts to agree on the time.
 """
 
 from __future__ import annotations

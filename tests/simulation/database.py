@@ -1,6 +1,6 @@
-"""The one voter of all sidecars, on a host of its own: what a shared SQL database is to them.
+"""A single voter on its own host, which models a shared SQL database.
 
-Sidecars that have no voter beside them look at it now and then. This file must not decide anything about handoffs.
+Sidecars without a local voter poll it.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""A voter's disk: what was written is not yet durable, and what was durable can be lost.
+"""A voter's disk, which can lose both unsynced and synced data.
 
-Writes gather until a sync; a sync takes time and is all or nothing. A crash loses what was written since the last
-one, and of a sync under way nobody knows. A disk may stand still, come back empty, or come back as it was long
-ago; then it has another identity, because a voter that has forgotten its promises is another voter. This file must
-not know what is stored. The failure it prevents: an answer that was given for something no disk had.
+Writes accumulate until a sync, which takes time and is atomic. A crash loses unsynced writes, and a sync in
+progress may or may not survive. A disk may stall, come back empty or come back as an old copy. In the last two
+cases it has a new identity, because it has lost its promises.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Model agents that also do something outside: they pay, send, create, beside what they tell.
+"""Model agents with external effects, such as paying, sending and creating.
 
-One with checkpoints does it as the design says: it tells its intent, waits until that is recorded, does it, and
-tells the receipt. One without does it and tells nobody. What it did is part of what its checkpoints say.
-This file must not know journals or sidecars. What was really done is kept by ``outside``.
+An agent with checkpoints announces its intent, waits until that is recorded, performs the effect and reports the
+receipt; its checkpoints include its effects. An agent without checkpoints reports nothing. ``outside`` records
+what really happened.
 """
 
 from __future__ import annotations

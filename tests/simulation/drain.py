@@ -1,7 +1,7 @@
-"""A sidecar that drains: it claims nothing, hands over what it has, lets its session go, ends and begins again.
+"""Draining: a sidecar stops claiming, hands over its handoffs, releases its session and restarts.
 
-What it cannot hand over in time it leaves as it is. This file must not know who takes it over. The failure it must
-not add: a session that is released while something still acts under it.
+Handoffs that cannot be handed over in time are left unchanged. The session is released only after nothing acts
+under it.
 """
 
 from __future__ import annotations

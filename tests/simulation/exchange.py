@@ -1,6 +1,6 @@
-"""What an owner and an agent say to each other, as values.
+"""The messages between an owner and an agent.
 
-Beside what is said stands the truth about it, which only checkers look at. This file must not know who says it.
+They also carry the ground truth, which only checkers read.
 """
 
 from __future__ import annotations

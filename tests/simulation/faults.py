@@ -1,8 +1,8 @@
-"""What goes wrong by the clock: kills, power losses, pauses, partitions, disks, clocks, agents, clients that move.
+"""Timed faults: kills, power losses, pauses, partitions, disks, clocks, agents and moving clients.
 
-The kinds that a seed switches on strike at random moments of the safety phase; then everything is healed, and
-stays so. What happens with each message or each effect is the network's and the kernel's. Every strike is counted,
-so that a fault that never fires is seen. This file must not know any rule.
+The faults that a seed enables strike at random during the safety phase; then everything is healed for good. Faults
+of single messages and effects belong to the network and the kernel. Strikes are counted, to reveal a fault that
+never fires.
 """
 
 from __future__ import annotations

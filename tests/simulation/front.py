@@ -1,8 +1,7 @@
-"""A front: what clients are told by one sidecar, owner or not.
+"""A sidecar's client interface, whether or not it owns the handoff.
 
-It shows committed entries only: of its own journal where this sidecar owns the handoff, else of what the nearest
-voter knows to be committed. This file must not decide anything about a handoff. The failures it must not add: an
-entry shown before its commit, a read that goes backwards, a later message taken twice.
+It shows only committed entries, from its own journal if it is the owner and otherwise from the nearest voter.
+Reads never go backwards, and a follow-up message is accepted only once.
 """
 
 from __future__ import annotations

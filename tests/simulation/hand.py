@@ -1,8 +1,7 @@
-"""One handoff at one sidecar: the real proposer as candidate and owner, and the fold of what it holds.
+"""One handoff at one sidecar: the real proposer as candidate and owner, and the fold of its journal.
 
-A shell around ``bridge.proposer``: effects go out as messages, answers come back as news, drafts become entries,
-and only what is committed is acted upon. This file must not contain a rule about journals. The failure that a
-shell can add, and that this one must not: to act, or to show, before the commit.
+This shell around ``bridge.proposer`` sends its effects as messages, feeds the responses back and turns drafts into
+entries. It acts on and shows only committed entries.
 """
 
 from __future__ import annotations

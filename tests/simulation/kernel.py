@@ -1,8 +1,7 @@
-"""The kernel: one source of chance, one queue of what happens next, processes that can end between two effects.
+"""The simulation kernel: one random generator, one event queue, and processes that can die between effects.
 
-Nothing in a simulated world happens but by ``Kernel.step``, nothing is chosen but by ``Kernel.rng``, and each step
-leaves a line in the trace. So a seed is a world: whatever it finds can be found again. This file must not know
-what a sidecar is. The failure it prevents: a broken promise that was seen once and never again.
+Everything happens in ``Kernel.step``, every choice comes from ``Kernel.rng``, and each step is traced, so a seed
+reproduces its world exactly.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""What a run says while its owner cannot reach its voters: a stand-in for the hand, until the session claims anew.
+"""Buffers a run's output while its owner cannot reach the voters, until the session claims again.
 
-``bridge.lapse.HeldOutput`` keeps it and says what of it may still be said. The run's pursuit writes here as it
-would write to its hand; once the new claim is committed, what is left goes into the journal of the new hand, with
-what was to happen at each commit. This file must not decide who owns a handoff. The failure it must not add:
-something that was to happen once an entry is durable, and happens although that entry was never written.
+``bridge.lapse.HeldOutput`` holds the output and decides what may still be appended. Once the new claim is
+committed, that part goes into the journal together with its commit callbacks. The callback of a dropped entry
+never runs.
 """
 
 from __future__ import annotations

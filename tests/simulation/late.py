@@ -1,7 +1,6 @@
-"""A client that repeats its message long after it has seen the end: perhaps when nothing is left of the task.
+"""A client that repeats its message long after the task ended, possibly after it was purged.
 
-It must see the same end once more, or hear that the task is gone; nothing may run again. This file must not know
-when anything is purged.
+It must see the same end again or learn that the task is gone. Nothing may run again.
 """
 
 from __future__ import annotations

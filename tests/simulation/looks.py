@@ -1,8 +1,7 @@
-"""What a sidecar sees of journals that its own voter does not keep: now and then it looks at another host.
+"""Polling of other hosts for journals that a sidecar's own voter does not store.
 
-Where every handoff's voters are all the hosts there is nothing to look at. Another host shows what it owns itself
-(then nobody has been shown more), and of the rest what its voter has. This file must not decide anything about
-handoffs. The failure that it must not add: taking a voter's old copy for all that anybody was shown.
+It is unnecessary where every host votes on every handoff. The other host answers from its own journal if it is the
+owner, which makes the answer current, and otherwise from its voter, whose copy may be stale.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""Which voters a world's handoffs have: the real placement, and the journal of the members themselves.
+"""The voters of each handoff: the real placement rule and the member list's journal.
 
-Every host's voter holds the journal of the member list, formed before the world begins. A sidecar places a handoff
-by what its own voter holds of it, and names the voters in ``dispatched``. This file must not know how claims and
-appends travel. The failure that a shell can add, and that this one must not: to place by a list that was heard of
-and is not held.
+Every voter holds the member list's journal from the start. A sidecar places a handoff by the list that its own
+voter holds, never by one that it has only heard of, and names the voters in ``dispatched``.
 """
 
 from __future__ import annotations

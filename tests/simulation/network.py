@@ -1,8 +1,7 @@
-"""The network: it loses, repeats, delays and reorders messages, and keeps hosts apart in one direction or both.
+"""A network that loses, duplicates, delays and reorders messages, with one-way and two-way partitions.
 
-Requests reach whichever life of a process is there; an answer reaches only the life that asked. Connections (a
-client's stream, an agent's) deliver in order or break. This file must not know what messages say. The failure it
-prevents: a rule that needs the network to be kind.
+A request reaches the current incarnation of a process; a response reaches only the incarnation that asked.
+Connections, such as client and agent streams, deliver in order or break.
 """
 
 from __future__ import annotations

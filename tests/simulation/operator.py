@@ -1,8 +1,6 @@
-"""An operator, who replaces voters that are lost, and now and then moves a handoff to other voters.
+"""An operator who replaces lost voters and occasionally moves a handoff to other voters.
 
-The command goes to some sidecar, again and again until the change is committed; which owner carries it out, and
-when, is the sidecars' business. The operator sees every disk, as people do. This file must not know the joint
-rule.
+The command is repeated at any sidecar until the change is committed. The operator can see every disk.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Swarm options: every seed switches on a random subset of the faults, and draws how hard each of them strikes.
+"""Swarm options: each seed enables a random subset of the faults, with random intensities.
 
-With all faults on at once most worlds die early and alike; a world with three kinds of trouble goes deep in them
-(Groce et al., Swarm Testing, 2012). This file must not know how a fault is made.
+With all faults enabled most worlds die early and alike, whereas a few faults are explored in depth (Groce et al.,
+Swarm Testing, 2012).
 """
 
 from __future__ import annotations

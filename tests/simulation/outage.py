@@ -1,8 +1,7 @@
-"""Two of three hosts die and do not come back when everything else is healed; then one of them does.
+"""Loss of a majority: two of three hosts stay dead after all else is healed, until one returns.
 
-In between nothing can be committed: a client that begins a task then must be told nothing at all, and whoever
-waits goes on waiting. With the one that comes back there is a majority again, and every task finishes. This file
-must not know any rule.
+Meanwhile nothing can commit, so new clients get no response and waiting clients keep waiting. Once the majority is
+restored, every task must finish.
 """
 
 from __future__ import annotations

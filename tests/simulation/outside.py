@@ -1,9 +1,8 @@
-"""The world outside: what agents pay, send and create, and who can tell whether they did.
+"""The external services on which agents have effects, which survive every fault.
 
-It survives everything. A ledger that *enforces* the key does a thing once however often it is asked under one key;
-one that is *askable* says whether it was done; a *blind* one does it again each time and can be asked nothing.
-Beside it, what the design says of an effect that was begun and has no receipt, as long as ``bridge`` has no rules
-for effects: this shell's part of them, read from the journal. This file must not know agents or owners.
+A ledger that *enforces* keys performs an effect once per key. An *askable* one reports whether an effect was
+performed. A *blind* one repeats the effect every time and answers no queries. This module also reads from the
+journal which effects were begun and have no receipt.
 """
 
 from __future__ import annotations

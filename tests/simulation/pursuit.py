@@ -1,8 +1,7 @@
-"""What an owner does with its handoff: the real recovery and reconciliation rules between a journal and an agent.
+"""An owner's work on its handoff: the real recovery and reconciliation rules between journal and agent.
 
-``bridge.recovery.decide`` says what to do, ``bridge.a2a.reconcile.Run`` what an agent's event means for clients;
-this shell journals what they say, and does nothing before it is committed. It must not know how a journal is
-replicated. The failure it must not add: an outcome that is acted upon and not journalled.
+``bridge.recovery.decide`` chooses the action, and ``bridge.a2a.reconcile.Run`` translates agent events for
+clients. This shell journals their results and acts only after the commit.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""What of ``bridge/`` a range of seeds reaches: each share of it runs traced in a process of its own.
+"""Measures which lines of ``bridge/`` a range of seeds reaches.
 
-A process is traced from its first import on, so that what a module does while it is read counts too; their data
-are put together at the end. A line that no world reaches is one that the simulator says nothing about. This file
-must not import what it measures.
+Each share of the seeds runs in its own process, traced from its first import, and the data are combined at the
+end. This module must not import the code that it measures.
 """
 
 from __future__ import annotations

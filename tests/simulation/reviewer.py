@@ -1,7 +1,7 @@
-"""The operator who looks at what waits for a review, finds out what really happened, and says so.
+"""An operator who resolves reviews by checking what really happened.
 
-That comes late, by any front, and again until it was heard. This file must not know how a
-handoff is owned. The failure it must not add: a resolution of one review that is taken for that of another.
+The resolution arrives late, at any front, and is repeated until accepted. It must never be applied to a different
+review.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""How a hand's requests go out to voters: as the rules want them, but for two that need no claim.
+"""Sends a proposer's requests to the voters, with two shortcuts that need no claim.
 
-A message that began nothing yet is dispatched at an only voter in one round trip, as a shared database is written
-in production: the voter claims with the first append, or refuses it (``decide_dispatch``). And whoever only asks
-whether there is a tombstone stops before it claims. This file must not decide what an answer means.
+A new message is dispatched at a sole voter in one round trip, as with a shared database in production: the voter
+claims with the first append or refuses it (``decide_dispatch``). A tombstone query stops before the claim.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""A sidecar's session in one of its lives: renewals that go out, answers that count, the release at its end.
+"""The session of one sidecar incarnation: renewals, their responses and the final release.
 
-``bridge.session.OwnSession`` says for how long what was answered counts. This file must not contain a rule; it
-carries messages. The failure it must not add: an answer that counts although its voter does not stand by it.
+``bridge.session.OwnSession`` decides how long a response remains valid.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""A sidecar's process: a session that renews, handoffs that it owns or wants, a sweep, a front, perhaps a voter.
+"""A simulated sidecar process: a session, its handoffs, a sweep, a front and optionally a voter.
 
-What it may do is decided by ``bridge``: leases say when to try, ``recovery.decide`` says what. This file must not
-contain a rule about journals; it is the shell that ``sidecar.runtime`` is in production, without sockets. The
-failure it must not add: two proposers of one session under one fence.
+It is the counterpart of ``sidecar.runtime`` without sockets, and leaves all decisions to ``bridge``. A session
+never has two proposers under one fence.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""How an owner stands with its voters: what each has taken under its fence, and whether they stand by it now.
+"""An owner's record of what each voter has accepted under its fence, and whether they still support it.
 
-``bridge.session`` says what makes reads fresh and lets effects begin; this shell tells it when each voter took an
-append of a journal that had the fence's own ``claimed``, and asks for another where that is not enough any more.
-The failure it must not add: a proof that was given to an earlier fence, or before the journal was this owner's.
+``bridge.session`` decides when reads are fresh and effects may start. This shell tells it when each voter accepted
+an append that follows the fence's own ``claimed`` entry, and sends another when that proof expires. Proofs from an
+earlier fence never count.
 """
 
 from __future__ import annotations

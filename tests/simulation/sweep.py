@@ -1,8 +1,7 @@
-"""What a sidecar looks through now and then: every journal that it sees and does not own, and what to do about it.
+"""A sidecar's periodic scan of the journals that it sees and does not own.
 
-Level-triggered: it is looked at as it is, as often as there is time. ``bridge.recovery.decide`` says what to do;
-beyond that somebody claims only to learn what is committed, and asks for a tombstone of what has been quiet for
-long. This file must not know how a claim is made. The failure it must not add: a copy that waits for ever.
+The scan is level-triggered, and ``bridge.recovery.decide`` chooses the action. In addition, a sidecar may claim
+just to learn what is committed, and asks for a tombstone of a long-quiet journal, so that no copy waits for ever.
 """
 
 from __future__ import annotations

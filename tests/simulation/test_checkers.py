@@ -1,4 +1,4 @@
-"""What a checker must not take for a broken promise, and what it must."""
+"""Checkers report real violations and only those."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checkers that judge runs, each against a story in which its promise is broken by hand."""
+"""Each checker of runs detects a scripted violation of its invariant."""
 
 from __future__ import annotations
 

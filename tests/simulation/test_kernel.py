@@ -1,4 +1,4 @@
-"""A seed is a world: the same in every process, whatever the order of its interpreter's hashes."""
+"""A seed gives the same world in every process, whatever the hash seed."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Rare orders of events around purges and reads, brought about: an old copy of a disk comes back after a purge; a
-prefix is cut, or purged, while it is read in chunks.
-"""
+"""Scripted rare orderings: an old disk returns after a purge, or a prefix is cut or purged during a read."""
 
 from __future__ import annotations
 

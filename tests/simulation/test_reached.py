@@ -1,4 +1,4 @@
-"""What seeds reach of ``bridge/`` is measured over all workers together."""
+"""Coverage of ``bridge/`` is combined across all workers."""
 
 from __future__ import annotations
 

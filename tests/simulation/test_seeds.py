@@ -1,6 +1,7 @@
-"""Seeds that once broke a promise, each named after what was wrong. A seed is a world only as long as the order in
-which a world asks for chance stays as it is; so each fault also has, where it was one of ``bridge``, a unit test,
-and where worlds find it soon, a mutation that takes its fix back (``mutations.of_faults_found``).
+"""Regression seeds, each named after the fault that it found.
+
+A seed reproduces its world only while the order of random draws is unchanged. So each fault in ``bridge`` also has
+a unit test and, if worlds find it quickly, a mutation that reverts its fix (``mutations.of_faults_found``).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Every promise, in as many worlds as fit into the suite's time; and every fault really happens in them."""
+"""Every invariant holds in as many worlds as the time budget allows, and every fault fires."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
 """A voter: the real rules of ``bridge.quorum`` and ``bridge.session`` over a simulated disk.
 
-It takes requests in any order and any number of times, decides on what it has written, and answers only once that
-is durable. What it heard of sessions lives in its memory, promises and entries on its disk. This file must not
-contain a rule: it carries out what the rules decide, as ``sidecar.store.voter`` does for SQLite.
+It accepts requests in any order and any number of times, and answers only once its decision is durable. Session
+state is in memory; promises and entries are on disk.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""What is to happen once positions of a journal are committed, in the order in which it was wished.
-
-This file must not know what is committed. The failure it must not add: a wish that comes true twice.
-"""
+"""Callbacks that run once each, in order of registration, when journal positions are committed."""
 
 from __future__ import annotations
 

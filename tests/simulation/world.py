@@ -1,7 +1,7 @@
-"""A world: everything of one seed put together, its two phases, and what its checkers may ask of it.
+"""A world: all components for one seed, its two phases, and the queries that checkers use.
 
-First faults strike and only safety is demanded; then everything is healed and every task must finish. This file
-wires; it must not decide.
+In the first phase faults strike and only safety is checked. In the second, everything is healed and every task
+must finish.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Journals for tests: every one a legal walk of the table, with the bodies that the kinds need."""
+"""Valid test journals: walks through the state table, with the bodies that each entry kind needs."""
 
 from typing import Any
 

@@ -1,7 +1,7 @@
-"""Voters, candidates and a network that loses, repeats and reorders: deterministic, driven by a list of numbers.
+"""Deterministic voters, candidates and a lossy, duplicating, reordering network, driven by a list of numbers.
 
-Leases are left out on purpose (``holder_blocks`` is always false): they only decide when to try, so every promise
-checked here must hold however badly they are timed.
+Leases are left out (``holder_blocks`` is always false). They only decide when to try a claim, so the invariants
+checked here must hold under any timing.
 """
 
 from collections.abc import Callable

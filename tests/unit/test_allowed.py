@@ -1,4 +1,4 @@
-"""What a stranger may have this process post to: the public internet, however an address is written."""
+"""The egress policy allows only the public internet, however an address is written."""
 
 from __future__ import annotations
 

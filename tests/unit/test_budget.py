@@ -1,4 +1,4 @@
-"""Budgets: what is no number is no cap, and what was used counts to the last cent."""
+"""Budgets: non-numeric values set no cap, and usage is summed exactly."""
 
 from __future__ import annotations
 

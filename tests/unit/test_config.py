@@ -1,4 +1,4 @@
-"""Options: where values come from, which wins, and what a person is told who got one wrong."""
+"""Option sources, their precedence, and the messages for invalid values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What sidecars among peers may be told."""
+"""Validation of cluster options."""
 
 from __future__ import annotations
 

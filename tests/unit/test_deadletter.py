@@ -1,4 +1,4 @@
-"""A task that ended by the sidecar's own word is a dead letter until somebody has seen to it."""
+"""A task that the sidecar itself ended is a dead letter until an operator handles it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Only what everybody reads as one plain address of HTTP is posted to."""
+"""Only unambiguous HTTP URLs are accepted as destinations."""
 
 from __future__ import annotations
 

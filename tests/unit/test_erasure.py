@@ -1,4 +1,4 @@
-"""An erased journal still says what happened, and everything that can be checked of it is."""
+"""An erased journal keeps its history and remains verifiable."""
 
 from __future__ import annotations
 

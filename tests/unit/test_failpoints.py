@@ -1,4 +1,4 @@
-"""Failpoints: off unless asked for twice, and every place in the code has its line in the one table."""
+"""Failpoints are off unless enabled twice, and each one in the code is listed in the table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An operator's word that voters never vote again: when it is taken, and what goes on without them."""
+"""Forced removal of voters: when it is accepted, and what continues without them."""
 
 from itertools import combinations
 

@@ -1,4 +1,4 @@
-"""A journal's gist says of every journal what its fold says, without a look at bodies."""
+"""A journal's gist agrees with its fold without reading entry bodies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Buffered output is said once, behind the very journal that it followed from, or never."""
+"""Buffered output is appended at most once, and only to the journal that it followed from."""
 
 import pytest
 

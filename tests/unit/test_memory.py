@@ -1,4 +1,4 @@
-"""Memory for large bodies is the system's again once they are gone."""
+"""Memory of large bodies is returned to the system once they are freed."""
 
 from __future__ import annotations
 

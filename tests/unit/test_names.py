@@ -1,4 +1,4 @@
-"""Names are looked up; a name server that is slow or away does not keep anybody from an address that was known."""
+"""The DNS cache keeps serving known addresses while the name server is slow or down."""
 
 from __future__ import annotations
 

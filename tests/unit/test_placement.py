@@ -1,4 +1,4 @@
-"""Everybody finds the same three voters, and nobody places by an old list once a new one is used."""
+"""All hosts compute the same three voters, and none uses an old member list once a new one is in use."""
 
 from itertools import combinations
 

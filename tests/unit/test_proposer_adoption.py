@@ -1,4 +1,4 @@
-"""Which journal a candidate adopts: exactly the most advanced of those that are granted."""
+"""A candidate adopts the most advanced of the granted journals."""
 
 import pytest
 

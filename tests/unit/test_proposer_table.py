@@ -1,4 +1,4 @@
-"""``proposer.TRANSITIONS`` is what candidates really live through: every move that it names, and no other."""
+"""``proposer.TRANSITIONS`` lists exactly the transitions that candidates make."""
 
 import random
 

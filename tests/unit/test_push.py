@@ -1,4 +1,4 @@
-"""Who is told by push: a receiver is owed every event behind where it is, and an end even once it was given up."""
+"""Push cursors: a webhook is owed every later event, and the final one even after it was given up."""
 
 from __future__ import annotations
 

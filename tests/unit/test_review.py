@@ -1,4 +1,4 @@
-"""An operator's word about effects in question: complete, about what was asked, and handed to the next run."""
+"""An operator's resolution of effects in doubt is complete, matches the review and reaches the next run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A session's lease on both sides: never one that may act beside one that may take over."""
+"""Session leases: an owner may never act while another session may take over."""
 
 from collections.abc import Sized
 

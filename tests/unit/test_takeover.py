@@ -1,4 +1,4 @@
-"""A claim with its first entries: both or neither, on exactly the journal that was read."""
+"""A claim and its first entries are atomic, and apply only to the journal that was read."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A purged handoff stays finished, whoever asks and however little the others know."""
+"""A purged handoff stays finished, however stale the other voters are."""
 
 import pytest
 

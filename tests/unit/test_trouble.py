@@ -1,4 +1,4 @@
-"""What is wrong for a while: told once, at a change, now and then, and at its end."""
+"""A lasting fault is logged when it starts, when it changes, periodically and when it ends."""
 
 from __future__ import annotations
 

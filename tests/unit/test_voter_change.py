@@ -1,4 +1,4 @@
-"""A change of voters as it is lived: what each set may do alone, who learns of it, and who dies on the way."""
+"""Voter changes: what each set may do alone, which hosts learn of the change, and crashes during it."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""A voter that has forgotten what it said yes to is another voter."""
+"""A voter that has lost its promises has a new identity."""
 
 import pytest
 

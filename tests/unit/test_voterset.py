@@ -1,4 +1,4 @@
-"""Who counts while the voters change: both sets, until the change itself is committed."""
+"""During a voter change, both sets count until the change is committed."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Handoffs of workers that are no agents: one fold for every owner."""
+"""The fold for the handoffs of workers that are not A2A agents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Workers' stores: every promise is kept on SQLite and on somebody else's store alike."""
+"""Fixtures that run each worker test on SQLite and on a third-party store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A worker as a process: counts to a target, one checkpoint each, and says what it does."""
+"""A worker process that counts to a target, with a checkpoint and a line of output per step."""
 
 from __future__ import annotations
 

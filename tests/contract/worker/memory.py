@@ -1,7 +1,6 @@
-"""A ``Voter`` in memory: the door for other stores, walked through by somebody who knows nothing of SQL.
+"""An in-memory ``Voter``, which shows that the worker's store interface does not depend on SQL.
 
-Its disk can be made to fail before or after a write: what a worker is told when nobody knows the outcome is tested
-without one.
+It can fail before or after a write, to test outcomes that the worker cannot know.
 """
 
 from __future__ import annotations

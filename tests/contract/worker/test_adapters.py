@@ -1,4 +1,4 @@
-"""The adapters where the other side is odd: redirects, statements that begin no transaction, modes of files."""
+"""Edge cases of the adapters: redirects, statements that begin no transaction, and file modes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The twin for event loops: the same calls with the same results."""
+"""The asyncio API: the same results as the blocking one, and slow calls that can be cancelled."""
 
 from __future__ import annotations
 

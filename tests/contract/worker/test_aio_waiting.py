@@ -1,4 +1,4 @@
-"""Calls of an event loop that take long: they can be cancelled, and are in the way of no other."""
+"""Slow asyncio calls can be cancelled and do not block other calls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which answer to a request for an approval counts, by whichever door it comes, and who goes on after it."""
+"""Which answer to an approval request counts, however it arrives, and which worker continues."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Approvals: somebody else's word, once, and no word is a no (kind 22: a worker never approves itself)."""
+"""Approvals are given once, by another party, and silence is a denial (kind 22: no self-approval)."""
 
 from __future__ import annotations
 

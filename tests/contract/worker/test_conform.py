@@ -1,6 +1,6 @@
-"""``dhp-conform`` tells a store that keeps its promises from one that does not, and says so to people and scripts.
+"""``dhp-conform`` tells a correct store from a faulty one, in readable and in machine-readable output.
 
-What it says of this package's own store: ``tests/chaos``.
+``tests/chaos`` runs it against this package's own store.
 """
 
 from __future__ import annotations

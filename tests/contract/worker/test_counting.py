@@ -1,4 +1,4 @@
-"""What a handoff has used is counted once: no call erases it, and none that is repeated doubles it."""
+"""Usage is counted exactly once: no call resets it, and retries do not double it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the page for workers' authors shows runs as it stands there."""
+"""The examples on the page for worker authors run as written."""
 
 from __future__ import annotations
 

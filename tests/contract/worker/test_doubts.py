@@ -1,4 +1,4 @@
-"""Evidence that does not hold, and commits of which nobody heard: a person is told, and nothing begins anew."""
+"""Invalid evidence and commits with unknown outcomes are reported to an operator, and nothing is restarted."""
 
 from __future__ import annotations
 

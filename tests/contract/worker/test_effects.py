@@ -1,4 +1,4 @@
-"""Effects and their receipts: a kill at every point, at services that know keys and at those that do not."""
+"""Effects and receipts, with a kill at every point, at services with and without idempotency keys."""
 
 from __future__ import annotations
 

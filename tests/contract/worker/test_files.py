@@ -1,4 +1,4 @@
-"""A store's files as workers use them: changed rows, forks, threads, and the operator's commands."""
+"""Store files under workers: tampered rows, forks, threads and operator commands."""
 
 from __future__ import annotations
 

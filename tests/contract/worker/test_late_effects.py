@@ -1,4 +1,4 @@
-"""Effects at the end of a handoff: no receipt is lost, and no open question is passed over."""
+"""Effects at the end of a handoff: no receipt is lost, and no unresolved effect is skipped."""
 
 from __future__ import annotations
 

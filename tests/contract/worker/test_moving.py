@@ -1,4 +1,4 @@
-"""From one store to another and back: nothing is lost on the way, and nothing is run by who merely has a copy."""
+"""Export to another store and back loses nothing, and a mere copy is never run."""
 
 from __future__ import annotations
 

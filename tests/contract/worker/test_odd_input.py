@@ -1,4 +1,4 @@
-"""Input that is found to be wrong only deep inside: a typed error all the same, and nothing half done."""
+"""Input that fails deep inside a call still gives a typed error and leaves no partial change."""
 
 from __future__ import annotations
 

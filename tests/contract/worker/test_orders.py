@@ -1,4 +1,4 @@
-"""What operators order of workers' handoffs, by the command line, while the workers are processes that live."""
+"""Operator commands on the handoffs of live worker processes."""
 
 from __future__ import annotations
 

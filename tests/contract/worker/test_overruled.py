@@ -1,4 +1,4 @@
-"""What an operator's word means to a worker that is busy, to its process, and to the next worker."""
+"""How an operator's command affects a busy worker, its process and the next worker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Effects without a receipt: which never begin, which are in question, and what settles them."""
+"""Effects without a receipt: which never start, which are in doubt, and how they are resolved."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A supervisor's look: what it writes down, ends and starts, and what it leaves (kinds 4, 5, 16 to 19, 24)."""
+"""What a supervisor's scan records, ends, starts and leaves alone (kinds 4, 5, 16 to 19, 24)."""
 
 from __future__ import annotations
 

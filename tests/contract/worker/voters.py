@@ -1,4 +1,4 @@
-"""Stores of somebody's own, for ``dhp-conform``: one that keeps the promises, and one that does not."""
+"""Third-party stores for ``dhp-conform``: a correct one and a faulty one."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What strikes a gossiping cluster, one after the other, as the seed has it; then everything is healed.
+"""A seeded sequence of faults for a gossip cluster, after which everything is healed.
 
-Kills, restarts, pauses, partitions, members that hear nothing, hear late or hear lies, while messages are lost.
-Nothing here knows what ought to come of it.
+The faults are kills, restarts, pauses, partitions, message loss, and members that receive nothing, late or false
+messages.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""What gossip costs and how fast it is, for clusters of several sizes: told by the same worlds that are tested.
+"""Measures the cost and speed of gossip for several cluster sizes, in the same worlds as the tests.
 
-Rates are over whole periods, and at least one. Bytes are those of the JSON bodies. This file must not judge: what
-has to hold is said by the tests.
+Rates cover at least one whole period. Bytes are those of the JSON bodies.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Rules of gossip, broken on purpose one at a time, and the test that must notice each.
+"""Mutations of the gossip rules, each with the test that must detect it.
 
     python -m tests.simulation.gossip.mutations                          all of them
     python -m tests.simulation.gossip.mutations --only "no refutation"   one, with what its test says
 
-As with the other mutations nothing is written anywhere: a process of its own compiles the broken text and runs the
-named test; the same tests pass where nothing is broken. This file must not import what it breaks.
+A separate process compiles the mutated source in memory and runs the named test, which passes without the
+mutation. This module must not import the code that it mutates.
 """
 
 from __future__ import annotations

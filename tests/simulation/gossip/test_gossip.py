@@ -1,4 +1,4 @@
-"""Gossip converges in a logarithm of the cluster, costs the same whatever its size, and buries nobody alive."""
+"""Gossip converges in logarithmic time, costs the same at any cluster size and declares no live member dead."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""Members of a gossiping cluster in virtual time: the real rules of ``bridge.gossip`` over a network that loses.
+"""A gossip cluster in virtual time: the real rules of ``bridge.gossip`` over a lossy network.
 
-One seed drives everything. A member is a process that can be killed, paused and begun again; all that survives is
-the number of its life. Messages are JSON values; each is written to be counted, and what arrives is what was sent.
-This file must not know what a good outcome is. The failure it prevents: a rule that converges on paper, or only
-while nothing is lost.
+One seed drives everything. A member can be killed, paused and restarted, and only its incarnation number survives.
+Messages are serialised to JSON to count their bytes, and arrive unchanged.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Break every rule, each in a process of its own, and say who saw it.
+"""Runs each mutation in its own process and reports which checker detected it.
 
-A process is begun for each mutation, because a module can be loaded broken only where nothing has loaded it yet.
-This file must not import the rules, nor the simulator. The failure it prevents: a proof by worlds that would have
-failed anyway; so the control lives through the same worlds with nothing broken.
+A module can be mutated only before its first import, so this module must not import the rules or the simulator. A
+control runs the same worlds unmutated, to show that they would not have failed anyway.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""What a mutation is: one rule broken on purpose, as data.
+"""A mutation: one deliberately broken rule, as data.
 
-This file must not import anything that can be broken: whoever reads the catalogue decides afterwards which module
-is loaded in which form.
+This module must not import anything that can be mutated.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What simulated worlds once found, broken anew: each fix is taken back, and the worlds must find the fault again.
+"""Mutations that revert the fixes of faults which the simulator once found.
 
-A seed is a world only as long as the order in which a world asks for chance stays as it is; so what is kept of a
-seed that failed is its story, which is the name, and what was wrong, which is the edit.
+A seed reproduces its world only while the order of random draws is unchanged, so a failing seed is preserved as a
+name and an edit.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Load modules in a broken form: the text of a module is changed on its way from its file to the compiler.
+"""An import hook that changes a module's source before it is compiled.
 
-Nothing is written anywhere, and only this process has the broken form. It must be asked for before anything has
-imported the module; what is already there would go on unbroken, and the mutation would prove nothing. The failure
-this prevents: a mutation that silently no longer breaks anything, because the rule has moved.
+Only this process is affected, and nothing is written. The hook must be installed before the module's first import.
+An edit that no longer matches the source is an error.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Agents for the promises of reconciliation: what they mean is fixed, how they say it differs in every run.
+"""Model agents for reconciliation tests: their result is fixed, but their events differ in every run.
 
-An agent tells a script: it cuts text anywhere, weaves artifacts, mints ids. It keeps the truth (``made`` and
-``told``) that clients must end with, independently of the rules under test; all of it is its checkpoint.
+An agent plays a script, splitting text anywhere, interleaving artifacts and inventing ids. It tracks the expected
+result (``made`` and ``told``) independently of the rules under test. Its whole state is its checkpoint.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A client that knows A2A and nothing else, and how tests compare what it holds.
+"""A plain A2A client, and helpers to compare its state.
 
-Its fold is written here once more, on purpose: the folds of ``bridge`` are what is being tested.
+It has its own fold, because the folds of ``bridge`` are under test.
 """
 
 from __future__ import annotations

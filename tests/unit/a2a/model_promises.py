@@ -1,4 +1,4 @@
-"""What must be true of a task's life, whatever happened in it: the promises of 5-reconcile.md."""
+"""The invariants of reconciliation, checked over a task's whole history."""
 
 from __future__ import annotations
 

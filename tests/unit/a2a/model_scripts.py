@@ -1,7 +1,7 @@
-"""What a task's work comes to, before any agent tells it: segments of progress and artifact atoms.
+"""Scripts for model agents: segments of progress messages and artifact content.
 
-Each segment ends with a question or with the end of the task. ``divergent`` makes another script that agrees with
-a checkpoint on everything before it, which is what an agent with a mind of its own tells after a takeover.
+Each segment ends with a question or with the end of the task. ``divergent`` makes a script that agrees with the
+original up to a checkpoint, as a nondeterministic agent would after a takeover.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""One random case of the promises: an agent told, killed, told again; a client that folds what it is shown.
+"""Random reconciliation cases: an agent runs, is killed and runs again, while a client folds its events.
 
     python -m tests.unit.a2a.reconcile_cases N [SEED] [forms]
 
-runs N cases and prints the failing seeds. Nothing here uses the rules under test but ``Run`` and ``Shown``
-themselves: the client is a fold of its own, the truth is the agents'.
+This runs N cases and prints the failing seeds. Only ``Run`` and ``Shown`` come from the code under test; the
+client has its own fold, and the agents track the expected result.
 """
 
 from __future__ import annotations

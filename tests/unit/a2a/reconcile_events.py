@@ -1,4 +1,4 @@
-"""Short ways to write an agent's events, and what became of them."""
+"""Shorthand for agent events and their reconciled results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An agent's own address is replaced wherever it stands, and nothing else is."""
+"""The agent's own address is replaced wherever it occurs, and nothing else changes."""
 
 from __future__ import annotations
 

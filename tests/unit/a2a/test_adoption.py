@@ -1,4 +1,4 @@
-"""An adopted task's journal tells the same Task as its agent did, and remembers what was asked and answered."""
+"""An adopted task's journal folds to the agent's Task, and keeps its questions and answers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an agent says beside a run: within it, as another task, or as one Message."""
+"""Agent responses outside a run's stream: for the same task, for another task, or as a single Message."""
 
 from __future__ import annotations
 

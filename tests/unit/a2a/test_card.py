@@ -1,4 +1,4 @@
-"""A rewritten card leads nowhere but through the sidecar."""
+"""Every URL in a rewritten card leads to the sidecar."""
 
 from __future__ import annotations
 

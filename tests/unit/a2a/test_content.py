@@ -1,4 +1,4 @@
-"""Content is what is said, whatever its chunks."""
+"""Content compares equal however it is chunked."""
 
 from __future__ import annotations
 

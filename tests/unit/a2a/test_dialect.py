@@ -1,4 +1,4 @@
-"""The tables equal the SDK's; the accessors and version rule do what §3.6 and §5 say."""
+"""The protocol tables equal the SDK's, and accessors and version negotiation follow §3.6 and §5."""
 
 from __future__ import annotations
 

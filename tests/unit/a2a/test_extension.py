@@ -1,4 +1,4 @@
-"""The extension's keys: taken off, checked, never shown to whoever did not ask, never taken from clients."""
+"""Extension keys are stripped, validated, shown only on request and never accepted from clients."""
 
 from __future__ import annotations
 

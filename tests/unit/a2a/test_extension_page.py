@@ -1,4 +1,4 @@
-"""docs/extension.md and its schema say what the code does: who implements the extension reads nothing else."""
+"""docs/extension.md and its schema match the code."""
 
 from __future__ import annotations
 

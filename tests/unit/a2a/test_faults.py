@@ -1,4 +1,4 @@
-"""Errors that came over another binding mean what they mean over JSON-RPC."""
+"""Errors from other bindings map to their JSON-RPC equivalents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fold is the SDK's own task manager, event by event; and it loses nothing and copies little."""
+"""The fold matches the SDK's task manager event by event, loses nothing and copies little."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who has a task, read off its journal: a fold of the whole says it, and so do entries that come one by one."""
+"""A task's owner is the same whether the journal is folded at once or entry by entry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ids: both directions, every field, nothing else; conflicts change nothing."""
+"""Id translation covers both directions and every id field; conflicts change nothing."""
 
 from __future__ import annotations
 

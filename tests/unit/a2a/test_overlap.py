@@ -1,4 +1,4 @@
-"""The first events of a subscription: what its first Task holds already is not taken again."""
+"""Events that a subscription's initial Task already contains are not applied again."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Parameters: what is refused is what the SDK's server refuses, and is told where."""
+"""Parameter validation rejects what the SDK's server rejects, and names the field."""
 
 from __future__ import annotations
 

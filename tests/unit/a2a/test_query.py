@@ -1,4 +1,4 @@
-"""A query means what the SDK's server takes it for; what that reads generously is refused."""
+"""Query strings are parsed as by the SDK's server, but more strictly."""
 
 from __future__ import annotations
 

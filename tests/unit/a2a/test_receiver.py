@@ -1,4 +1,4 @@
-"""A push notification configuration: copied, without what would break a header, and shown without its secrets."""
+"""Push configurations are copied, checked for invalid header values and shown without secrets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Beginnings, steps and ends of runs (5-reconcile.md)."""
+"""Reconciliation of the start, steps and end of a run."""
 
 from __future__ import annotations
 

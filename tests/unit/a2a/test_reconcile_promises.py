@@ -1,4 +1,4 @@
-"""The promises of 5-reconcile.md on random lives of tasks; ``reconcile_cases`` runs any number of them."""
+"""The invariants of reconciliation on random task histories; ``reconcile_cases`` runs more of them."""
 
 from __future__ import annotations
 

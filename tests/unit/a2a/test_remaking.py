@@ -1,4 +1,4 @@
-"""The artifact rules of 5-reconcile.md, one by one."""
+"""The reconciliation rules for artifacts."""
 
 from __future__ import annotations
 

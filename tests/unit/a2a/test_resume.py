@@ -1,4 +1,4 @@
-"""What agents are sent: plain to those that know nothing, unmistakable as a resume to those that do."""
+"""Resume messages look ordinary to unaware agents and are unambiguous to durable ones."""
 
 from __future__ import annotations
 

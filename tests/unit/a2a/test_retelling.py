@@ -1,4 +1,4 @@
-"""The status and question rules of 5-reconcile.md, one by one."""
+"""The reconciliation rules for statuses and questions."""
 
 from __future__ import annotations
 

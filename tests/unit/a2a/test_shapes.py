@@ -1,4 +1,4 @@
-"""What comes from outside is brought to one form or refused, as the SDK's parser does."""
+"""External input is normalised or rejected as by the SDK's parser."""
 
 from __future__ import annotations
 

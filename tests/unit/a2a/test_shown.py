@@ -1,4 +1,4 @@
-"""What clients have been shown is the same from memory and from the journal."""
+"""The record of what clients have seen is the same in memory and when rebuilt from the journal."""
 
 from __future__ import annotations
 

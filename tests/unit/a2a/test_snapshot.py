@@ -1,4 +1,4 @@
-"""A Task object of a running agent: its differences are events, and what it repeats is nothing."""
+"""A Task snapshot from a running agent yields events for its differences only."""
 
 from __future__ import annotations
 

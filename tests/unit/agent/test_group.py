@@ -1,4 +1,4 @@
-"""What a gateway knows of its group outlasts a store that cannot be read for a while."""
+"""A gateway's knowledge of its group survives a store outage."""
 
 from __future__ import annotations
 

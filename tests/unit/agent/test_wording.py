@@ -1,4 +1,4 @@
-"""Requests find their way, and answers mean the same, whichever binding and version an agent has."""
+"""Requests and responses translate correctly for every binding and version."""
 
 from __future__ import annotations
 

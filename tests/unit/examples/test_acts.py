@@ -1,4 +1,4 @@
-"""What decides an act: on whom the blow falls, that it never falls too late, and what its traces must be."""
+"""The demo's acts: which process is killed, that the kill is never too late, and the expected traces."""
 
 from __future__ import annotations
 

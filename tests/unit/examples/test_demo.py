@@ -1,4 +1,4 @@
-"""The demo's judgement: it can be red, it forgets nothing, and its client repairs nothing."""
+"""The demo's checks can fail and miss nothing, and its client repairs nothing."""
 
 from __future__ import annotations
 

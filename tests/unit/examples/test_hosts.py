@@ -1,4 +1,4 @@
-"""What acts 5 and 6 judge: what is destroyed is gone, what is left is read, and hosts that differ are seen."""
+"""The checks of acts 5 and 6: destroyed data is gone, surviving data is read, and diverging hosts are detected."""
 
 from __future__ import annotations
 

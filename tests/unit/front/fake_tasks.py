@@ -1,4 +1,4 @@
-"""A runtime in memory: tasks are lists of frames, and a script says what the agent would do."""
+"""An in-memory runtime, in which tasks are lists of frames and a script plays the agent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A front under a real server, and the agent beside it, for tests."""
+"""A front and its agent on real servers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A client that leaves while it is written to is gone, and nobody's fault."""
+"""A client that disconnects during a write is not treated as a fault."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients are told, by where an error comes from."""
+"""The errors that clients see, by origin."""
 
 from __future__ import annotations
 

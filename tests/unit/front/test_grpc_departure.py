@@ -1,4 +1,4 @@
-"""A gRPC client that hangs up while it is written to has left; that is no fault of the sidecar."""
+"""A gRPC client that disconnects during a write is not treated as a fault."""
 
 from __future__ import annotations
 

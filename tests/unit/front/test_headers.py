@@ -1,4 +1,4 @@
-"""What a client says in headers reaches its agent as it was said."""
+"""Client headers reach the agent unchanged."""
 
 from __future__ import annotations
 

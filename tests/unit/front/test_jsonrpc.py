@@ -1,4 +1,4 @@
-"""The envelope: what is a request, and what is said to what is none."""
+"""Parsing of the JSON-RPC envelope, and the errors for invalid ones."""
 
 from __future__ import annotations
 

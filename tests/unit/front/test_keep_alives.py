@@ -1,4 +1,4 @@
-"""How often a silent answer shows that it lives is each client's choice."""
+"""Each client can choose its keep-alive interval."""
 
 from __future__ import annotations
 

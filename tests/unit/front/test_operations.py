@@ -1,4 +1,4 @@
-"""Operations without a transport: what they check, and page tokens."""
+"""Validation and page tokens of the operations, without a transport."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an agent says of an origin is asked for once, outlasts the agent for a while, and is never made up."""
+"""The agent's CORS answer for an origin is fetched once, cached across an outage and never invented."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every spelling of a path has one plain form."""
+"""Path normalisation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is told beside an answer, and that nobody who did not ask pays for it or sees it."""
+"""Extension metadata in responses is computed and shown only for clients that ask for it."""
 
 from __future__ import annotations
 

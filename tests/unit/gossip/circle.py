@@ -1,4 +1,4 @@
-"""Members that hear each other at once, unless a test keeps something from them: virtual time in whole steps."""
+"""An in-memory gossip cluster in virtual time, with instant delivery unless a test drops messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members and owners for tests, and how chance makes them."""
+"""Fixed and random member and owner records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nothing comes in that is of the wrong kind or too much."""
+"""Values of the wrong type or size are rejected."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""One drawn number gives the same choices wherever it is unfolded, and every choice has its chance."""
+"""A seed always expands to the same choices, and every choice is possible."""
 
 from collections import Counter
 

@@ -1,4 +1,4 @@
-"""Comparing tables costs nothing where they are equal, and otherwise makes them so, in bounded messages."""
+"""Anti-entropy is free for equal tables, and otherwise reconciles them in bounded messages."""
 
 from typing import Any
 

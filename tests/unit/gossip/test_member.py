@@ -1,4 +1,4 @@
-"""What two members know of a third is the same whatever reached them first, and it never goes back."""
+"""Merging member records is order-independent and monotonic."""
 
 from itertools import permutations
 from typing import Any

@@ -1,4 +1,4 @@
-"""A message is taken whole or not at all, and only by whom it is for."""
+"""A message is accepted whole or not at all, and only by its addressee."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Who owns what: merged by fence, ended for good, bounded, and what was forgotten does not come back for ever."""
+"""Owner records merge by fence, stay ended, are bounded, and do not reappear indefinitely once dropped."""
 
 from typing import Any
 

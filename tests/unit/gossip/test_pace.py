@@ -1,4 +1,4 @@
-"""Times follow from the cluster's size, from who accuses, and from how slow a member is itself."""
+"""Timeouts depend on cluster size, the number of accusers and the member's own health."""
 
 import pytest
 

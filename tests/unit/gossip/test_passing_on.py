@@ -1,4 +1,4 @@
-"""News reaches everybody, by rumour or by comparing, and bad messages change nothing."""
+"""Updates reach every member by rumour or anti-entropy, and invalid messages change nothing."""
 
 from typing import Any
 

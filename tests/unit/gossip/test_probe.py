@@ -1,4 +1,4 @@
-"""A probe asks directly, then through others, then gives up; answers count for the ping that they answer."""
+"""A probe pings directly, then indirectly, then gives up; an ack counts only for its own ping."""
 
 import pytest
 

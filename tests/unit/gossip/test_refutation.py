@@ -1,4 +1,4 @@
-"""Who is accused speaks anew; who was away comes back; who leaves is left in peace."""
+"""Suspected members refute, absent members rejoin, and departed members are left alone."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

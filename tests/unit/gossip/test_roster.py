@@ -1,4 +1,4 @@
-"""Where members stand: suspected by one, dead by two and time, back by their own word, forgotten last."""
+"""Member states: suspect after one report, dead after two and a timeout, alive on refutation, then dropped."""
 
 from typing import Any
 

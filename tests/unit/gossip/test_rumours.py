@@ -1,4 +1,4 @@
-"""News is passed on so many times, the new before the old, within the room of a message and of the memory."""
+"""Rumours are retransmitted a limited number of times, newest first, within message and memory limits."""
 
 import pytest
 

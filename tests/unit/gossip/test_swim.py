@@ -1,4 +1,4 @@
-"""A few members, step by step: who is found, who is probed how, and who is suspected."""
+"""SWIM step by step with a few members: discovery, probing and suspicion."""
 
 from bridge.gossip.member import State
 from bridge.gossip.message import Kind, Message, News, build

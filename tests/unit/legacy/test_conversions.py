@@ -1,4 +1,4 @@
-"""There and back: what 1.0 and 0.3 both can say comes through both conversions as it was, over both bindings."""
+"""Values that both A2A 1.0 and 0.3 can express round-trip through the conversions, over both bindings."""
 
 from __future__ import annotations
 

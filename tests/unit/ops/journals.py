@@ -1,4 +1,4 @@
-"""Small journals for the tests of reading commands, and a shelf that holds them in memory."""
+"""Small journals and an in-memory store for the tests of inspection commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``cluster show``: what it prints of a report, and what it says where no sidecar answers."""
+"""The output of ``cluster show``, with a report and when no sidecar answers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control port: alive, ready or why not, and problems for everything else."""
+"""The control port: liveness, readiness with reasons, and problem responses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One task as a document, and its history made again, from the journal alone; and where that does not hold."""
+"""Evidence export and replay from the journal alone, and their failures."""
 
 from __future__ import annotations
 

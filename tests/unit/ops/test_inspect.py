@@ -1,4 +1,4 @@
-"""The reading commands: what an operator sees of a journal, and what the exit code says."""
+"""Output and exit codes of the inspection commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Log lines: fields on every line, no credentials, and nothing that a message can do to its caller."""
+"""Log lines carry their fields, omit credentials and never raise into the caller."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Metrics: names are declared, follow the conventions, and a misspelt one is found by the tests."""
+"""Metric names are declared, follow the conventions and are checked for misspellings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The health check of a container: what the process says is the exit status, and nobody there is a failure."""
+"""The container health check's exit status, including when nothing listens."""
 
 from __future__ import annotations
 

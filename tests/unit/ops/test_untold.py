@@ -1,4 +1,4 @@
-"""What an operator is shown of receivers: who waits, who was given up and why; not who has everything."""
+"""Operators see the webhooks that are pending or were given up, with the reason."""
 
 from __future__ import annotations
 

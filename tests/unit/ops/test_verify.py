@@ -1,4 +1,4 @@
-"""Verify: nothing that was changed, cut off, moved or left behind passes."""
+"""``verify`` detects changed, truncated, moved and leftover data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever is written is read as it was; whatever does not fit is refused whole."""
+"""Messages round-trip through the codec, and invalid ones are rejected whole."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Messages in frames: several to one, long ones in parts, urgent ones past long ones, each whole and in order."""
+"""Framing batches small messages, splits long ones, lets urgent ones overtake and preserves order."""
 
 from __future__ import annotations
 

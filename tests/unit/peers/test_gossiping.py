@@ -1,4 +1,4 @@
-"""Gossip's driver: what the rules want leaves over lines, what comes is given to them, and nothing rests on it."""
+"""The gossip driver carries messages between the rules and the network, and its results are only hints."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How soon a peer is dialled again: others wait to hear that nobody listens there any more."""
+"""Redial timing, on which the detection of a dead peer depends."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""In which life each voter's file was met: an older one has forgotten something, and that is remembered."""
+"""A voter that returns with an older incarnation of its file is detected and remembered."""
 
 from __future__ import annotations
 

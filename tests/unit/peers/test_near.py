@@ -1,4 +1,4 @@
-"""The voter that is asked may stand still, with its connection open."""
+"""Replica selection when the chosen voter stalls with its connection open."""
 
 from __future__ import annotations
 

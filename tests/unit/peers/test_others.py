@@ -1,4 +1,4 @@
-"""Who is asked for what the own file does not have, in which order, and when nothing is known to be there."""
+"""Routing of reads that the local store cannot serve: the order of replicas, and when a task is not found."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member that is back while another one is waited for in vain."""
+"""A member recovers while a read waits for another one that stays down."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the log is told of a line to a peer: who, what happened, what to do; each once."""
+"""A peer outage is logged once, with the peer, the cause and the remedy."""
 
 from __future__ import annotations
 

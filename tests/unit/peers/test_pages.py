@@ -1,4 +1,4 @@
-"""One list out of several: each task once, by its newest row, and nothing between two pages."""
+"""Merged task lists hold each task once, in its newest version, with no gaps between pages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two hosts that keep everything for each other: what one of them says of itself before it can work."""
+"""The readiness of a host in a two-host pair."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member reads its own file, except where that is behind what was already read here at another one."""
+"""A member reads its own store, unless that is behind data it has already returned from another replica."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who may speak: proofs over both hellos, and frames that are heard once, whole, in order and as sent."""
+"""Peer authentication: proofs cover both hellos, and frames cannot be replayed, altered or reordered."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is followed at a peer: once for all readers, from where it broke, and no longer than somebody reads."""
+"""A subscription at a peer is shared by its readers, resumes after a break and ends with its last reader."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nothing is posted into this network for a stranger: not by address, name or redirect, nor later on."""
+"""Webhooks cannot reach private networks by address, name or redirect, at registration or later."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients say of their receivers is read with the same secret, wherever that comes from, and only so."""
+"""Stored webhook configurations can be decrypted only with the same secret, whatever its source."""
 
 from __future__ import annotations
 

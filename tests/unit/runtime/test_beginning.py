@@ -1,4 +1,4 @@
-"""How a handoff is begun where somebody else was promised it and has written nothing."""
+"""Starting a journal for which another session holds a promise but has written nothing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What shares the commit of a claim, and what is left of an owner that has lost it."""
+"""The entries committed with a claim, and the cleanup of an owner that lost it."""
 
 from __future__ import annotations
 

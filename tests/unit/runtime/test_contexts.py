@@ -1,4 +1,4 @@
-"""What an agent calls other tasks: its own, of the same caller, and read once where it cannot change."""
+"""References to other tasks are translated to the agent's ids, limited to the same caller, and cached."""
 
 from __future__ import annotations
 

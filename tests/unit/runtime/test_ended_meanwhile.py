@@ -1,4 +1,4 @@
-"""A task ends at another sidecar while a request about it is read: nobody waits for an end that is behind them."""
+"""A request does not hang when its task ends at another sidecar while it is being read."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One errand for each task, a few at once; what fails leaves room for others and is told now and then."""
+"""At most one job per task and a few at once; failing jobs yield to others and are logged periodically."""
 
 from __future__ import annotations
 

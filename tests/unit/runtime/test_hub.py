@@ -1,4 +1,4 @@
-"""What a later message leads to begins behind it, however little its sidecar knows of the journal."""
+"""The stream of a follow-up message starts after that message, even at a sidecar with a stale journal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a large message costs everybody else."""
+"""A large message does not hold up other requests."""
 
 from __future__ import annotations
 

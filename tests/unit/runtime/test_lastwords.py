@@ -1,4 +1,4 @@
-"""The words of ends: every one told once, at the level that operators need, and with the reasons that count."""
+"""Each task's end is logged once, at the right level and with its reasons."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No fault of one round ends a loop that the process lives by: it is told, counted, and the next round comes."""
+"""A fault in one iteration of a background loop is logged and counted, and the loop continues."""
 
 from __future__ import annotations
 

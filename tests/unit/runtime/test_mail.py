@@ -1,4 +1,4 @@
-"""Mail is taken in once: what an owner reads before it is the owner may be gone by then."""
+"""Inbox rows are consumed once, even if they were read before the claim."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""For how long an orphan has been left to others."""
+"""How long an orphan has been left for other sidecars to claim."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What reading keeps in memory is bounded by bytes, whatever the tasks are like."""
+"""The read cache is bounded in bytes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A later message is the same one again or a new one: what stands in the journal decides."""
+"""The journal decides whether a follow-up message is a duplicate."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From where a later message is followed while nobody can say where it stands."""
+"""Where the stream of a resent follow-up message starts while its position is unknown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A journal is read to its end, however little of it one answer holds."""
+"""A journal is read to its end, however small each page is."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An agent's approvals: what needs none, and what fails closed."""
+"""Agent approvals: what needs none, and what fails closed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Receipts and run data: what a resumed run may believe, and what never goes out changed."""
+"""Receipts and run data: what a resumed run may trust, and what is never sent altered."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The package's doors: what it exports, what importing it costs, what a card says."""
+"""The package's exports, import cost and card declaration."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The agent's side and the rules of reconciliation together: killed after any event, the task ends as if not.
+"""The agent helper together with reconciliation: a kill after any event leaves the task's result unchanged.
 
 What a run sends is fed to ``bridge`` as a sidecar would feed it, cut off after every possible event, and a second
 run starts from the journalled cut. The client must see each row once, and covered work must not be done again.
