@@ -1,9 +1,8 @@
-"""A story: a world in which chosen things go wrong at chosen moments, with every promise watched.
+"""A story: a world in which chosen faults strike at chosen moments, with all checkers running.
 
-A random world meets a rare order of events once in many thousands; a story brings it about in every seed, and what
-chance is left (delays, the agent's pace) varies what happens around it. A story hears all that a checker hears and
-decides the fate of messages; it must not touch what a sidecar or a voter has in its memory. The failure it
-prevents: a scenario that is believed to be covered and whose fault never fires, so each of them is counted.
+A random world meets a rare ordering once in thousands of seeds. A story forces it in every seed, while delays and
+the agent's pace still vary. A story observes what checkers observe and decides the fate of messages, but must not
+change a sidecar's or voter's memory. Its faults are counted, to reveal one that never fires.
 """
 
 from __future__ import annotations
