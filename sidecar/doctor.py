@@ -267,7 +267,7 @@ class _Doctor:
         """Sends one message and returns a summary of the response, or None if there was none."""
         report, answer, began = self._report, _Answer(), time.monotonic()
         params = {"message": {"role": "ROLE_USER", "messageId": str(uuid.uuid4()), "parts": [{"text": text}]}}
-        run = await self._link.start(params, self._headers)
+        run = await self._link.start(params, self._headers, params if self._link.streaming else None)
         try:
             async with asyncio.timeout(wait_s):
                 async for batch in run.batches():

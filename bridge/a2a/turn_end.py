@@ -55,7 +55,7 @@ class TurnEnd:
     def __init__(self, *, has_task: bool, public_task: str = "", agent_task: str = "") -> None:
         self.has_task, self._public_task, self._agent_task = has_task, public_task, agent_task
         self._held: Json | None = None
-        self.has_result = self.looks_complete = False
+        self.has_result = self.looks_complete = self._has_artifact = False
         self.dropped = 0
 
     @property
@@ -75,7 +75,7 @@ class TurnEnd:
             return MESSAGE_SILENCE_S if self.has_result and not self.has_task else None
         if not self.has_task or state_of(self._held) == INPUT_REQUIRED:
             return BRIEF_WAIT_S
-        return WAIT_S if self.has_result else NO_RESULT_WAIT_S
+        return WAIT_S if self._has_artifact else NO_RESULT_WAIT_S
 
     def feed(self, events: Sequence[Json]) -> list[Json]:
         """Takes the next events of the stream and returns those that can be journalled now."""
@@ -106,7 +106,7 @@ class TurnEnd:
         return named not in ("", self._agent_task, self._public_task)
 
     def _note_artifact(self, update: Json) -> None:
-        self.has_task = self.has_result = True
+        self.has_task = self.has_result = self._has_artifact = True
         self.looks_complete = bool(update.get("lastChunk", not update.get("append")))
 
     def _take(self, event: Json, ready: list[Json]) -> None:
@@ -119,7 +119,8 @@ class TurnEnd:
             self.has_task = True
             self.looks_complete = bool(body.pop(FINAL, False))
             answers = state in ENDS_STREAM and "message" in body["status"]
-            self.has_result = self.has_result or answers or bool(body.get("artifacts"))
+            self._has_artifact = self._has_artifact or bool(body.get("artifacts"))
+            self.has_result = self.has_result or answers or self._has_artifact
         held = self._held
         if held is not None and (self.ended or ("task" in event and state == state_of(held))):
             self._held = self._merge(held, event, ready)

@@ -120,7 +120,9 @@ class HttpAgentLink(AgentPresence):
             first = binding.ask("SendMessage", _addressed(view, unary or _not_waiting(view, params)), given)
             return self._poll(view, first, given, tenant)
 
-        if not view.streaming or (unary is not None and self._streams.works is False):
+        if not view.streaming or (
+            unary is not None and not self._streams.serves_blocking_calls(durable=view.durable)
+        ):
             return send()
         run = binding.stream("SendStreamingMessage", params, given, self.noticed)
         if self._streams.works:
@@ -327,6 +329,8 @@ class HttpAgentLink(AgentPresence):
             answer.error.get("code") in _NO_OPERATION if answer.error else answer.status in _NO_ROUTE
         ):
             kind = AgentLacksOperation
+            if method == "GetTask":
+                self._streams.keeps_tasks = False
         raise kind(f"{method}: {answer.kind}{status}: {answer.detail}").with_response(answer.response)
 
     async def _ask(self, view: CardView, method: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:

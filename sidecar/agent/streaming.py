@@ -22,8 +22,9 @@ NO_WORK_WITHIN_S = 2.0
 _UNSUPPORTED_CODES = frozenset({-32601, -32004})
 _UNSUPPORTED_STATUSES = frozenset({404, 405, 406, 501})
 _UNSUPPORTED_TEXT = re.compile(
-    r"(?i)NotImplementedError|(stream|method)\w*\b[^.]{0,40}\bnot (yet )?(implemented|supported|found)"
-    r"|(unsupported|unknown|invalid) method|not support stream"
+    r"(?i)NotImplementedError\W*\Z|NotImplementedError.{0,60}stream|not support stream"
+    r"|stream[^.]{0,40}\bnot (yet )?(implemented|supported|found)"
+    r"|(unsupported|unknown|invalid) method\W+\w*\W?stream"
 )
 _MAY_HAVE_RUN = (
     "the agent's stream was empty, and the agent may have done the work, so the message was not sent again; "
@@ -36,10 +37,19 @@ class StreamingSupport:
 
     Attributes:
         works: True once a stream has carried an event, False once the fallback was needed, otherwise None.
+        suspect: a streaming request got a bare HTTP 500 before any stream had worked.
+        keeps_tasks: False once GetTask has turned out not to be implemented.
     """
 
     def __init__(self) -> None:
         self.works: bool | None = None
+        self.suspect = False
+        self.keeps_tasks = True
+
+    def serves_blocking_calls(self, *, durable: bool) -> bool:
+        """Whether a stream may stand in for a blocking call. A durable agent needs one for its checkpoints."""
+        doubtful = not self.keeps_tasks or (self.suspect and not self.works)
+        return self.works is not False and (durable or not doubtful)
 
 
 class StreamOrSend:
@@ -77,6 +87,9 @@ class StreamOrSend:
             self._support.works = True
             yield batch
         end = self._run.end
+        if end is not None and end.status == 500 and end.error is None and self._support.works is None:
+            # The work itself may have failed, so this message is not sent again; a retry avoids the stream.
+            self._support.suspect = True
         if self._support.works or self._send is None or end is None or not (end.empty or _is_refused(end)):
             self.end = end
             return

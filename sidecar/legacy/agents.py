@@ -13,6 +13,7 @@ from google.protobuf.json_format import Error, MessageToDict, ParseDict
 from google.protobuf.message import Message
 
 from bridge.a2a.legacy import METHODS
+from sidecar.legacy.numbers import with_exact_numbers
 from sidecar.records import Json
 
 _MISFITS = (Error, TypeError, OverflowError, RecursionError)
@@ -57,7 +58,7 @@ def for_rpc(operation: str, params: Json) -> Json:
             del asked["configuration"]["blocking"]
         if "acceptedOutputModes" in given:
             asked["configuration"]["acceptedOutputModes"] = given["acceptedOutputModes"]
-    return {"method": _METHODS[operation], "params": asked}
+    return {"method": _METHODS[operation], "params": with_exact_numbers(asked, params)}
 
 
 def for_rest(params: Json) -> Json:

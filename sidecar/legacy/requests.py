@@ -18,6 +18,7 @@ from pydantic import BaseModel, ValidationError
 
 from bridge.a2a.faults import A2AFault
 from sidecar.errors import RpcError
+from sidecar.legacy.numbers import with_exact_numbers
 from sidecar.records import Json
 
 #: The id of a webhook whose client gave none; a task has at most one such webhook.
@@ -106,7 +107,7 @@ def of_rpc(body: Json) -> Json:
         if any("params" in each["loc"] for each in fault.errors()):
             raise RpcError(-32602, "Invalid parameters", str(fault)) from fault
         raise RpcError(-32600, "Invalid Request", str(fault)) from fault
-    params = _newer(row.newer, request)
+    params: Json = with_exact_numbers(_newer(row.newer, request), body.get("params"))
     if "configuration" in params:
         # Protobuf drops default values, but an agent may need the members that its client sends.
         given = request.params.configuration  # type: ignore[attr-defined]

@@ -14,9 +14,10 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.json_format import Error, MessageToDict, ParseDict
 from google.protobuf.message import Message
 
-from bridge.a2a.dialect import STREAM_KINDS
+from bridge.a2a.dialect import STREAM_KINDS, body_of
 from bridge.a2a.faults import A2AFault
 from bridge.jsontext import parse, write
+from sidecar.legacy.numbers import with_exact_numbers
 
 _CONTENTS = frozenset({"text", "raw", "url", "data"})
 _HOLDERS = frozenset({*STREAM_KINDS, "status", "artifact", "artifacts", "history"})
@@ -87,6 +88,10 @@ def for_rpc(operation: str, value: bytes) -> bytes:
     older = _older(row, value)
     if isinstance(older, list):
         return write([each.model_dump(mode="json", by_alias=True, exclude_none=True) for each in older])
+    if b'"data"' in value or b'"metadata"' in value:
+        source = parse(value)
+        converted = older.model_dump(mode="json", by_alias=True, exclude_none=True)
+        return write(with_exact_numbers(converted, body_of(source) or source))
     text: str = older.model_dump_json(by_alias=True, exclude_none=True)
     return text.encode()
 

@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
-from bridge.a2a.dialect import FAILED, INPUT_REQUIRED, task_id_of
+from bridge.a2a.dialect import AUTH_REQUIRED, FAILED, INPUT_REQUIRED, task_id_of
 from bridge.a2a.faults import ERRORS
 from bridge.a2a.overlap import Overlap
 from bridge.a2a.stored import take_status_message
@@ -159,7 +159,8 @@ class Pursuit:
         """Handles a stream that carried events and ended before the task did."""
         if not self.relay.ids.agent_task or not self.relay.run.shown.begun:
             return await self._unnamed_run_ended(end)
-        if end.kind is not EndKind.CLEAN or self._turn is None or not self._turn.looks_complete:
+        complete = self._turn is not None and self._turn.looks_complete
+        if end.kind is not EndKind.CLEAN or not (complete or self._viewer.fold.state == AUTH_REQUIRED):
             return await self._reattach(end=end)
         releasing = self._asides.start(self._release_clients_if_idle())
         try:
@@ -168,7 +169,7 @@ class Pursuit:
             releasing.cancel()
 
     async def _release_clients_if_idle(self) -> None:
-        """Answers the client of an agent that sends its result, closes its stream and leaves its Task working."""
+        """Answers the client of an agent that closed its stream after a result or a request for credentials."""
         moved = self.relay.moved
         await asyncio.sleep(IDLE_AFTER_RESULT_S)
         if self.relay.moved == moved and not self._settled():
@@ -207,6 +208,10 @@ class Pursuit:
             self._endings.failed_by_agent(self.relay, end.error)
             return None
         if end is not None and end.kind is EndKind.CLEAN and turn is not None:
+            if self._viewer.fold.state == AUTH_REQUIRED:
+                self._endings.wait_again(AUTH_REQUIRED)
+                self._endings.release_clients()
+                return None
             if turn.looks_complete or not keeps_tasks or (turn.has_result and self._closed_early):
                 self.relay.close_turn()
                 return None

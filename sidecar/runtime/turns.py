@@ -104,10 +104,9 @@ async def stored_task(agent: OnBehalf, agent_task: str, end: Json, *, has_result
     for pause in (*(STORE_PAUSES_S if needed else ()), None):
         try:
             task = await agent.get(agent_task)
-        except (AgentLacksOperation, AgentRefuses):
-            return None  # the client could not read it either
         except AgentError as error:
-            if needed and (pause is None or isinstance(error, AgentUnavailable)):
+            lasting = isinstance(error, AgentUnavailable | AgentLacksOperation | AgentRefuses)
+            if needed and (pause is None or lasting):
                 raise
         else:
             if task is None or task.get("id", agent_task) != agent_task:

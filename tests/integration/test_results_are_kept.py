@@ -30,6 +30,10 @@ def reply(text):
     return {"message": {"messageId": text, "role": "ROLE_AGENT", "parts": [{"text": text}]}}
 
 
+def rpc(params):
+    return {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": params}
+
+
 def stored(state=COMPLETED, **fields):
     return answer(task(state, **fields)["task"])
 
@@ -250,10 +254,47 @@ async def test_a_call_without_a_version_is_served_if_the_agent_would_serve_it(st
         await started(stage, agent)
         gateway = stage.gateway()
         await stage.ready()
-        body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message("go")}
+        body = rpc(message("go"))
         answered = (await stage.web.post(gateway.url + "/rpc", json=body, timeout=30)).json()
         if served:
             assert answered["result"]["task"]["artifacts"] == RESULT
             assert await stage.task_ids() == [answered["result"]["task"]["id"]]
         else:
             assert (answered["error"]["code"], play.sent) == (-32009, [])
+
+
+@pytest.mark.parametrize("keeps_tasks", [True, False])
+async def test_a_stream_ends_where_the_agents_ends_with_a_request_for_credentials(stage, keeps_tasks):
+    asks = "TASK_STATE_AUTH_REQUIRED"
+    play = Play(
+        SendStreamingMessage=stream(task(WORKING), status(asks)),
+        GetTask=stored(asks) if keeps_tasks else answer(error=NO_METHOD),
+    )
+    async with RawAgent(play) as agent:
+        seen = await streamed(stage, await started(stage, agent))
+        assert (seen.state, seen.rpc_error, len(play.sent)) == (asks, None, 1)
+    await stage.verify()
+
+
+async def bare_500(exchange):
+    await exchange.answer(b"Internal Server Error", 500, "text/plain")
+
+
+@pytest.mark.parametrize("first", [bare_500, stream(task(WORKING), status(COMPLETED))], ids=["500", "no GetTask"])
+async def test_a_stream_that_may_have_done_the_work_is_not_repeated_but_later_calls_avoid_it(stage, first):
+    done = answer(task(COMPLETED, artifacts=RESULT))
+    play = Play(SendStreamingMessage=first, SendMessage=done, GetTask=answer(error=NO_METHOD))
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        await stage.web.post(sidecar.url + "/rpc?A2A-Version=1.0", json=rpc(message("go")), timeout=30)
+        assert len(play.sent) == 1
+        assert (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["artifacts"] == RESULT
+
+
+async def test_an_error_of_the_work_is_not_taken_for_missing_streaming(stage):
+    play = Play(
+        SendStreamingMessage=answer(error={"code": -32603, "message": "NotImplementedError: export to PDF"})
+    )
+    async with RawAgent(play) as agent:
+        answered = await stage.rpc(await started(stage, agent), "SendMessage", message("go"))
+        assert (answered["error"]["code"], len(play.sent)) == (-32603, 1)

@@ -96,3 +96,14 @@ def test_a_number_that_0_3_cannot_carry_is_nobodys_crash() -> None:
     with pytest.raises(A2AFault, match="cannot carry") as fault:
         results.for_rpc("SubscribeToTask", json.dumps({"message": asked["message"]}).encode())
     assert fault.value.name == "InvalidAgentResponse"
+
+
+def test_numbers_in_free_form_data_pass_json_rpc_of_0_3_unchanged() -> None:
+    numbers = {"whole": 3, "double": 3.0, "large": 2**53 + 1, "list": [1, 2.5]}
+    message = {"kind": "message", "messageId": "m", "role": "user", "metadata": numbers}
+    params = {"message": message | {"parts": [{"kind": "data", "data": numbers}]}, "metadata": numbers}
+    newer = requests.of_rpc({"jsonrpc": "2.0", "id": 1, "method": "message/send", "params": params})
+    at_agent = agents.for_rpc("SendMessage", newer)["params"]
+    at_client = json.loads(results.for_rpc("SendMessage", json.dumps({"message": newer["message"]}).encode()))
+    assert json.dumps(at_agent, sort_keys=True) == json.dumps(params, sort_keys=True)
+    assert json.dumps(at_client, sort_keys=True) == json.dumps(params["message"], sort_keys=True)
