@@ -252,6 +252,10 @@ class _Doctor:
                 )
                 report.warning(text, "to check it, give --agent-authorization-file")
             return
+        if failure is not None and failure.status in (400, 422):  # an agent that knows only how to take messages
+            text = f"the endpoint answers GetTask with {failure.status}, so its version is not confirmed"
+            report.warning(text, "--send TEXT shows whether messages work")
+            return
         fix = f"say how to call the agent with {_OVERRIDES}; --send TEXT tries a real message"
         named = urlsplit(chosen.view.interface.url)
         if chosen.view.interface.binding == GRPC:

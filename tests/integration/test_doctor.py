@@ -158,3 +158,20 @@ async def test_a_broken_agent_is_a_problem(doctor, script, card):
     async with RawAgent(getattr(raw_scripts, script), card=card) as agent:
         code, text = await doctor(agent.url if card else f"{agent.url}?key=s3cret", "--send", "x", "--wait", "0.2")
     assert (code, "fix" in text, "s3cret" in text) == (1, True, False)
+
+
+async def test_an_agent_that_only_takes_blocking_messages_is_usable(doctor):
+    async def script(exchange):
+        method = exchange.rpc["method"] if exchange.method == "POST" else ""
+        if method == "SendMessage":
+            await exchange.answer(exchange.frame({"message": {"parts": [{"text": "pong"}]}}))
+        elif method == "SendStreamingMessage":
+            await raw_scripts.empty_stream(exchange)
+        else:
+            await exchange.answer(b"unknown method", 400, "text/plain")
+
+    async with RawAgent(script) as agent:
+        code, text = await doctor(agent.url)
+        assert (code, "not confirmed" in text) == (0, True)
+        code, text = await doctor(agent.url, "--send", "ping")
+        assert (code, "pong" in text) == (0, True)
