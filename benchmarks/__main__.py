@@ -48,7 +48,7 @@ from benchmarks.plots import number
 from benchmarks.scale import SCALES, Scale
 from benchmarks.stand import standing
 from sidecar.console import file
-from sidecar.storm import hosts as namespaces
+from sidecar.tools.chaos import network as namespaces
 from tests.integration.processes import ROOT
 
 Part = Callable[..., Coroutine[Any, Any, None]]

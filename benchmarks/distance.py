@@ -18,8 +18,7 @@ from benchmarks.hosts import Cluster, commits
 from benchmarks.scale import Scale
 from benchmarks.stand import Agent, Sidecar, Stand
 from benchmarks.takeovers import heard_of, measured, started
-from sidecar.storm.hosts import Hosts
-from sidecar.storm.switch import CLEAR, CUT, Way
+from sidecar.tools.chaos.network import CLEAR, CUT, Hosts, Way
 from tests.integration.processes import AgentProcess, SidecarProcess, wait_for
 
 NAMES = ("a", "b", "gate")

@@ -17,9 +17,9 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from sidecar.conform.command import line
-from sidecar.conform.kinds import KINDS
-from sidecar.conform.trial import OURS, Verdict, tried
+from sidecar.tools.conform.catalog import KINDS
+from sidecar.tools.conform.command import line
+from sidecar.tools.conform.runner import OURS, Verdict, tried
 
 KEPT = Path(__file__).resolve().parents[1] / "docs" / "benchmarks" / "guarantees.json"
 LIBRARIES = {"ours": OURS, "predecessor": "benchmarks.predecessor"}

@@ -1,4 +1,4 @@
-"""dhp-protocol 1.3.0 behind the calls of ``sidecar.conform.workers``, so that the same kinds are tried at both.
+"""An adapter for dhp-protocol 1.3.0, like ``sidecar.tools.conform.adapter``, so that both get the same checks.
 
 Everything is done with its own public calls, and with what its documentation has people do beside them: a
 heartbeat in the background, a supervisor that looks after silent workers, a log that is shipped. It has to be
@@ -23,7 +23,7 @@ import dhp
 from dhp import envelope, errors, transport
 from dhp.config import DHPConfig
 
-from sidecar.conform.watched import Watched
+from sidecar.tools.conform.faults import Watched
 
 REFUSED = (errors.DHPError,)
 BRIEF = DHPConfig(lease_interval_s=0.5, lease_max_missed=3)

@@ -15,7 +15,7 @@ from benchmarks.scale import Scale
 from benchmarks.stand import Stand
 from bridge.journal import Entry
 from bridge.session import Renewal
-from sidecar.peers.link import PeerLink
+from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.records import SessionCard
 from tests.hosts.peer_side import append, entries, link, process
 

@@ -1,7 +1,7 @@
 """The ``dhp-sidecar`` command line: argument parsing, and dispatch to the commands in ``COMMANDS``.
 
 Flags come from the option table in ``config``. The commands are implemented in ``sidecar.main`` (run),
-``sidecar.doctor``, ``sidecar.ops`` and ``sidecar.storm`` (chaos), and are imported on use.
+``sidecar.tools.doctor``, ``sidecar.ops`` and ``sidecar.tools.chaos`` (chaos), and are imported on use.
 """
 
 from __future__ import annotations
@@ -17,16 +17,14 @@ from typing import Any, NoReturn
 import sidecar
 from sidecar import failpoints
 from sidecar.config import OPTIONS, Config, load, ready_to_run
+from sidecar.config.options import add, nearest
 from sidecar.console import Parser, duration, ended, positive, said
 from sidecar.errors import ConfigError
-from sidecar.flags import add
-from sidecar.ops.arguments import add_cluster
-from sidecar.ops.manual import PURGE, PURGE_MORE
-from sidecar.ops.taskarguments import COMMANDS as ABOUT_TASKS
-from sidecar.ops.taskarguments import add_orders
-from sidecar.options import nearest
+from sidecar.ops.arguments import COMMANDS as ABOUT_TASKS
+from sidecar.ops.arguments import add_cluster, add_orders
+from sidecar.ops.helptext import PURGE, PURGE_MORE
 from sidecar.records import TaskOrder
-from sidecar.storm import arguments as chaos
+from sidecar.tools.chaos import arguments as chaos
 
 COMMANDS = (
     "run",
@@ -89,7 +87,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def conform() -> int:
     """Runs the ``dhp-conform`` command and returns the exit code."""
-    from sidecar.conform.command import carry_out  # noqa: PLC0415 - the server does not need it
+    from sidecar.tools.conform.command import carry_out  # noqa: PLC0415 - the server does not need it
 
     return ended("dhp-conform", lambda: carry_out(sys.argv[1:], os.environ))
 
@@ -121,11 +119,11 @@ def dispatch(arguments: Sequence[str], env: Mapping[str, str]) -> int:
     if given.command == "purge":
         return purge(given, config)
     if given.command == "chaos":
-        from sidecar.storm.command import carry_out  # noqa: PLC0415 - the SDK
+        from sidecar.tools.chaos.command import carry_out  # noqa: PLC0415 - the SDK
 
         return carry_out(given, arguments[1:], colour=_colour(config))
     if given.command == "doctor":
-        from sidecar import doctor  # noqa: PLC0415 - the HTTP client
+        from sidecar.tools import doctor  # noqa: PLC0415 - the HTTP client
 
         return doctor.run(config, given.send, given.wait)
     if given.command == "run":
@@ -151,24 +149,24 @@ def _end(*_: object) -> NoReturn:
 
 def read(given: argparse.Namespace, config: Config) -> int:
     """Runs one of the read-only commands."""
-    from sidecar.ops import reading  # noqa: PLC0415 - prometheus, SQLAlchemy: not for --help
+    from sidecar.ops import readonly  # noqa: PLC0415 - prometheus, SQLAlchemy: not for --help
     from sidecar.ops.inspect import Screen  # noqa: PLC0415
 
     screen = Screen(sys.stdout, sys.stdout.buffer, _colour(config), getattr(given, "json", False))
-    return reading.read(screen, config, given)
+    return readonly.read(screen, config, given)
 
 
 def about_task(given: argparse.Namespace, config: Config) -> int:
     """Lists the tasks that wait for an operator, or carries out an operator's order for a task."""
-    from sidecar.ops import inspect, waiting  # noqa: PLC0415
+    from sidecar.ops import inspect, tasks  # noqa: PLC0415
 
     screen = inspect.Screen(sys.stdout, sys.stdout.buffer, _colour(config), given.json)
-    return waiting.carry_out(screen, config, given, lambda order: _directly(config, order))
+    return tasks.carry_out(screen, config, given, lambda order: _directly(config, order))
 
 
 def _directly(config: Config, order: TaskOrder) -> dict[str, Any]:
     from sidecar.worker import Store  # noqa: PLC0415
-    from sidecar.worker.orders import carry_out  # noqa: PLC0415
+    from sidecar.worker.admin import carry_out  # noqa: PLC0415
 
     with Store(config.store_path) as store:
         return carry_out(store, order)
@@ -176,7 +174,7 @@ def _directly(config: Config, order: TaskOrder) -> dict[str, Any]:
 
 def purge(given: argparse.Namespace, config: Config) -> int:
     """Deletes workers' finished handoffs."""
-    from sidecar.ops import inspect, waiting  # noqa: PLC0415
+    from sidecar.ops import inspect, tasks  # noqa: PLC0415
     from sidecar.store.backends import backend_for  # noqa: PLC0415
 
     def delete(before_ms: int) -> tuple[int, int]:
@@ -184,7 +182,7 @@ def purge(given: argparse.Namespace, config: Config) -> int:
             return voter.purge(before_ms)
 
     screen = inspect.Screen(sys.stdout, sys.stdout.buffer, _colour(config), given.json)
-    return waiting.purge(screen, config, given.older_than, delete)
+    return tasks.purge(screen, config, given.older_than, delete)
 
 
 def cluster(given: argparse.Namespace, config: Config) -> int:

@@ -27,8 +27,8 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
+from sidecar.config.options import nearest
 from sidecar.errors import ConfigError, StoreUnavailable
-from sidecar.options import nearest
 
 log = logging.getLogger(__name__)
 

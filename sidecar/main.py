@@ -6,9 +6,12 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
+import gc
 import logging
 import signal
 import sys
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -18,43 +21,96 @@ import uvloop
 
 from bridge.jsontext import parse
 from sidecar.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
-from sidecar.agent.gate import AgentGate
-from sidecar.allowed import Allowed
+from sidecar.agent.passthrough import AgentGate
+from sidecar.cluster.node import Cluster, opened
 from sidecar.config import Config
 from sidecar.errors import DeclaredLost, StoreError
 from sidecar.front import Front, FrontSettings
-from sidecar.front.signatures import STRIPPED, Signatures
-from sidecar.listen import Server, bind, server
-from sidecar.memory import settle, trim_forever
+from sidecar.front.signing import STRIPPED, Signatures, signatures_of
+from sidecar.net.egress import Allowed
+from sidecar.net.server import Server, bind, server
 from sidecar.ops.control import Asked, control_app
-from sidecar.ops.desk import Desk
-from sidecar.ops.logs import configure
-from sidecar.ops.metrics import Metrics
-from sidecar.peers.cluster import Cluster
-from sidecar.peers.opening import opened
+from sidecar.ops.task_orders import Desk
 from sidecar.ports import Store
 from sidecar.push import HttpCourier, Vault
 from sidecar.records import Session
-from sidecar.runtime.asides import Asides
-from sidecar.runtime.bypass import Bypass
+from sidecar.runtime.admin import Orders
 from sidecar.runtime.cards import Cards, of_group
-from sidecar.runtime.clock import HostClock
-from sidecar.runtime.drain import drain, unless
-from sidecar.runtime.hangs import HangWatch
-from sidecar.runtime.hub import Hub
-from sidecar.runtime.idle import Idle
-from sidecar.runtime.membership import Membership
-from sidecar.runtime.node import Node
-from sidecar.runtime.orders import Orders
-from sidecar.runtime.ownership import Ownership
-from sidecar.runtime.responses import unsealed
-from sidecar.runtime.retention import Retention
-from sidecar.runtime.storewatch import StoreWatch
-from sidecar.runtime.supervisor import Supervisor
-from sidecar.runtime.tasks import RuntimeTasks
-from sidecar.signing import signatures_of
+from sidecar.runtime.concurrency import Asides
+from sidecar.runtime.execution.responses import unsealed
+from sidecar.runtime.housekeeping import Idle, Retention
+from sidecar.runtime.lease import Membership, drain, unless
+from sidecar.runtime.node import HostClock, Node
+from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.recovery.scanner import Supervisor
+from sidecar.runtime.recovery.watchdog import HangWatch
+from sidecar.runtime.requests.bypass import Bypass, StoreWatch
+from sidecar.runtime.service import RuntimeTasks
+from sidecar.runtime.streams import Hub
+from sidecar.telemetry.logs import configure
+from sidecar.telemetry.metrics import Metrics
 
 log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Tuning of the garbage collector and of malloc, so that freed memory returns to the operating system.
+#
+# After glibc frees one large block, it serves blocks of that size from the heap, where small blocks fragment it.
+# Untuned, a few large request bodies add 25 MB permanently, which looks like a leak.
+
+
+COLLECT_AFTER = (20_000, 10, 5)
+"""The garbage collector's thresholds (see ``gc.set_threshold``).
+
+A streamed event allocates a dozen containers and no cycle. At the default of 700, collection takes a quarter of a
+stream's time. Errors do create cycles, which retain a task's journal: with full collections twenty times rarer, a
+gateway whose hosts keep failing accumulates 30 MB in five minutes.
+"""
+
+LARGE_BYTES = 1 << 20
+"""Blocks of this size or more are allocated with mmap, and return to the system as soon as they are freed."""
+
+TRIM_EVERY_S = 10.0
+"""Free pages between used blocks stay with the process until trimmed: 4 MB in five minutes of mixed requests."""
+
+TRIM_SHARE = 0.002
+"""The largest share of the process's time that trimming may take."""
+
+_LIBC = ctypes.CDLL(None)
+_M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8  # of glibc's malloc.h
+
+
+def settle() -> None:
+    """Configures the collector and malloc. Call it after all imports and before serving."""
+    gc.collect()
+    gc.freeze()  # exclude imported objects from future collections
+    gc.set_threshold(*COLLECT_AFTER)
+    with suppress(AttributeError):  # not glibc
+        _LIBC.mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)
+        _LIBC.mallopt(_M_ARENA_MAX, 1)  # otherwise each thread's arena keeps its peak size
+
+
+def trim() -> None:
+    """Collects garbage and returns free pages to the operating system."""
+    gc.collect()  # the thresholds count allocations, not bytes, so a few cycles can hold megabytes for minutes
+    with suppress(AttributeError):
+        _LIBC.malloc_trim(0)
+
+
+async def trim_forever() -> None:
+    """Calls ``trim`` periodically."""
+    took_s = 0.0
+    while True:
+        await asyncio.sleep(max(TRIM_EVERY_S, took_s / TRIM_SHARE))
+        began = time.thread_time()
+        trim()
+        took_s = time.thread_time() - began
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The composition root: wires the adapters together, runs them, and shuts them down.
+
 
 SWITCH_INTERVAL_S = 0.0005
 CLOSE_PART_S = 5.0

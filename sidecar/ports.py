@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
 from bridge.a2a.faults import REFUSALS
+from bridge.a2a.holder import Holder
 from bridge.journal import Entry, Fence, Tip
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.session import Renewal
@@ -21,15 +22,19 @@ from bridge.tombstone import Tombstone
 from sidecar.records import (
     Caller,
     DeadlineRow,
+    Frame,
     HandoffRow,
     IdleTask,
     InboxRow,
     Json,
     KeyRow,
+    ListPage,
     ListQuery,
     OrphanRow,
     RenewalResult,
     Riders,
+    SendCall,
+    Sent,
     Session,
     SessionCard,
     SessionRow,
@@ -37,6 +42,10 @@ from sidecar.records import (
     ViewPage,
 )
 from sidecar.responses import BUSY, AgentResponse
+
+# -----------------------------------------------------------------------------------------------------------------
+# The protocols through which the runtime calls agents, voters, the clock and metrics.
+
 
 T = TypeVar("T")
 
@@ -723,3 +732,202 @@ class Gauge(NamedTuple):
     name: str
     text: str
     value: Callable[[], float]
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Key-value interface for the few values that a cluster node must remember across restarts.
+
+
+class Keeping(Protocol):
+    """A durable store of small values (``store.sqlite.operations``)."""
+
+    async def keep(self, name: str, value: str) -> None:
+        """Stores a value. It is durable when this returns."""
+        ...
+
+    async def kept(self, name: str) -> str | None:
+        """Returns the value stored under a name, or None."""
+        ...
+
+
+class OwnFile(Keeping, Protocol):
+    """A ``Keeping`` that also exposes its store's voter id (``bridge.voterid``)."""
+
+    voter_id: str
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Protocols and records for push notifications. A *receiver* is a client's webhook.
+#
+# The runtime delivers events through ``Courier``, and the A2A bindings manage webhooks through ``Receivers``.
+
+
+@dataclass(frozen=True, slots=True)
+class Notice:
+    """One event to deliver to a webhook.
+
+    Attributes:
+        id: stays the same across retries and owners.
+        event: StreamResponse as JSON text.
+        task: loads the Task as of this event, as JSON text. An A2A 0.3 webhook gets it instead of the event.
+    """
+
+    id: str
+    event: bytes
+    task: Callable[[], Awaitable[bytes]]
+
+
+@dataclass(frozen=True, slots=True)
+class Posted:
+    """The result of one delivery attempt.
+
+    Attributes:
+        problem: the human-readable reason for a failure; "" on success.
+        final: the webhook responded that it is permanently gone.
+    """
+
+    problem: str = ""
+    final: bool = False
+
+
+class Courier(Protocol):
+    """Encrypts webhook configurations and delivers events to them."""
+
+    async def examine(self, url: str) -> str:
+        """Returns the reason why this URL is not allowed, or "" if it is."""
+        ...
+
+    def seal(self, config: Json) -> str:
+        """Encrypts a webhook configuration for the journal.
+
+        Raises:
+            ConfigError: there is no key, and none could be created.
+        """
+        ...
+
+    def unseal(self, sealed: str) -> Json:
+        """Decrypts a webhook configuration.
+
+        Raises:
+            SecretUnreadable: it was encrypted with a key that this sidecar does not have.
+        """
+        ...
+
+    async def post(self, sealed: str, notice: Notice) -> Posted:
+        """Makes one delivery attempt. Never raises because of the webhook's behaviour.
+
+        Raises:
+            StoreError: the payload cannot be read from the store.
+        """
+        ...
+
+
+class Receivers(Protocol):
+    """The client operations on a task's webhooks (§3.1.7 to §3.1.10).
+
+    Parameters and results are the operation's JSON objects, and errors are ``A2AFault``. The request's headers are
+    used to call an agent that still has webhooks from before the sidecar was installed.
+    """
+
+    async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
+        """Registers a webhook for the task's future events, in the format of the given A2A version.
+
+        Replaces a webhook with the same id. Returns the same object as ``get``.
+        """
+        ...
+
+    async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+        """Returns one webhook configuration, without its secrets."""
+        ...
+
+    async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+        """Returns a page of webhook configurations, without their secrets."""
+        ...
+
+    async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
+        """Deletes a webhook. An unknown id is not an error."""
+        ...
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The ``Tasks`` protocol, through which every A2A binding calls the runtime.
+
+
+class Tasks(Protocol):
+    """The runtime's task operations, independent of transport. Refusals are raised as ``RpcError``."""
+
+    @property
+    def receivers(self) -> Receivers:
+        """The webhook operations."""
+        ...
+
+    @property
+    def stale(self) -> bool:
+        """Whether reads may be out of date, because this sidecar's session has lapsed."""
+        ...
+
+    async def send(self, call: SendCall) -> Sent:
+        """Journals a message and schedules its run. Returns before the agent has responded."""
+        ...
+
+    def tail(
+        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
+    ) -> AsyncIterator[list[Frame]]:
+        """Yields the committed events after a position, in batches.
+
+        The iterator ends after a terminal frame, or after a question (input-required) unless ``past_questions`` is
+        set. A send ends at a question, and a subscription continues to the end. ``since`` is the id of a follow-up
+        message that may still be in the owner's inbox: only the events after that message are yielded.
+
+        Raises:
+            RpcError: the handoff ended with an error instead of a task.
+        """
+        ...
+
+    async def answered(self, sent: Sent) -> None:
+        """Records that the response to this message was sent. The client does not wait for this write."""
+        ...
+
+    async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
+        """Returns the Task as JSON text."""
+        ...
+
+    async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:
+        """Returns (seq, Task as JSON text) from one read; ``tail(task_id, seq)`` continues it without a gap.
+
+        Refused if the task is terminal, because there is nothing to subscribe to.
+        """
+        ...
+
+    async def holder(self, task_id: str) -> Holder:
+        """Returns a task's owner and attempt number. The caller must have checked access to the task."""
+        ...
+
+    async def list(self, query: ListQuery, caller: Caller) -> ListPage:
+        """Returns a page of the caller's tasks, newest status first."""
+        ...
+
+    async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:
+        """Cancels a task on whichever sidecar owns it, and returns the Task as JSON text.
+
+        The request's headers are forwarded, because the agent may use them to authorise the cancel.
+        """
+        ...
+
+    @property
+    def unjournalled(self) -> bool:
+        """Whether requests may currently bypass the journal; ``passes`` decides for each request."""
+        ...
+
+    async def passes(self, task_id: str | None) -> bool:
+        """Whether a request for this task, or for a new one (None), bypasses the journal."""
+        ...
+
+    @property
+    def past(self) -> Tasks:
+        """The operations for requests that bypass the journal: the agent responds directly, with its own ids."""
+        ...
+
+    async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
+        """Imports a task that only the agent knows into the journal; returns whether to retry the request."""
+        ...

@@ -1,215 +1,276 @@
-"""The agent's configured address, and the interface of its card that the sidecar calls.
+"""Finds and fetches an agent's card.
 
-Only the path of a card's URL is used. Scheme, host and port are those that the operator configured, because a
-card often names an address that is right only inside the agent's container, or only for outside clients.
+Every path at which A2A clients look for a card is tried, first without credentials and then with those of
+``--agent-authorization-file``. The place that worked is tried first the next time.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+import asyncio
+import json
+import zlib
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any
-from urllib.parse import SplitResult, quote, urlsplit
+from urllib.parse import urljoin, urlsplit
 
-from bridge.a2a.card import rewrite
-from bridge.a2a.dialect import V03, V10
-from bridge.a2a.extension import URI as DURABILITY
-from bridge.a2a.interfaces import Interface, interfaces
-from bridge.a2a.source import WELL_KNOWN, WELL_KNOWN_OLD, digest
-from bridge.jsontext import write
-from sidecar.errors import ConfigError
+import aiohttp
+from yarl import URL
+
+from bridge.a2a.faults import REFUSALS
+from bridge.a2a.interfaces import interfaces
+from bridge.a2a.labels import normalise
+from bridge.a2a.source import CardSource, digested
+from bridge.errors import MalformedJson
+from bridge.jsontext import parse
+from sidecar.agent.address import HOPS_MAX, REDIRECTS, is_below, without_queries
+from sidecar.agent.client import AgentWire
+from sidecar.agent.headers import printable
+from sidecar.agent.responses import FAULTS, end_of
+from sidecar.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
+from sidecar.ports import EndKind
 from sidecar.records import Json
 
-_ANYWHERE = "http://sidecar.invalid"
-_URL_CHARACTERS = "%/:?@!$&'()*+,;=[]~"
-_QUERY = re.compile(r"""\?[^\s'"]+""")
-
-#: The supported (binding, version) pairs, in order of preference.
-ASKED: tuple[tuple[str, str], ...] = (
-    ("JSONRPC", V10),
-    ("HTTP+JSON", V10),
-    ("GRPC", V10),
-    ("JSONRPC", V03),
-    ("HTTP+JSON", V03),
+CARD_BYTES_MAX = 2**20
+_TO_CONNECT = 0.75
+"""The share of the card timeout allowed for connecting. In 2 s it is enough for one lost first packet."""
+_CARD_MEMBERS = frozenset({"skills", "capabilities", "supportedInterfaces", "supported_interfaces"})
+_GIVE_CREDENTIALS = (
+    "put the value of an Authorization header, such as 'Bearer …', into a file and give --agent-authorization-file"
 )
-
-_GRPC_PORT = 443
-"""The gRPC library's default port."""
-
-
-class UnusableCard(ValueError):
-    """The card has no interface that the sidecar can use. The message explains why."""
+_GIVE_URL = "check --agent; it may be the card's full URL, query included"
 
 
 @dataclass(frozen=True, slots=True)
-class Address:
-    """The agent's address as the operator configured it.
+class FoundCard:
+    """A card as the agent wrote it, with its source and its ``ETag`` ("" for none)."""
 
-    Attributes:
-        origin: the scheme, host and port to which A2A requests go.
-        prefix: the path of ``--agent``, "" or "/…" without a trailing slash.
-        card_origin: the origin of the card; the same as ``origin`` unless ``--agent-endpoint`` names another.
-        query: the query of ``--agent``; it is sent with requests for the card, and may hold a key.
-    """
-
-    origin: str
-    prefix: str
-    card_origin: str
-    query: str = field(default="", repr=False)
-
-    @classmethod
-    def parse(cls, url: str, endpoint: str = "") -> Address:
-        """Parses the configured agent URL.
-
-        Args:
-            url: the URL of the agent or of its card.
-            endpoint: the path or URL of its A2A endpoint, if the operator gave one.
-
-        Raises:
-            ConfigError: it is not an http or https URL with a host.
-        """
-        origin, parts = _origin(url), urlsplit(url)
-        prefix, query = (quote(each, _URL_CHARACTERS) for each in (parts.path.rstrip("/"), parts.query))
-        return cls(_origin(endpoint) if "://" in endpoint.partition("?")[0] else origin, prefix, origin, query)
-
-    @property
-    def name(self) -> str:
-        """Identifies the agent in journals and logs. The query appears only as a digest."""
-        return self.origin + self.prefix + (f"?{digest(self.query)}" if self.query else "")
-
-    def card_paths(self) -> list[str]:
-        """Returns the card's possible paths, likeliest first: below the prefix, the prefix, below the origin."""
-        prefix = self.prefix
-        if "/.well-known/" in prefix:
-            known = (base_of(prefix) + each for each in (WELL_KNOWN, WELL_KNOWN_OLD))
-            return list(dict.fromkeys([prefix, f"{prefix}/", *known]))
-        below = [prefix + WELL_KNOWN, prefix + WELL_KNOWN_OLD]
-        if prefix.endswith(".json"):
-            return [prefix, f"{prefix}/", *below]
-        slashed = [f"{each}/" for each in (*below, prefix)]
-        return list(dict.fromkeys([*below, *([prefix] if prefix else []), *slashed, WELL_KNOWN, WELL_KNOWN_OLD]))
-
-    def beside(self, url: str) -> str:
-        """Returns ``host:port`` from the configured host and the port of ``url``, whose scheme is optional."""
-        parts = parts_of(url)
-        host = urlsplit(self.origin).hostname or ""
-        return f"{f'[{host}]' if ':' in host else host}:{parts.port or _GRPC_PORT}"
-
-
-def _origin(url: str) -> str:
-    shown = without_queries(url)
-    try:
-        parts = urlsplit(url)
-        port = parts.port
-    except ValueError as fault:
-        raise ConfigError(f"agent URL {shown!r}: {fault}") from fault
-    if parts.scheme not in {"http", "https"} or not parts.hostname:
-        raise ConfigError(f"agent URL {shown!r} is not usable", "write it as http://host:port")
-    host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
-    return f"{parts.scheme}://{host}" + (f":{port}" if port else "")
-
-
-def base_of(card_path: str) -> str:
-    """Returns the agent's base path, given the path of its card: "" or "/…" without a trailing slash."""
-    path = card_path.rstrip("/")
-    if "/.well-known/" in path:
-        return path.partition("/.well-known/")[0]
-    return path.rpartition("/")[0] if path.endswith(".json") else path
-
-
-def target_of(url: str) -> str:
-    """Returns a URL's path and query, encoded for a request line."""
-    parts = urlsplit(url)
-    return quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), _URL_CHARACTERS)
-
-
-def without_queries(text: str) -> str:
-    """Removes the queries of the URLs in a text before it is logged or printed, since they may hold keys."""
-    return _QUERY.sub("?…", text)
-
-
-def parts_of(url: str) -> SplitResult:
-    """Splits an address that may lack a scheme."""
-    return urlsplit(url if "//" in url else f"//{url}")
+    card: Json
+    source: CardSource
+    etag: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class CardView:
-    """The parts of a card that determine how the agent is called.
+class _Miss:
+    """Why a path gave no card."""
 
-    Attributes:
-        interface: the chosen interface, as declared in the card.
-        path: its path and query, used with the configured origin.
-        tenant: the interface's tenant, "" for none; it must be in the params of every request.
-        streaming: the agent supports streams; otherwise it is polled.
-        durable: the agent declares the durability extension.
-        extensions: URIs of all extensions that the agent declares.
-    """
-
-    interface: Interface
-    path: str
-    tenant: str
-    streaming: bool
-    durable: bool
-    extensions: tuple[str, ...]
+    status: int
+    problem: str
+    busy: bool = False
 
 
-def read_card(card: Any, ways: Sequence[tuple[str, str]] = ASKED) -> CardView:
-    """Chooses the interface to call and reads the agent's capabilities from its card.
-
-    An accepted card is stored and served, also by gateways and after restarts, so this checks that it can be
-    rewritten for clients.
+class CardSearch:
+    """Reads the card of one agent.
 
     Args:
-        card: the card, with standard labels (``bridge.a2a.labels``).
-        ways: the (binding, version) pairs that may be used, in order of preference.
+        wire: connections to the agent.
+
+    Attributes:
+        last: the card that was found most recently.
+    """
+
+    def __init__(self, wire: AgentWire) -> None:
+        self.last: FoundCard | None = None
+        self._wire, self._address = wire, wire.address
+
+    def authorization(self) -> str:
+        """The content of the authorization file, read now because tokens are rotated; "" without a file.
+
+        Raises:
+            AgentRefuses: the file cannot be read, or holds no header value.
+        """
+        file = self._wire.settings.authorization_file
+        if not file:
+            return ""
+        try:
+            value = Path(file).read_text(encoding="utf-8-sig").strip()
+        except (OSError, ValueError) as error:
+            why = error.strerror if isinstance(error, OSError) else "it is not text"
+            raise AgentRefuses(f"cannot read {file}: {why}", "check --agent-authorization-file") from None
+        if not value or not printable(value):
+            hint = "--agent-authorization-file needs one line, such as 'Bearer …'"
+            raise AgentRefuses(f"{file} is empty or has several lines", hint)
+        return value
+
+    async def find(self) -> FoundCard:
+        """Fetch the card.
+
+        Raises:
+            TimeoutError: the agent accepted a connection and did not answer in time.
+            AgentTimeout: no connection in time.
+            AgentUnavailable: the connection was refused or broke.
+            AgentRefuses: the card needs credentials that the sidecar does not have.
+            AgentBusy: the agent limits the rate of requests.
+            AgentError: no path has a card.
+        """
+        last = self.last
+        if last is not None and self._is_ours(last):
+            again = await self._try(last.source.path, last)
+            if isinstance(again, FoundCard):
+                self.last = again
+                return again
+            if again.busy:
+                raise AgentBusy(again.problem)
+        self.last = await self._search()
+        return self.last
+
+    async def _search(self) -> FoundCard:
+        misses: list[_Miss] = []
+        sparse: FoundCard | None = None
+        for path in self._address.card_paths():
+            try:
+                found = await self._try(path)
+            except AgentUnavailable as fault:
+                if not misses:
+                    raise
+                found = _Miss(502, fault.message)  # the agent is there, and drops requests for unknown paths
+            if isinstance(found, _Miss):
+                misses.append(found)
+            elif not (found.card.keys() & _CARD_MEMBERS or found.card.keys() >= {"name", "url"}):
+                # A catch-all page can look like this, so a fuller card at a later path wins.
+                sparse = sparse or (found if "/.well-known/" in path or path.endswith(".json") else None)
+            elif self._is_ours(found) or not any(_hides_a_card(each) for each in misses):
+                return await self._with_privacy(found)
+        if sparse is not None and not any(_hides_a_card(each) for each in misses):
+            return await self._with_privacy(sparse)
+        if refusal := next((each for each in misses if each.status in REFUSALS), None):
+            if self.authorization():
+                hint = "the agent does not accept the credentials in --agent-authorization-file; replace them"
+                raise AgentRefuses(refusal.problem, hint)
+            raise AgentRefuses(refusal.problem, _GIVE_CREDENTIALS)
+        telling = next((each for each in misses if each.status != 404), misses[0])
+        raise AgentError(f"no agent card found: {telling.problem}", _GIVE_URL)
+
+    def _is_ours(self, found: FoundCard) -> bool:
+        """Whether a card or one of its endpoints is below the configured prefix; else it may be a neighbour's."""
+        paths = (urlsplit(each.url).path for each in interfaces(normalise(found.card, self._address.origin)))
+        return any(is_below(path, self._address.prefix) for path in (found.source.path, *paths))
+
+    async def _with_privacy(self, found: FoundCard) -> FoundCard:
+        """A card is private too if the agent refuses it without the configured query, which is then a key."""
+        if found.source.private or not self._address.query:
+            return found
+        bare = await self._get(found.source.path, "", "")
+        private = isinstance(bare, _Miss) and bare.status in REFUSALS
+        return replace(found, source=replace(found.source, private=private))
+
+    async def _try(self, path: str, known: FoundCard | None = None) -> FoundCard | _Miss:
+        """Fetch one path. A card that was private stays so: asking anonymously each time would fill logs."""
+        query, private = self._address.query, known is not None and known.source.private
+        authorization = ""
+        with suppress(AgentRefuses):  # reported only if the card turns out to need it
+            authorization = self.authorization()
+        found = await self._get(path, query, authorization if private else "", known)
+        if isinstance(found, _Miss) and authorization and not private and not _is_passing(found):
+            refused, found, private = found.status in REFUSALS, await self._get(path, query, authorization), True
+            if isinstance(found, FoundCard) and not refused:
+                # Some servers hide a card behind 404 or a login page. Others were just starting: ask again.
+                private = isinstance(await self._get(path, query, ""), _Miss)
+        return found if isinstance(found, _Miss) else replace(found, source=replace(found.source, private=private))
+
+    async def _get(
+        self, path: str, query: str, authorization: str, known: FoundCard | None = None
+    ) -> FoundCard | _Miss:
+        headers = {"Accept": "application/json", "Accept-Encoding": "identity"}
+        if known is not None and known.etag:
+            headers["If-None-Match"] = known.etag
+        origin, target = self._address.card_origin, f"{path}?{query}" if query else path
+        for _ in range(HOPS_MAX + 1):
+            ours = origin == self._address.card_origin
+            sent = {**headers, "Authorization": authorization} if authorization and ours else headers
+            try:
+                response, body = await self._request(origin + target, sent)
+            except (AgentError, TimeoutError):
+                if ours:
+                    raise
+                return _Miss(302, f"{path} redirects to {origin}, which does not answer")
+            location = response.headers.get("Location", "")
+            if response.status not in REDIRECTS or not location:
+                return self._read(path, response, body, known)
+            hop = self._hop(origin, target, location)
+            if hop is None:
+                return _Miss(response.status, f"{path} redirects to {without_queries(location)}")
+            origin, target = hop
+        return _Miss(302, f"{path} redirects more than {HOPS_MAX} times")
+
+    def _hop(self, origin: str, target: str, location: str) -> tuple[str, str] | None:
+        """Origin and target of a redirect; None if it is no HTTP address or leads back to the same place."""
+        own = self._address.card_origin
+        if origin == own and (local := self._wire.redirects.local(target, location)) is not None:
+            return None if local == target else (own, local)
+        try:
+            parts = urlsplit(urljoin(origin + target, location))
+        except ValueError:
+            return None
+        if parts.scheme not in ("http", "https") or "@" in parts.netloc:
+            return None
+        return f"{parts.scheme}://{parts.netloc}", (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+
+    async def _request(self, url: str, headers: dict[str, str]) -> tuple[aiohttp.ClientResponse, bytes]:
+        """One GET, with a body that is cut off just above the limit."""
+        limit_s = self._wire.settings.card_timeout_s
+        # With TLS a slow agent is slow to connect too, and must not be taken for an unreachable one.
+        patience = aiohttp.ClientTimeout(sock_connect=limit_s * _TO_CONNECT if url.startswith("http:") else None)
+        body = bytearray()
+        async with asyncio.timeout(limit_s):
+            try:
+                async with self._wire.session.get(
+                    URL(url, encoded=True), headers=headers, allow_redirects=False, timeout=patience
+                ) as response:
+                    wanted = response.status == 200 and response.content_type != "text/event-stream"
+                    while wanted and len(body) <= CARD_BYTES_MAX and (chunk := await response.content.readany()):
+                        body += chunk
+            except aiohttp.ConnectionTimeoutError as fault:
+                raise AgentTimeout(f"no connection to the agent in time: {without_queries(str(fault))}") from None
+            except FAULTS as fault:
+                end = end_of(fault)
+                what = "" if end.kind is EndKind.REFUSED else "the agent's card cannot be read: "
+                raise AgentUnavailable(what + without_queries(end.detail)) from None
+        return response, bytes(body)
+
+    def _read(
+        self, path: str, response: aiohttp.ClientResponse, body: bytes, known: FoundCard | None
+    ) -> FoundCard | _Miss:
+        if response.status == 304 and known is not None:
+            return known
+        if response.status != 200:
+            # A 503 without Retry-After is what a proxy answers for an agent that is gone.
+            busy = response.status == 429 or (response.status == 503 and "Retry-After" in response.headers)
+            return _Miss(response.status, f"the agent answers {response.status} to a request for {path}", busy)
+        try:
+            card = _decoded(body, response.headers.get("Content-Encoding", "").lower())
+        except OverflowError:
+            return _Miss(500, f"the answer at {path} is larger than {CARD_BYTES_MAX} bytes")
+        except (MalformedJson, ValueError, zlib.error):
+            return _Miss(200, f"the answer at {path} is not JSON (it is labelled {response.content_type})")
+        if not isinstance(card, dict) or not card.keys() & {"name", "url", *_CARD_MEMBERS}:
+            return _Miss(200, f"the answer at {path} is JSON, but not an agent card")
+        cache_control = ", ".join(response.headers.getall("Cache-Control", ()))
+        plain = cache_control.isascii() and printable(cache_control)
+        source = CardSource(path, False, cache_control if plain else "", digested(self._address.query))
+        return FoundCard(card, source, response.headers.get("ETag", ""))
+
+
+def _is_passing(miss: _Miss) -> bool:
+    """Whether the failure is of a kind that passes, whoever asks."""
+    return miss.status == 429 or (miss.status >= 500 and miss.status != 501)
+
+
+def _hides_a_card(miss: _Miss) -> bool:
+    """Whether the path may have a card that could not be read just now."""
+    return miss.status in REFUSALS or _is_passing(miss)
+
+
+def _decoded(body: bytes, encoding: str) -> Any:
+    """The JSON value of a body that may be compressed, begin with a byte order mark, or be UTF-16.
 
     Raises:
-        UnusableCard: the value is not a card, has no such interface, or cannot be rewritten for clients.
+        OverflowError: it is larger than the limit.
+        MalformedJson, ValueError, zlib.error: it is not JSON.
     """
-    if not isinstance(card, dict):
-        raise UnusableCard("the agent card is not a JSON object")
-    offered = interfaces(card)
-    for way in ways:
-        for interface in offered:
-            if (interface.binding.upper(), interface.version) == way:
-                try:
-                    view = _view(card, interface)
-                except ValueError as fault:
-                    raise UnusableCard(f"the agent card has an invalid address: {fault}") from fault
-                check_servable(card)
-                return view
-    wanted = ", ".join(" ".join(way) for way in ways)
-    found = ", ".join(f"{each.binding} {each.version}" for each in offered) or "none"
-    raise UnusableCard(f"the agent card offers no interface that the sidecar can call ({wanted}), only: {found}")
-
-
-def check_servable(card: Json) -> None:
-    """Raises ``UnusableCard`` if the card cannot be rewritten for clients."""
-    try:
-        write(rewrite(card, _ANYWHERE).card)
-    except Exception as fault:
-        raise UnusableCard(f"the agent card cannot be served to clients: {fault!r}") from fault
-
-
-def _view(card: Json, interface: Interface) -> CardView:
-    if interface.binding.upper() == "GRPC":
-        _ = parts_of(interface.url).port  # validates the port, which only gRPC takes from the card
-    capabilities = card.get("capabilities")
-    capabilities = capabilities if isinstance(capabilities, dict) else {}
-    declared = [each.get("uri") for each in _list(capabilities, "extensions") if isinstance(each, dict)]
-    extensions = tuple(uri for uri in declared if isinstance(uri, str))
-    return CardView(
-        interface=interface,
-        path=target_of(interface.url),
-        tenant=interface.tenant,
-        streaming=capabilities.get("streaming") is True,
-        durable=DURABILITY in extensions,
-        extensions=extensions,
-    )
-
-
-def _list(holder: Json, name: str) -> list[Any]:
-    value = holder.get(name)
-    return value if isinstance(value, list) else []
+    if len(body) <= CARD_BYTES_MAX and (encoding == "deflate" or body.startswith(b"\x1f\x8b")):
+        body = zlib.decompressobj(wbits=32 + zlib.MAX_WBITS).decompress(body, CARD_BYTES_MAX + 1)
+    if len(body) > CARD_BYTES_MAX:
+        raise OverflowError
+    return parse(body.decode(json.detect_encoding(body)))

@@ -12,13 +12,19 @@ from contextlib import aclosing
 from typing import Any, cast
 
 from bridge.a2a.labels import JSONRPC
+from sidecar.agent.address import CardView
 from sidecar.agent.binding import Binding, Noticed
-from sidecar.agent.card import CardView
-from sidecar.agent.endpoint import Endpoint
-from sidecar.agent.overhttp import HttpBinding
-from sidecar.agent.survey import INVALID_REQUEST, METHOD_NOT_FOUND, TASK_NOT_FOUND, VERSION_NOT_SUPPORTED, code_of
-from sidecar.agent.wire import AgentWire
-from sidecar.agent.wordings import wording_of
+from sidecar.agent.client import AgentWire
+from sidecar.agent.dialects import wording_of
+from sidecar.agent.endpoint import (
+    INVALID_REQUEST,
+    METHOD_NOT_FOUND,
+    TASK_NOT_FOUND,
+    VERSION_NOT_SUPPORTED,
+    Endpoint,
+    code_of,
+)
+from sidecar.agent.http_binding import HttpBinding
 from sidecar.ports import AgentRun, EndKind, RunEnd
 from sidecar.records import Json
 

@@ -14,9 +14,9 @@ from typing import Any
 
 from bridge.a2a.dialect import COMPLETED, UNSPECIFIED, ends_stream
 from bridge.jsontext import write
-from sidecar.agent.answers import is_event
 from sidecar.agent.binding import Noticed
-from sidecar.agent.run import Run
+from sidecar.agent.responses import is_event
+from sidecar.agent.stream import Run
 from sidecar.errors import AgentTimeout
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json

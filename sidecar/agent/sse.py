@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from itertools import chain
 
-from sidecar.sizes import SizeLimits
+from sidecar.limits import SizeLimits
 
 _BOM = b"\xef\xbb\xbf"
 _CR = 13

@@ -4,8 +4,8 @@ JSON-RPC, HTTP+JSON and gRPC, in A2A 1.0 and 0.3, share one set of operations th
 serves the agent's card with rewritten addresses, and proxies all other requests to the agent.
 """
 
-from sidecar.front.agentside import AgentSide
 from sidecar.front.app import Front
+from sidecar.front.ports import AgentSide
 from sidecar.front.settings import FrontSettings
 
 __all__ = ["AgentSide", "Front", "FrontSettings"]

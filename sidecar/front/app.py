@@ -7,24 +7,22 @@ spelling of an A2A path may bypass the journal.
 
 from __future__ import annotations
 
-from sidecar.front.agentside import AgentSide
-from sidecar.front.answers import Answers
 from sidecar.front.asgi import Receive, Scope, Send, header, problem
-from sidecar.front.attend import Attendance
-from sidecar.front.bypass import BypassGate
+from sidecar.front.bindings.fasta2a import Fasta2aRpc
+from sidecar.front.bindings.grpc.port import GrpcPort
+from sidecar.front.bindings.jsonrpc import JsonRpc
+from sidecar.front.bindings.legacy import LegacyRest
+from sidecar.front.bindings.rest import Rest
 from sidecar.front.card import CardDesk
-from sidecar.front.fasta2a import Fasta2aRpc
-from sidecar.front.grpc.port import GrpcPort
-from sidecar.front.legacy import LegacyRest
+from sidecar.front.cors import Origins, is_preflight
+from sidecar.front.keepalive import Attendance
 from sidecar.front.operations import Operations
-from sidecar.front.origins import Origins, is_preflight
-from sidecar.front.passage import Passage, replayed
-from sidecar.front.places import Places
-from sidecar.front.rest import Rest
-from sidecar.front.rpc import JsonRpc
+from sidecar.front.passthrough import BypassGate, Passage, replayed
+from sidecar.front.ports import AgentSide
+from sidecar.front.responses import Answers
+from sidecar.front.routes import Places
 from sidecar.front.settings import FrontSettings
-from sidecar.ports import Observer
-from sidecar.serving import Tasks
+from sidecar.ports import Observer, Tasks
 
 
 class Front:

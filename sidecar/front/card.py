@@ -24,11 +24,11 @@ from bridge.a2a.labels import normalise
 from bridge.a2a.source import digest, digested
 from bridge.errors import MalformedJson
 from sidecar.errors import AgentError, AgentTimeout, RpcError
-from sidecar.front.agentside import AgentSide
 from sidecar.front.asgi import JSON, ClientGone, Headers, Message, Receive, Scope, Send, header, respond
-from sidecar.front.attend import departure, end
-from sidecar.front.calls import headers_for_agent
-from sidecar.front.places import Places
+from sidecar.front.keepalive import departure, end
+from sidecar.front.ports import AgentSide
+from sidecar.front.request import headers_for_agent
+from sidecar.front.routes import Places
 from sidecar.front.settings import FrontSettings
 from sidecar.records import Json
 from sidecar.responses import AgentResponse

@@ -11,8 +11,7 @@ from typing import NamedTuple
 
 from bridge.a2a.faults import A2AFault, error_object, refusal_of
 from sidecar.errors import RpcError, SidecarError
-from sidecar.front.asgi import JSON, Headers
-from sidecar.front.relayed import encoded, merged
+from sidecar.front.asgi import JSON, Headers, encoded, merged
 from sidecar.records import Json
 from sidecar.responses import AgentResponse
 

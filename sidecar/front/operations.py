@@ -7,6 +7,7 @@ in its own asyncio task, so a client's disconnect cannot cancel it.
 from __future__ import annotations
 
 import asyncio
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
@@ -15,14 +16,179 @@ from typing import Any, TypeVar
 
 from bridge import jsontext
 from bridge.a2a import params as check
-from bridge.a2a.dialect import V03, V10, Operation, message_of
+from bridge.a2a.dialect import (
+    AUTH_REQUIRED,
+    INTERRUPTED,
+    V03,
+    V10,
+    Operation,
+    kind_of,
+    message_of,
+    state_of,
+    task_id_of,
+)
+from bridge.a2a.extension import STATUS, URI
 from bridge.a2a.faults import A2AFault
-from sidecar.front.frames import TASK, interrupts, is_message, joined, task_of, trimmed
-from sidecar.front.paging import cursor_of, id_of, token_of, token_of_id
-from sidecar.front.relayed import ResponseHeaders
-from sidecar.front.telling import Teller
+from bridge.a2a.fold import with_history
+from bridge.a2a.holder import NOBODY, Holder
+from sidecar.front.asgi import ResponseHeaders
+from sidecar.ports import Tasks
 from sidecar.records import Caller, Frame, Json, ListQuery, SendCall, Sent
-from sidecar.serving import Tasks
+
+# -----------------------------------------------------------------------------------------------------------------
+# Page tokens: list cursors encoded as opaque, URL-safe text.
+#
+# A token holds only a position and grants no access. The caller's identity determines which list it applies to.
+
+
+def token_of(cursor: tuple[int, str]) -> str:
+    """Encodes the cursor ``(status_at, task_id)`` as a token."""
+    at, task_id = cursor
+    return urlsafe_b64encode(f"{at} {task_id}".encode()).decode().rstrip("=")
+
+
+def token_of_id(id_: str) -> str:
+    """Encodes the position after an id as a token."""
+    return urlsafe_b64encode(id_.encode()).decode().rstrip("=")
+
+
+def id_of(token: str) -> str:
+    """Decodes the id in a token.
+
+    Raises:
+        A2AFault: InvalidParams, if the token is malformed.
+    """
+    try:
+        id_ = urlsafe_b64decode(token.encode("ascii") + b"=" * (-len(token) % 4)).decode()
+    except ValueError:
+        id_ = ""
+    if not id_ or token_of_id(id_) != token:
+        raise A2AFault("InvalidParams", "pageToken: not a token of this server")
+    return id_
+
+
+def cursor_of(token: str) -> tuple[int, str]:
+    """Decodes the cursor in a token.
+
+    Raises:
+        A2AFault: InvalidParams, if the token is malformed.
+    """
+    try:
+        text = urlsafe_b64decode(token.encode("ascii") + b"=" * (-len(token) % 4)).decode()
+        at, task_id = text.split(" ", 1)
+        cursor = (int(at), task_id)
+    except ValueError:
+        raise A2AFault("InvalidParams", "pageToken: not a token of this server") from None
+    if not task_id or token_of(cursor) != token or not -(2**63) <= cursor[0] < 2**63:
+        raise A2AFault("InvalidParams", "pageToken: not a token of this server")
+    return cursor
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Inspection of journalled events before the front sends them.
+#
+# The checks look at the raw bytes first, so that most streamed events are never parsed again.
+
+
+TASK = b'{"task":'
+_MESSAGE = b'{"message":'
+_NO_MESSAGE = (TASK, b'{"statusUpdate":', b'{"artifactUpdate":')
+_AUTH_REQUIRED = AUTH_REQUIRED.encode()
+
+
+def is_message(event: bytes) -> bool:
+    """Returns whether a StreamResponse is a Message, usually without parsing it."""
+    if event.startswith(_MESSAGE):
+        return True
+    return not event.startswith(_NO_MESSAGE) and kind_of(jsontext.parse(event)) == "message"
+
+
+def joined(messages: list[bytes]) -> bytes:
+    """Returns a series of Message events as one: the last, with the parts of all."""
+    if len(messages) == 1:
+        return messages[0]
+    parsed = [jsontext.parse(each)["message"] for each in messages]
+    parts = [part for each in parsed for part in each.get("parts") or ()]
+    return jsontext.write({"message": {**parsed[-1], "parts": parts}})
+
+
+def task_of(event: bytes, task_id: str) -> str:
+    """Returns the id of the event's task, which differs if the agent answered within another task."""
+    return task_id if task_id.encode() in event else task_id_of(jsontext.parse(event)) or task_id
+
+
+def interrupts(event: bytes) -> bool:
+    """Returns whether a blocking send returns at this event, although a stream would stay open."""
+    return _AUTH_REQUIRED in event and state_of(jsontext.parse(event)) in INTERRUPTED
+
+
+def trimmed(frame: Frame, length: int) -> Frame:
+    """Trims the history of a Task frame to ``length`` messages. Other frames are returned unchanged."""
+    if not frame.event.startswith(TASK):
+        return frame
+    event = jsontext.parse(frame.event)
+    return frame._replace(event=jsontext.write({**event, "task": with_history(event["task"], length)}))
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Ownership metadata for clients that activated the durability extension.
+#
+# The task's current owner is added to the metadata of a Task, of a stream's first event, and of the first event
+# after a change of owner. Other clients get the journalled bytes unchanged, at no extra cost.
+
+
+class Teller:
+    """Adds one task's owner to the answers for one client.
+
+    Args:
+        tasks: the runtime.
+        task_id: the public task id.
+        extensions: the extension URIs that the client activated.
+    """
+
+    __slots__ = ("_asked", "_fence", "_task_id", "_tasks", "_told")
+
+    def __init__(self, tasks: Tasks, task_id: str, extensions: tuple[str, ...]) -> None:
+        self._tasks, self._task_id = tasks, task_id
+        self._asked = URI in extensions
+        self._fence = -1
+        self._told: Holder | None = None
+
+    async def task(self, task: bytes) -> bytes:
+        """Returns the Task, with its owner added if the client activated the extension."""
+        if not self._asked:
+            return task
+        self._told = await self._tasks.holder(self._task_id)
+        if self._told == NOBODY:
+            return task
+        return jsontext.write(_with(jsontext.parse(task), self._told))
+
+    async def frames(self, batch: list[Frame]) -> list[Frame]:
+        """Returns the events, with the owner added to the first one and after each change."""
+        if not self._asked:
+            return batch
+        return [each if each.fence == self._fence else await self._frame(each) for each in batch]
+
+    async def _frame(self, frame: Frame) -> Frame:
+        self._fence = frame.fence
+        holder = await self._tasks.holder(task_of(frame.event, self._task_id))
+        if holder in (self._told, NOBODY):
+            return frame
+        event = jsontext.parse(frame.event)
+        if "message" in event:  # a Message has no task, and so no owner
+            return frame
+        self._told = holder
+        event = {kind: _with(update, holder) for kind, update in event.items()}
+        return frame._replace(event=jsontext.write(event))
+
+
+def _with(told: Json, holder: Holder) -> Json:
+    return {**told, "metadata": {**(told.get("metadata") or {}), STATUS: holder.status()}}
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The A2A operations over ``ports.Tasks``, shared by all bindings.
+
 
 T = TypeVar("T")
 

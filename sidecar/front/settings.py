@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from sidecar.config import Config
-from sidecar.front.signatures import STRIPPED, Signatures
+from sidecar.front.signing import STRIPPED, Signatures
 
 
 @dataclass(frozen=True, slots=True)

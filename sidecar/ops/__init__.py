@@ -1,5 +1,5 @@
 """The operator's interface to a sidecar.
 
-It holds logging, metrics and the control port, and the commands that inspect journals or send orders about tasks
-and cluster membership.
+It holds the control port, and the commands that inspect journals or send orders about tasks and cluster
+membership.
 """

@@ -1,4 +1,4 @@
-"""The argument parsers of ``dhp-sidecar cluster`` show, add, remove and force. Help texts are in ``manual``."""
+"""The argument parsers of the cluster and task commands. Their long help texts are in ``helptext``."""
 
 from __future__ import annotations
 
@@ -7,9 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from sidecar.flags import add
-from sidecar.ops import manual
-from sidecar.options import Option
+from sidecar.config.options import Option, add
+from sidecar.console import moment, reason, said
+from sidecar.ops import helptext
+
+# -----------------------------------------------------------------------------------------------------------------
+# The argument parsers of ``dhp-sidecar cluster`` show, add, remove and force. Help texts are in ``helptext``.
+
 
 Actions = Any
 """The result of ``add_subparsers``, for which argparse has no public type."""
@@ -24,23 +28,23 @@ def add_cluster(commands: Actions, options: Sequence[Option], asking: Mapping[st
         asking: help texts, by name, for the options that select the sidecar to contact.
     """
     text = "inspect or change the cluster of a running sidecar"
-    parser = commands.add_parser("cluster", help=text, description=manual.CLUSTER)
+    parser = commands.add_parser("cluster", help=text, description=helptext.CLUSTER)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", parser_class=type(parser), required=True)
     rows = [replace(row, text=asking[row.name]) for row in options if row.name in asking]
     secret = [row for row in options if row.name == "cluster_secret_file"]
     showing = _action(
-        actions, "show", "show members, sidecars, owners and problems", manual.CLUSTER_SHOW,
-        manual.CLUSTER_SHOW_EXAMPLES,
+        actions, "show", "show members, sidecars, owners and problems", helptext.CLUSTER_SHOW,
+        helptext.CLUSTER_SHOW_EXAMPLES,
     )  # fmt: skip
     showing.add_argument("--all", action="store_true", help="include ended sessions")
     _ends(showing, rows)
-    for action, (what, about) in manual.CLUSTER_CHANGES.items():
-        changing = _action(actions, action, about.partition(".")[0].lower(), about, manual.CLUSTER_CHANGES_MORE)
+    for action, (what, about) in helptext.CLUSTER_CHANGES.items():
+        changing = _action(actions, action, about.partition(".")[0].lower(), about, helptext.CLUSTER_CHANGES_MORE)
         changing.add_argument("what", metavar=what, help="see below")
         _ends(changing, [*rows, *secret])
     forcing = _action(
         actions, "force", "continue without permanently lost members when no majority is left",
-        manual.CLUSTER_FORCE, manual.CLUSTER_FORCE_MORE,
+        helptext.CLUSTER_FORCE, helptext.CLUSTER_FORCE_MORE,
     )  # fmt: skip
     forcing.add_argument(
         "--lost", dest="what", metavar="HOST,HOST", required=True, help="all permanently lost members"
@@ -63,3 +67,86 @@ def _ends(parser: argparse.ArgumentParser, rows: Sequence[Option]) -> None:
     for row in rows:
         add(parser, row)
     parser.add_argument("--json", action="store_true", help="print one JSON object")
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The argument parsers of the task commands: review, dlq, cancel, fail, release, move and erase.
+
+
+COMMANDS = ("review", "dlq", "cancel", "fail", "release", "move", "erase")
+
+
+def add_orders(
+    commands: Actions, options: Sequence[Option], reading: Sequence[str], asking: Mapping[str, str]
+) -> None:
+    """Adds the task commands.
+
+    Args:
+        commands: the subparsers to add them to.
+        options: the sidecar's options.
+        reading: the names of the options that select the store.
+        asking: help texts, by name, for the options that select the sidecar to contact.
+    """
+    store = [row for row in options if row.name in reading]
+    whom = [replace(row, text=asking[row.name]) for row in options if row.name in asking and row not in store]
+    rows = [*store, *whom, *(row for row in options if row.name == "cluster_secret_file")]
+    for name, (text, actions) in helptext.WAITING.items():
+        parser = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
+        known = parser.add_subparsers(dest="action", metavar="ACTION", parser_class=type(parser), required=True)
+        for action, (about, more) in actions.items():
+            _settling(_command(known, action, about, more, store if action in ("list", "show") else rows), action)
+    for name, (about, more) in helptext.ORDERS.items():
+        parser = _command(commands, name, about, more, rows)
+        parser.add_argument("task", metavar="TASK", help=_TASK)
+        if name == "cancel":
+            parser.add_argument(
+                "--force", action="store_true", help="end the task immediately, without asking its agent first"
+            )
+        if name == "erase":
+            parser.add_argument(
+                "--yes", action="store_true", help="confirm the erasure; without this flag nothing is changed"
+            )
+        if name == "fail":
+            parser.add_argument(
+                "--why", metavar="TEXT", required=True, type=reason, help="the reason reported to the client"
+            )
+        if name == "move":
+            parser.add_argument(
+                "to", metavar="SIDECAR", type=said, help="name of the sidecar that should take the task"
+            )
+
+
+def _settling(parser: argparse.ArgumentParser, action: str) -> None:
+    if action != "list":
+        parser.add_argument("task", metavar="TASK", help=_TASK)
+    if action == "resolve":
+        parser.add_argument(
+            "--done", metavar="STEP[=JSON]", type=said, action="append", default=[],
+            help="the effect happened, with this result",
+        )  # fmt: skip
+        parser.add_argument(
+            "--not-done", metavar="STEP", type=said, action="append", default=[], help="the effect did not happen"
+        )
+    if action == "retry":
+        parser.add_argument(
+            "--deadline",
+            metavar="MOMENT",
+            type=moment,
+            help="deadline of the new handoff; required if a worker's handoff is past its deadline",
+        )
+
+
+def _command(
+    commands: Actions, name: str, about: str, more: str, rows: Sequence[Option]
+) -> argparse.ArgumentParser:
+    parser: argparse.ArgumentParser = commands.add_parser(
+        name, help=about, description=about[0].upper() + about[1:] + ".", epilog=more, allow_abbrev=False,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )  # fmt: skip
+    for row in rows:
+        add(parser, row)
+    parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
+    return parser
+
+
+_TASK = "a task id, or a unique prefix of one"

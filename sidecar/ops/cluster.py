@@ -11,7 +11,7 @@ from http import HTTPStatus
 
 from sidecar.config import Config
 from sidecar.errors import ConfigError
-from sidecar.ops.asking import WHERE, Report, asked, not_done, ordered
+from sidecar.ops.client import WHERE, Report, asked, not_done, ordered
 from sidecar.ops.inspect import OK, WRONG, Screen
 from sidecar.ops.orders import CLUSTER, MEMBERS
 from sidecar.ops.timeline import paint, visible

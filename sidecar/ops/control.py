@@ -22,12 +22,12 @@ from starlette.routing import Match, Route
 from starlette.types import Scope
 
 import sidecar
+from sidecar.config.options import is_loopback
 from sidecar.errors import SidecarError
-from sidecar.ops import desk as at_desk
-from sidecar.ops.desk import TASKS, Desk
-from sidecar.ops.metrics import CONTENT_TYPE
+from sidecar.ops import task_orders as at_desk
 from sidecar.ops.orders import CLUSTER, JSON, MEMBERS, PROOF, Answer, Asked, ordered, problem, proof
-from sidecar.options import is_loopback
+from sidecar.ops.task_orders import TASKS, Desk
+from sidecar.telemetry.metrics import CONTENT_TYPE
 
 __all__ = ["Asked", "control_app"]
 

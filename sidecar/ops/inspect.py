@@ -12,14 +12,20 @@ from typing import BinaryIO, Protocol, TextIO
 from bridge.a2a.dialect import AUTH_REQUIRED, TASK_STATES
 from bridge.erasure import erased
 from bridge.errors import BridgeError
+from bridge.handoff import Handoff
 from bridge.journal import Entry, Tip, to_line
 from bridge.jsontext import write
+from bridge.push import Outbox, Receiver
 from bridge.states import FINAL, State
 from bridge.work import task_of_work
 from sidecar.errors import ConfigError, SidecarError
-from sidecar.ops.timeline import day, paint, rows, timeline
+from sidecar.ops.timeline import day, paint, rows, timeline, visible
 from sidecar.ops.verify import Stored, Verdict, read_export, told, verify
 from sidecar.records import TaskView
+
+# -----------------------------------------------------------------------------------------------------------------
+# The read-only commands ``tasks``, ``show``, ``verify`` and ``export``.
+
 
 OK, WRONG = 0, 1
 PREFIX_SHORTEST = 4
@@ -294,3 +300,65 @@ def _short(task_state: str) -> str:
 
 def _count(number: int, one: str, many: str) -> str:
     return f"{number:,} {one if number == 1 else many}"
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The ``dhp-sidecar tasks --untold`` command, which lists undelivered push notifications.
+#
+# A failing webhook blocks nothing and is eventually abandoned, so an operator would not otherwise notice it. The
+# task's journal keeps only the last failure reason.
+
+
+class PushShelf(Protocol):
+    """Read-only access to the journals of tasks with push notification receivers."""
+
+    def told(self) -> Iterable[str]:
+        """Returns the ids of all tasks that have or had a push notification receiver."""
+        ...
+
+    def entries(self, task: str) -> Sequence[Entry]:
+        """Returns a task's whole journal.
+
+        Raises:
+            BrokenChain: a stored row is not a valid entry.
+        """
+        ...
+
+
+def untold(shelf: PushShelf, screen: Screen) -> int:
+    """Lists every receiver that has undelivered events, with the reason."""
+    found = 0
+    for task in shelf.told():
+        try:
+            outbox = Handoff.fold(task, shelf.entries(task)).push or Outbox()
+        except BridgeError as error:
+            screen.line(f"{task}  cannot be read, see `dhp-sidecar verify`: {error}")
+            continue
+        for receiver in outbox.receivers.values():
+            if receiver.after < outbox.shown:
+                found += 1
+                _write(screen, task, receiver, outbox)
+    if not found and not screen.json:
+        screen.line("no undelivered notifications")
+    return OK
+
+
+def _write(screen: Screen, task: str, receiver: Receiver, outbox: Outbox) -> None:
+    waits = receiver in outbox.owed
+    if screen.json:
+        screen.object(
+            {
+                "task": task,
+                "receiver": receiver.id,
+                "host": receiver.host,
+                "after": receiver.after,
+                "shown": outbox.shown,
+                "given_up": not waits,
+                "reason": receiver.lost or None,
+            }
+        )
+        return
+    word = paint("waits   ", "33", on=screen.colour) if waits else paint("given up", "31", on=screen.colour)
+    why = f": {visible(receiver.lost)}" if receiver.lost else ""
+    has = f"has received events up to {receiver.after} of {outbox.shown}"
+    screen.line(f"{task}  {word}  {visible(receiver.host, 40)} ({visible(receiver.id, 40)}) {has}{why}")

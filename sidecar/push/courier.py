@@ -1,6 +1,6 @@
 """The HTTP client for webhooks, with protection against server-side request forgery.
 
-The destination IP address is checked (``sidecar.allowed``) when the socket is created, so DNS rebinding cannot
+The destination IP address is checked (``sidecar.net.egress``) when the socket is created, so DNS rebinding cannot
 bypass the check. Redirects are not followed. Each host has its own concurrency limit, so a slow receiver cannot
 take all connections. The caller handles retries.
 """
@@ -21,9 +21,9 @@ from yarl import URL
 from bridge.a2a.receiver import headers, wants_tasks
 from bridge.destination import destination
 from sidecar import legacy
-from sidecar.allowed import Allowed
 from sidecar.errors import SidecarError
-from sidecar.posting import Notice, Posted
+from sidecar.net.egress import Allowed
+from sidecar.ports import Notice, Posted
 from sidecar.push.vault import Vault
 from sidecar.records import Json
 
@@ -38,7 +38,7 @@ _FAULTS = (aiohttp.ClientError, OSError, TimeoutError, ValueError)
 
 
 class HttpCourier:
-    """A ``posting.Courier`` that posts over HTTP. Use it from one event loop.
+    """A ``ports.Courier`` that posts over HTTP. Use it from one event loop.
 
     Args:
         vault: encrypts and decrypts webhook configurations.
@@ -54,7 +54,7 @@ class HttpCourier:
         self._all = asyncio.Semaphore(AT_ONCE)
 
     async def examine(self, url: str) -> str:
-        """See ``posting.Courier``. A name that does not resolve now is accepted, and checked on connecting."""
+        """See ``ports.Courier``. A name that does not resolve now is accepted, and checked on connecting."""
         parts = destination(url)
         if parts is None or parts.hostname is None:
             return "the URL is not a valid push destination"
@@ -73,7 +73,7 @@ class HttpCourier:
         return f"{parts.hostname} resolves to {refused[0]}, which is not public" if refused else ""
 
     async def post(self, sealed: str, notice: Notice) -> Posted:
-        """See ``posting.Courier``."""
+        """See ``ports.Courier``."""
         try:
             config = self.unseal(sealed)
         except SidecarError as error:

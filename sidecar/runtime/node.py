@@ -6,19 +6,145 @@
 from __future__ import annotations
 
 import asyncio
+import time
+from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
 
 from bridge.a2a.stored import ReadPolicy
 from bridge.envelope import beginning_known
 from bridge.handoff import Handoff
+from bridge.journal import Kind
+from bridge.jsontext import parse_stored
 from sidecar.config import Config
-from sidecar.ports import AgentLink, Clock, Observer, Store
-from sidecar.posting import Courier
-from sidecar.records import SessionRow
-from sidecar.runtime.bindings import Bindings
-from sidecar.runtime.hub import Hub
-from sidecar.runtime.reach import reached_as
+from sidecar.config.options import is_loopback
+from sidecar.ports import AgentLink, Clock, Courier, Observer, Store
+from sidecar.records import Json, SessionRow
+from sidecar.runtime.streams import Hub
+
+# -----------------------------------------------------------------------------------------------------------------
+# Agent addresses that are unique across hosts.
+#
+# The same loopback address means a different agent on each host. Without a qualifier, a sidecar would ask its own
+# agent for another host's run.
+
+
+def reached_as(endpoint: str, boot: str) -> str:
+    """Returns the endpoint, with the boot id and network namespace appended if it is a loopback address.
+
+    Args:
+        endpoint: the agent's base URL, or "" if there is no agent.
+        boot: the host's boot id.
+    """
+    if not is_loopback(urlsplit(endpoint).hostname or ""):
+        return endpoint
+    return f"{endpoint}#{boot}/{_network()}"
+
+
+@cache
+def _network() -> int:
+    """Returns the id of this process's network namespace. Each container has its own loopback."""
+    try:
+        return Path("/proc/self/ns/net").stat().st_ino
+    except OSError:  # not available: the boot id must suffice
+        return 0
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Lookup of a task's latest binding: the agent that ran it, and that agent's task and context ids.
+#
+# Bindings are read from the journal. Those of finished tasks never change and are cached, so that a conversation
+# does not read whole journals for every message.
+
+
+KEPT = 1_000
+READ_ENTRIES = 2000
+READ_BYTES = 1 << 20
+
+
+class Binding(NamedTuple):
+    """The agent's side of a task.
+
+    Attributes:
+        endpoint: the agent's address, "" if no run ever started.
+        task: the agent's task id, "" while unknown.
+        context: the agent's context id, "" while unknown.
+        at: a time at which that agent had the task, in milliseconds since 1970 UTC.
+        forgotten: why that agent had not seen the earlier turns of the context; "" if it had.
+    """
+
+    endpoint: str = ""
+    task: str = ""
+    context: str = ""
+    at: int = 0
+    forgotten: str = ""
+
+
+class Bindings:
+    """Cache of the bindings of finished tasks."""
+
+    def __init__(self) -> None:
+        self._ended: OrderedDict[str, Binding] = OrderedDict()
+
+    def note(self, handoff: Handoff, at: int = 0) -> None:
+        """Caches the binding of a task that ended at time ``at``. The terminal entry must be committed."""
+        self._keep(handoff.task_id, _binding(handoff.bound or {}, at))
+
+    async def of(self, store: Store, task: str, *, ended: bool) -> Binding:
+        """Returns the latest binding of a task.
+
+        Args:
+            store: holds the journal.
+            task: the public task id.
+            ended: the task's end is committed, so the result may be cached.
+
+        Raises:
+            StoreError: the journal cannot be read.
+        """
+        if (kept := self._ended.get(task)) is not None:
+            return kept
+        found, after = Binding(), 0
+        while entries := await store.entries(task, after, READ_ENTRIES, READ_BYTES):
+            after = entries[-1].seq
+            bound = ((each.body, each.at) for each in reversed(entries) if each.kind is Kind.BOUND and each.body)
+            if (last := next(bound, None)) is not None:
+                found = _binding(parse_stored(last[0]), last[1])
+        if ended:
+            self._keep(task, found)
+        return found
+
+    def _keep(self, task: str, bound: Binding) -> None:
+        self._ended[task] = bound
+        if len(self._ended) > KEPT:
+            self._ended.popitem(last=False)
+
+
+async def was_bound(store: Store, task: str, agent_task: str) -> bool:
+    """Returns whether any run of the task had the agent-side id ``agent_task``.
+
+    Raises:
+        StoreError: its journal cannot be read.
+    """
+    after = 0
+    while entries := await store.entries(task, after, READ_ENTRIES, READ_BYTES):
+        after = entries[-1].seq
+        bound = (parse_stored(each.body) for each in entries if each.kind is Kind.BOUND and each.body)
+        if any(_binding(each).task == agent_task for each in bound):
+            return True
+    return False
+
+
+def _binding(bound: Json, at: int = 0) -> Binding:
+    forgotten = bound.get("forgotten", {}).get("reason", "")
+    return Binding(bound.get("endpoint", ""), bound.get("task", ""), bound.get("context", ""), at, forgotten)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The shared state of one sidecar process: its session, store, agent link and event hub.
 
 
 @dataclass(slots=True)
@@ -106,3 +232,26 @@ class Node:
             row.ready and not row.draining and row.group == self.group and row.session != self.session
             for row in await self.living()
         )
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The host's implementation of ``ports.Clock``.
+
+
+class HostClock:
+    """Wall time for display, and CLOCK_BOOTTIME for timeouts: it counts during suspend and never jumps.
+
+    Attributes:
+        boot: the host's boot id. Readings of ``monotonic`` are comparable only within one boot.
+    """
+
+    def __init__(self) -> None:
+        self.boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+
+    def wall_ms(self) -> int:
+        """Returns milliseconds since 1970 UTC."""
+        return time.time_ns() // 1_000_000
+
+    def monotonic(self) -> float:
+        """Returns seconds since the host booted."""
+        return time.clock_gettime(time.CLOCK_BOOTTIME)

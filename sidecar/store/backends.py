@@ -1,7 +1,7 @@
 """Selects the storage backend for a URL.
 
-To add a database, implement ``ports.Backend`` and list it in ``_BACKENDS``. Then allow its URLs in the ``store``
-option and add it to the ``store_url`` fixture of the store contract tests.
+To add a database, implement ``ports.Backend`` and list it in ``_BACKENDS``. Then allow its URLs in the
+``sqlite.store`` option and add it to the ``store_url`` fixture of the store contract tests.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from sidecar.ports import Backend
 
 
 def _sqlite() -> Backend:
-    from sidecar.store.backend import SqliteBackend  # noqa: PLC0415 - loads SQLAlchemy
+    from sidecar.store.sqlite.backend import SqliteBackend  # noqa: PLC0415 - loads SQLAlchemy
 
     return SqliteBackend()
 

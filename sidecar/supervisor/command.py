@@ -91,8 +91,8 @@ def carry_out(given: argparse.Namespace) -> int:
     from sidecar.supervisor.starter import Starter  # noqa: PLC0415
     from sidecar.supervisor.watch import LOOK_S, Watch  # noqa: PLC0415
     from sidecar.worker import Store  # noqa: PLC0415
-    from sidecar.worker.given import name  # noqa: PLC0415
     from sidecar.worker.store import file_of  # noqa: PLC0415
+    from sidecar.worker.validation import name  # noqa: PLC0415
 
     stopped = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

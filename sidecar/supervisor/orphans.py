@@ -17,9 +17,8 @@ from bridge.states import State
 from bridge.work import Work
 from sidecar.worker import Store
 from sidecar.worker.approval import awaited, expire
-from sidecar.worker.meter import DEADLINE, used_up
-from sidecar.worker.moment import passed
-from sidecar.worker.row import row_after
+from sidecar.worker.journal import DEADLINE, row_after, used_up
+from sidecar.worker.validation import passed
 
 Json = dict[str, Any]
 

@@ -18,7 +18,7 @@ from sidecar.ports import StoreMonitor
 from sidecar.supervisor.orphans import ORPHANED, Finding, settle
 from sidecar.supervisor.starter import Starter
 from sidecar.worker import Store
-from sidecar.worker.moment import now_ms
+from sidecar.worker.validation import now_ms
 
 Json = dict[str, Any]
 

@@ -34,7 +34,7 @@ from a2a.client import Client, create_client
 
 from bridge.journal import Entry
 from sidecar.ops import inspect
-from sidecar.ops.shelf import open_shelf
+from sidecar.ops.readonly import open_shelf
 from sidecar.testing.processes import CARD_PATH, AgentProcess, Process, SidecarProcess, free_port, wait_for
 from sidecar.testing.recording import Json, Recording, from_raw, from_sdk
 

@@ -41,18 +41,18 @@ if TYPE_CHECKING:
         WorkError,
     )
     from sidecar.worker.adapters import Adapter, FileEffect, HttpEffect, SqlEffect
+    from sidecar.worker.agent_approval import Approvals
     from sidecar.worker.approval import approve, deny
     from sidecar.worker.card import declare_durable
-    from sidecar.worker.consent import Approvals
+    from sidecar.worker.claims import claim, recover
     from sidecar.worker.context import TaskContext
     from sidecar.worker.durable import DurableRun, durable_run
+    from sidecar.worker.intents import dispatch
     from sidecar.worker.ledger import NOT_DONE, NoReceipt, RunInfo, UnknownOutcome
-    from sidecar.worker.moving import export, receive, resume
-    from sidecar.worker.ownership import claim, recover
-    from sidecar.worker.standing import Status, last_checkpoint, status
+    from sidecar.worker.queries import Status, last_checkpoint, status
     from sidecar.worker.store import Store
+    from sidecar.worker.transfer import export, receive, resume
     from sidecar.worker.voter import Voter
-    from sidecar.worker.wanted import dispatch
 
 __all__ = [
     "NOT_DONE",
@@ -104,16 +104,16 @@ _HOMES = {
     "sidecar.worker.adapters": ("Adapter", "FileEffect", "HttpEffect", "SqlEffect"),
     "sidecar.worker.approval": ("approve", "deny"),
     "sidecar.worker.card": ("declare_durable",),
-    "sidecar.worker.consent": ("Approvals",),
+    "sidecar.worker.agent_approval": ("Approvals",),
     "sidecar.worker.context": ("TaskContext",),
     "sidecar.worker.durable": ("DurableRun", "durable_run"),
     "sidecar.worker.ledger": ("NOT_DONE", "NoReceipt", "RunInfo", "UnknownOutcome"),
-    "sidecar.worker.moving": ("export", "receive", "resume"),
-    "sidecar.worker.ownership": ("claim", "recover"),
-    "sidecar.worker.standing": ("Status", "last_checkpoint", "status"),
+    "sidecar.worker.transfer": ("export", "receive", "resume"),
+    "sidecar.worker.claims": ("claim", "recover"),
+    "sidecar.worker.queries": ("Status", "last_checkpoint", "status"),
     "sidecar.worker.store": ("Store",),
     "sidecar.worker.voter": ("Voter",),
-    "sidecar.worker.wanted": ("dispatch",),
+    "sidecar.worker.intents": ("dispatch",),
 }  # fmt: skip
 
 

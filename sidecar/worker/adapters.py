@@ -21,7 +21,7 @@ from urllib.request import HTTPRedirectHandler, Request, build_opener
 from bridge.errors import MalformedJson
 from bridge.jsontext import parse
 from sidecar.errors import BadInput
-from sidecar.worker import given
+from sidecar.worker import validation
 from sidecar.worker.ledger import NOT_DONE
 
 TIMEOUT_S: Final = 30.0
@@ -43,7 +43,7 @@ class Adapter(Protocol):
 class HttpEffect:
     """An HTTP request with an ``Idempotency-Key`` header, for a service that executes each key only once.
 
-    Do not use it with a service that ignores the key: pass your own function to ``effect`` instead. A key that is
+    Do not use it with a service that ignores the key: pass your own function to ``effects`` instead. A key that is
     not a valid header value is sent as its SHA-256, in hex.
 
     Args:
@@ -58,9 +58,9 @@ class HttpEffect:
         self, url: str, body: Any = None, *, method: str = "POST", headers: Mapping[str, str] | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> None:  # fmt: skip
-        self._url, self._body, self._method = _address(url), given.json("body", body), _word("method", method)
+        self._url, self._body, self._method = _address(url), validation.json("body", body), _word("method", method)
         self._headers = {"Content-Type": "application/json", **_headers(headers or {})}
-        self._timeout_s = given.seconds("timeout_s", timeout_s)
+        self._timeout_s = validation.seconds("timeout_s", timeout_s)
 
     def __call__(self, key: str) -> Any:
         """Sends the request and returns ``{"status", "body"}``.
@@ -98,20 +98,20 @@ def _address(url: object) -> str:
             parts = urlsplit(url)
             if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
                 return url
-    raise BadInput(f"url: {given.shown(url)} is not an HTTP or HTTPS URL")
+    raise BadInput(f"url: {validation.shown(url)} is not an HTTP or HTTPS URL")
 
 
 def _word(what: str, value: object) -> str:
     if not isinstance(value, str) or not value.isascii() or not value.isidentifier():
-        raise BadInput(f"{what}: {given.shown(value)} cannot be used", "give a word")
+        raise BadInput(f"{what}: {validation.shown(value)} cannot be used", "give a word")
     return value
 
 
 def _headers(headers: object) -> dict[str, str]:
-    found = given.mapping("headers", headers)
+    found = validation.mapping("headers", headers)
     for name, value in found.items():
         if not isinstance(name, str) or not isinstance(value, str) or not _HEADER.fullmatch(f"{name}:{value}"):
-            raise BadInput(f"headers: {given.shown(name)}: {given.shown(value)} cannot be sent")
+            raise BadInput(f"headers: {validation.shown(name)}: {validation.shown(value)} cannot be sent")
     return found
 
 
@@ -129,8 +129,8 @@ class SqlEffect:
         self, connection: Any, change: Callable[[Any], Any], *, table: str = "dhp_receipts", placeholder: str = "?"
     ) -> None:
         if not all(callable(getattr(connection, name, None)) for name in ("cursor", "commit", "rollback")):
-            raise BadInput(f"connection: {given.shown(connection)} is not a Python DB-API connection")
-        given.function("change", change)
+            raise BadInput(f"connection: {validation.shown(connection)} is not a Python DB-API connection")
+        validation.function("change", change)
         self._sqlite = hasattr(connection, "total_changes")
         # Only in sqlite3 does isolation_level None mean autocommit; in psycopg it means the server's default.
         if getattr(connection, "autocommit", None) is True or (
@@ -142,7 +142,7 @@ class SqlEffect:
             )
         _word("table", table)
         if placeholder not in ("?", "%s"):
-            raise BadInput(f"placeholder: {given.shown(placeholder)} cannot be used", "give ? or %s")
+            raise BadInput(f"placeholder: {validation.shown(placeholder)} cannot be used", "give ? or %s")
         self._connection, self._change = connection, change
         self._create = f"CREATE TABLE IF NOT EXISTS {table} (id VARCHAR(500) PRIMARY KEY, result TEXT NOT NULL)"
         self._find = f"SELECT result FROM {table} WHERE id = {placeholder}"  # noqa: S608 - the name was checked
@@ -167,7 +167,7 @@ class SqlEffect:
             if self._sqlite and not self._connection.in_transaction:
                 cursor.execute("BEGIN IMMEDIATE")  # sqlite3 opens a transaction only before some statements
             result = self._change(cursor)
-            cursor.execute(self._keep, (key, given.json("result", result).decode()))
+            cursor.execute(self._keep, (key, validation.json("result", result).decode()))
             self._connection.commit()
         except BaseException:
             self._connection.rollback()
@@ -191,8 +191,8 @@ class SqlEffect:
 
 def _file(path: object) -> Path:
     if not isinstance(path, str | Path) or not Path(path).name or "\0" in str(path):
-        raise BadInput(f"path: {given.shown(path)} is not a file path")
-    given.json("path", str(path))  # the path is stored in the receipt
+        raise BadInput(f"path: {validation.shown(path)} is not a file path")
+    validation.json("path", str(path))  # the path is stored in the receipt
     return Path(path)
 
 

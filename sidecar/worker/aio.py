@@ -20,46 +20,46 @@ from inspect import isawaitable
 from types import TracebackType
 from typing import Any
 
-from sidecar.worker import approval, moving, ownership, standing, wanted
+from sidecar.worker import approval, claims, intents, queries, transfer
 from sidecar.worker.adapters import SqlEffect
-from sidecar.worker.apart import apart
 from sidecar.worker.context import TaskContext
-from sidecar.worker.effect import Effect, check
+from sidecar.worker.effects import Effect, check
 from sidecar.worker.ledger import NOT_DONE
-from sidecar.worker.standing import Status
+from sidecar.worker.queries import Status
 from sidecar.worker.store import Store
+from sidecar.worker.threads import apart
 
 
 async def dispatch(store: Store, task_kind: str, *given: Any, **named: Any) -> str:
     """See ``sidecar.worker.dispatch``."""
-    return await to_thread(wanted.dispatch, store, task_kind, *given, **named)
+    return await to_thread(intents.dispatch, store, task_kind, *given, **named)
 
 
 def claim(store: Store, handoff: str, worker_id: str, *, stall_s: float | None = None) -> Claiming:
     """See ``sidecar.worker.claim``: await it, or use it in an ``async with`` statement."""
-    return Claiming(ownership.claim, store, handoff, worker_id, stall_s=stall_s)
+    return Claiming(claims.claim, store, handoff, worker_id, stall_s=stall_s)
 
 
 def recover(
     store: Store, handoff: str, worker_id: str, *, wait_s: float = 0.0, stall_s: float | None = None
 ) -> Claiming:
     """See ``sidecar.worker.recover``: await it, or use it in an ``async with`` statement."""
-    return Claiming(ownership.recover, store, handoff, worker_id, wait_s=wait_s, stall_s=stall_s)
+    return Claiming(claims.recover, store, handoff, worker_id, wait_s=wait_s, stall_s=stall_s)
 
 
 def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float | None = None) -> Claiming:
     """See ``sidecar.worker.resume``: await it, or use it in an ``async with`` statement."""
-    return Claiming(moving.resume, store, handoff, worker_id, stall_s=stall_s)
+    return Claiming(transfer.resume, store, handoff, worker_id, stall_s=stall_s)
 
 
 async def export(store: Store, handoff: str) -> bytes:
     """See ``sidecar.worker.export``."""
-    return await to_thread(moving.export, store, handoff)
+    return await to_thread(transfer.export, store, handoff)
 
 
 async def receive(store: Store, exported: bytes) -> str:
     """See ``sidecar.worker.receive``."""
-    return await to_thread(moving.receive, store, exported)
+    return await to_thread(transfer.receive, store, exported)
 
 
 async def approve(store: Store, handoff: str, approver: str, request: str) -> None:
@@ -74,12 +74,12 @@ async def deny(store: Store, handoff: str, approver: str, request: str) -> None:
 
 async def last_checkpoint(store: Store, handoff: str) -> Any:
     """See ``sidecar.worker.last_checkpoint``."""
-    return await to_thread(standing.last_checkpoint, store, handoff)
+    return await to_thread(queries.last_checkpoint, store, handoff)
 
 
 async def status(store: Store, handoff: str) -> Status:
     """See ``sidecar.worker.status``."""
-    return await to_thread(standing.status, store, handoff)
+    return await to_thread(queries.status, store, handoff)
 
 
 Call = Callable[[str], Any]
@@ -228,6 +228,4 @@ class Claiming:
         await to_thread(self._work.blocking.__exit__, kind, value, traceback)
 
     async def _made(self) -> AsyncTaskContext:
-        return AsyncTaskContext(
-            await apart(partial(self._claim, *self._given, **self._named), ownership.take_back)
-        )
+        return AsyncTaskContext(await apart(partial(self._claim, *self._given, **self._named), claims.take_back))

@@ -16,14 +16,13 @@ from bridge.jsontext import write
 from bridge.quorum import Append, Claim, Refused
 from bridge.work import Work, task_of_work
 from sidecar.errors import ApprovalDenied, BadInput, Held, NotNow
-from sidecar.worker import given
-from sidecar.worker.apart import pause
-from sidecar.worker.hold import Hold
+from sidecar.worker import validation
+from sidecar.worker.journal import Hold, row_after
 from sidecar.worker.ledger import DONE, REVOKED
-from sidecar.worker.moment import now_ms
-from sidecar.worker.row import row_after
-from sidecar.worker.standing import unknown
+from sidecar.worker.queries import unknown
 from sidecar.worker.store import Store, check_store
+from sidecar.worker.threads import pause
+from sidecar.worker.validation import now_ms
 
 LOOK_S: Final = 0.05
 
@@ -35,7 +34,7 @@ def needed(work: Work, action_class: str | None) -> bool:
     """
     listed = work.intent["contract"].get("approvals")
     if action_class is not None:
-        given.name("action_class", action_class)
+        validation.name("action_class", action_class)
     return needs_a_word(listed, action_class)
 
 
@@ -48,8 +47,8 @@ class Request:
     """
 
     def __init__(self, action: str, details: Any) -> None:
-        self.action = given.name("action", action)
-        given.json("details", details)
+        self.action = validation.name("action", action)
+        validation.json("details", details)
         try:
             self._key = key_of(action, details)
         except NotCanonical as error:
@@ -129,19 +128,19 @@ def approve(store: Store, handoff: str, approver: str, request: str) -> None:
         Held: another answer is being written.
         UnknownHandoff, StoreError: see their classes.
     """
-    answer(store, handoff, given.name("approver", approver), request, approved=True)
+    answer(store, handoff, validation.name("approver", approver), request, approved=True)
 
 
 def deny(store: Store, handoff: str, approver: str, request: str) -> None:
     """Denies a handoff's pending request. Arguments and errors are those of ``approve``."""
-    answer(store, handoff, given.name("approver", approver), request, approved=False)
+    answer(store, handoff, validation.name("approver", approver), request, approved=False)
 
 
 def answer(store: Store, handoff: str, by: str, request: str, *, approved: bool) -> None:
     """Validates and journals an approval or a denial; see ``approve``."""
     check_store(store)
-    task = task_of_work(given.identity(handoff))
-    given.name("request", request)
+    task = task_of_work(validation.identity(handoff))
+    validation.name("request", request)
     work, name = store.take(task), f"handoff {handoff[:12]}"
     try:
         if not work.handoff.tip.seq:

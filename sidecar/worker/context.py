@@ -15,11 +15,11 @@ from bridge.journal import Draft, Kind, to_line
 from bridge.jsontext import parse, write
 from bridge.work import NOTHING_TO_PARSE
 from sidecar.errors import CapabilityDenied, Ended, NotNow, ResultRejected
-from sidecar.worker import given
+from sidecar.worker import validation
 from sidecar.worker.approval import Request, needed, wait
 from sidecar.worker.contract import problem
-from sidecar.worker.effect import Effect, check, check_settled
-from sidecar.worker.hold import Hold
+from sidecar.worker.effects import Effect, check, check_settled
+from sidecar.worker.journal import Hold
 from sidecar.worker.ledger import NOT_DONE
 from sidecar.worker.store import Store
 
@@ -50,7 +50,7 @@ class TaskContext:
             self.hold.let_go(Kind.ORPHANED, "released", "its worker left it unfinished")
             return
         try:
-            self.hold.let_go(Kind.ORPHANED, "worker_failed", given.failure(value))
+            self.hold.let_go(Kind.ORPHANED, "worker_failed", validation.failure(value))
         except Exception as error:  # noqa: BLE001 - the worker's own exception takes precedence
             if isinstance(value, BaseException):
                 value.add_note(f"the handoff could not be given up: {error}")
@@ -88,7 +88,7 @@ class TaskContext:
             BadInput: the state is not JSON or is larger than 16 MiB.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        text = b'{"state":' + given.checkpoint(state) + b',"receipts":[]}'
+        text = b'{"state":' + validation.checkpoint(state) + b',"receipts":[]}'
         return self.hold.write(Kind.STEP, NOTHING_TO_PARSE, text)
 
     def effect(
@@ -152,7 +152,7 @@ class TaskContext:
             BadInput: ``count`` is not a non-negative integer.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        self._note({"steps": given.amount("steps", count, whole=True)})
+        self._note({"steps": validation.amount("steps", count, whole=True)})
 
     def note_spend(self, usd: float) -> None:
         """Counts spend against ``max_spend_usd``. Spend beyond the cap is recorded and ends the handoff.
@@ -161,7 +161,7 @@ class TaskContext:
             BadInput: ``usd`` is not a non-negative number.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        self._note({"usd": given.amount("usd", usd)})
+        self._note({"usd": validation.amount("usd", usd)})
 
     def note_activity(self) -> None:
         """Resets the claim's ``stall_s`` timer. Writes nothing."""
@@ -180,7 +180,7 @@ class TaskContext:
             BadInput: the result is not JSON or is larger than 16 MiB.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        text = given.json("result", result)
+        text = validation.json("result", result)
         plain, hold = parse(text), self.hold
         with hold.lock:
             wrong = problem(hold.work.intent["contract"]["output_schema"], plain)
@@ -202,7 +202,7 @@ class TaskContext:
             BadInput: ``reason`` is not valid text.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        self.hold.leave(Kind.FAILED, "worker", given.text("reason", reason))
+        self.hold.leave(Kind.FAILED, "worker", validation.text("reason", reason))
 
     def release(self, reason: str = "") -> None:
         """Releases the handoff, so that another worker can continue from the last checkpoint.
@@ -211,7 +211,7 @@ class TaskContext:
             BadInput: ``reason`` is not valid text.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        self.hold.leave(Kind.ORPHANED, "released", given.text("reason", reason, empty=True))
+        self.hold.leave(Kind.ORPHANED, "released", validation.text("reason", reason, empty=True))
 
     def suspend(self, reason: str = "") -> bytes:
         """Suspends the handoff until ``resume`` is called, on this store or, with the export, on another.
@@ -224,7 +224,7 @@ class TaskContext:
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
         task = self.hold.work.handoff.task_id
-        self.hold.leave(Kind.SUSPENDED, "suspended", given.text("reason", reason, empty=True))
+        self.hold.leave(Kind.SUSPENDED, "suspended", validation.text("reason", reason, empty=True))
         return b"".join(to_line(task, entry) + b"\n" for entry in self._voter.read(task))
 
     def require_approval(
@@ -249,7 +249,7 @@ class TaskContext:
             Held: another worker claimed the handoff after the answer.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        request, until = Request(action, details), time.monotonic() + given.seconds("wait_s", wait_s)
+        request, until = Request(action, details), time.monotonic() + validation.seconds("wait_s", wait_s)
         with self.hold.lock:
             self.hold.confirm()
             if not needed(self.hold.work, action_class) or request.answered(self.hold.work):
@@ -279,8 +279,8 @@ class TaskContext:
             BadInput: a name is invalid.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        given.name("domain", domain)
-        given.name("resource", resource)
+        validation.name("domain", domain)
+        validation.name("resource", resource)
         with self.hold.lock:
             self.hold.confirm()
             allowed = self.hold.work.intent["contract"].get("capabilities", {}).get(domain, ())

@@ -29,7 +29,7 @@ from a2a.types import (
 from google.protobuf import json_format
 
 from bridge.a2a.extension import CARRIER, CHECKPOINT, CONTINUES, EFFECT, RUN
-from sidecar.worker import given
+from sidecar.worker import validation
 from sidecar.worker.ledger import DONE, INTENDED, NOT_DONE, UNKNOWN, Receipts, RunInfo, UnknownOutcome, to_wire
 
 T = TypeVar("T")
@@ -218,7 +218,7 @@ class DurableRun(TaskUpdater):
             BadInput: ``call`` cannot be called with one argument.
             ValueError: ``call`` ran, but its result is not JSON. The effect may have happened and has no receipt.
         """
-        given.function("call", call, awaited=True)
+        validation.function("call", call, awaited=True)
         if self._receipts.done(step):
             recorded: T = self._receipts.result(step)
             return recorded

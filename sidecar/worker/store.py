@@ -22,8 +22,8 @@ from bridge.journal import Kind
 from bridge.work import Work
 from sidecar.errors import BadInput, ConfigError, Held, SidecarError, StoreCorrupt
 from sidecar.store.backends import backend_for
-from sidecar.worker.given import shown
-from sidecar.worker.hold import Hold
+from sidecar.worker.journal import Hold
+from sidecar.worker.validation import shown
 from sidecar.worker.voter import Voter
 
 log = logging.getLogger(__name__)

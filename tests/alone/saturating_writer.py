@@ -11,7 +11,7 @@ from collections import deque
 
 from bridge.journal import Draft, Fence, Kind, chain, genesis, tip_of
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 
 WINDOW = 8
 ENTRIES = 64

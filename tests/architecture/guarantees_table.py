@@ -12,7 +12,7 @@ import re
 from collections import defaultdict
 from typing import Final
 
-from sidecar.conform.kinds import KINDS
+from sidecar.tools.conform.catalog import KINDS
 from tests.architecture.sources import ROOT, functions, sources
 
 MEASURED: Final = ROOT / "docs" / "benchmarks" / "guarantees.json"

@@ -1,11 +1,11 @@
-"""The table of docs/options.md, written from the one in ``sidecar/config.py``."""
+"""The table of docs/options.md, written from the one in ``sidecar/config/__init__.py``."""
 
 from __future__ import annotations
 
 import re
 
 from sidecar.config import OPTIONS
-from sidecar.options import Option
+from sidecar.config.options import Option
 from tests.architecture.sources import ROOT
 
 PAGE = ROOT / "docs" / "options.md"

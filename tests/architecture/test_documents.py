@@ -21,7 +21,10 @@ TOPICS = ("agents", "chaos", "deployment", "getting-started", "hosts", "limits",
 GUIDES = ("README.md", *(f"docs/{name}.md" for name in TOPICS))
 TEXT = "\n".join((ROOT / name).read_text(encoding="utf-8") for name in GUIDES)
 PAGES = sorted(
-    [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("bridge/**/*.md"), *ROOT.glob("tests/**/*.md")]
+    [
+        *ROOT.glob("*.md"),
+        *(page for top in ("docs", "bridge", "sidecar", "tests") for page in ROOT.glob(f"{top}/**/*.md")),
+    ]
 )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sidecar.conform.kinds import KINDS
+from sidecar.tools.conform.catalog import KINDS
 from tests.architecture.guarantees_table import kinds_in, shown
 
 

@@ -105,7 +105,12 @@ def test_the_environment_is_read_in_one_place() -> None:
     }
     # To the processes of a test, not read.
     handed_on = {"sidecar/testing/processes.py", "sidecar/testing/nursery.py"}
-    known = {"sidecar/cli.py", "sidecar/config.py", "sidecar/main.py", "sidecar/store/migrations/env.py"}
+    known = {
+        "sidecar/cli.py",
+        "sidecar/config/__init__.py",
+        "sidecar/main.py",
+        "sidecar/store/sqlite/migrations/env.py",
+    }
     assert readers <= known | handed_on
 
 

@@ -13,7 +13,7 @@ import pytest
 from bridge.handoff import Handoff
 from bridge.journal import Kind
 from bridge.states import FINAL, State
-from sidecar.runtime.supervisor import SWEEP_OWN_S
+from sidecar.runtime.recovery.scanner import SWEEP_OWN_S
 from tests.chaos.written import Journal, write_all
 from tests.integration.stage import Stage, wait_for
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.conform.kinds import KINDS
-from sidecar.conform.trial import tried
+from sidecar.tools.conform.catalog import KINDS
+from sidecar.tools.conform.runner import tried
 
 pytestmark = pytest.mark.chaos
 

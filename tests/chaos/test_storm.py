@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from sidecar.storm import report
-from sidecar.storm.checker import judge
-from sidecar.storm.faults import schedule
-from sidecar.storm.plan import Plan
-from sidecar.storm.run import storm
-from sidecar.storm.script import Script, outcome
-from sidecar.storm.topology import PAIR, PEERS, Topology
+from sidecar.tools.chaos import report
+from sidecar.tools.chaos.checks.checker import judge
+from sidecar.tools.chaos.plan import Plan
+from sidecar.tools.chaos.run import storm
+from sidecar.tools.chaos.schedule import schedule
+from sidecar.tools.chaos.script import Script, outcome
+from sidecar.tools.chaos.topology import PAIR, PEERS, Topology
 
 Json = dict[str, Any]
 SEED, SECONDS = 11, 6.0

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.storm import report
-from sidecar.storm.files import disagreements
-from sidecar.storm.plan import Plan
-from sidecar.storm.run import storm
-from sidecar.storm.topology import PEERS, Topology
+from sidecar.tools.chaos import report
+from sidecar.tools.chaos.checks.databases import disagreements
+from sidecar.tools.chaos.plan import Plan
+from sidecar.tools.chaos.run import storm
+from sidecar.tools.chaos.topology import PEERS, Topology
 
 KINDS = ["dispatched", "claimed", "event", "claimed", "event", "completed", "answered"]
 FENCES = [1, 1, 1, 2, 2, 2, 2]

@@ -12,17 +12,16 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.runtime.lastwords import NOT_BEGUN
-from sidecar.storm import clocks, errors
-from sidecar.storm.bank import pay, payments, was_paid
-from sidecar.storm.checker import effects_count_once
-from sidecar.storm.faults import clock_jumps, host_kills, schedule
-from sidecar.storm.growth import THIRD_S, Sample, Samples
-from sidecar.storm.harms import harms
-from sidecar.storm.record import Record
-from sidecar.storm.report import host_kills as kills_of
-from sidecar.storm.script import Script, outcome
-from sidecar.storm.topology import PEERS, Topology
+from sidecar.runtime.notices import NOT_BEGUN
+from sidecar.tools.chaos import clocks
+from sidecar.tools.chaos.checks import checker
+from sidecar.tools.chaos.checks.checker import effects_count_once, harms
+from sidecar.tools.chaos.checks.leaks import THIRD_S, Sample, Samples
+from sidecar.tools.chaos.history import Record
+from sidecar.tools.chaos.report import host_kills as kills_of
+from sidecar.tools.chaos.schedule import clock_jumps, host_kills, schedule
+from sidecar.tools.chaos.script import Script, outcome, pay, payments, was_paid
+from sidecar.tools.chaos.topology import PEERS, Topology
 from tests.chaos.test_storm import TASK, begin_twice, drop, end_twice, forget, history, renumber, repeat, stay
 
 THREE = Topology(PEERS, 3, 1)
@@ -122,15 +121,15 @@ ALONE = [("kill", ["sidecar-a", "sidecar-b"])]
     ("said", "faults", "kind"),
     [
         ("task t: no majority of its voters answers", ALONE, "no_majority"),
-        ("task t: no majority of its voters answers", [("kill", ["sidecar-a"])], errors.UNFORESEEN),
+        ("task t: no majority of its voters answers", [("kill", ["sidecar-a"])], checker.UNFORESEEN),
         ("the list cannot be read: no voter is reachable", ALONE, "no_majority"),
         ("task t cannot be read: none of its voters is reachable", ALONE, "no_majority"),
         ("writing to x.db: disk I/O error", [("full", ["sidecar-c"])], "disk_full"),
-        ("writing to x.db: disk I/O error", ALONE, errors.UNFORESEEN),
-        (NOT_BEGUN["unacknowledged"], ALONE, errors.UNFORESEEN),
-        (NOT_BEGUN["no_agent"], ALONE, errors.UNFORESEEN),
+        ("writing to x.db: disk I/O error", ALONE, checker.UNFORESEEN),
+        (NOT_BEGUN["unacknowledged"], ALONE, checker.UNFORESEEN),
+        (NOT_BEGUN["no_agent"], ALONE, checker.UNFORESEEN),
         (NOT_BEGUN["no_agent"], [("kill", [*THREE.agents])], "no_agent"),
-        ("something else", ALONE, errors.UNFORESEEN),
+        ("something else", ALONE, checker.UNFORESEEN),
     ],
 )
 def test_an_error_is_foreseen_at_its_moment_only(
@@ -160,7 +159,7 @@ def _kind(said: str, faults: list[tuple[str, list[str]]], at: float) -> str:
     lines.append({"t": 6.0, "what": "begin", **begun})
     lines.append({"t": at, "what": "end", "op": 1, "ok": False, "error": "-32603", "said": said})
     record = Record(lines)
-    return errors.kind(record, record.ops[0])
+    return checker.kind(record, record.ops[0])
 
 
 def test_so_many_hosts_are_killed_never_one_twice_in_a_row() -> None:

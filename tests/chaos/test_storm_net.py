@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.storm import report
-from sidecar.storm.hosts import permitted
-from sidecar.storm.links import ACTIONS, schedule
+from sidecar.tools.chaos import report
+from sidecar.tools.chaos.network import permitted
+from sidecar.tools.chaos.schedule import ACTIONS, link_schedule
 
 SEED = 3
 HOSTS = ("sidecar-a", "sidecar-b", "sidecar-c", "gate-1")
@@ -39,8 +39,8 @@ def test_a_short_storm_over_real_hosts_breaks_no_promise(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_seed_is_a_schedule_in_which_everything_of_the_network_fails(seed: int) -> None:
-    faults = schedule(seed, 300, 3.0, HOSTS)
-    assert faults == schedule(seed, 300, 3.0, HOSTS) != schedule(seed + 1, 300, 3.0, HOSTS)
+    faults = link_schedule(seed, 300, 3.0, HOSTS)
+    assert faults == link_schedule(seed, 300, 3.0, HOSTS) != link_schedule(seed + 1, 300, 3.0, HOSTS)
     assert {fault.action for fault in faults} == set(ACTIONS)
     assert {target for fault in faults for target in fault.targets} == set(HOSTS)
     assert all(a.at + a.hold <= b.at for a, b in itertools.pairwise(faults)), "one at a time"

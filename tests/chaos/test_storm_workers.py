@@ -10,13 +10,12 @@ from typing import Any
 
 import pytest
 
-from sidecar.storm.workers import report
-from sidecar.storm.workers.command import main, storm
-from sidecar.storm.workers.journals import Journal
-from sidecar.storm.workers.judge import judge, pauses, runs
-from sidecar.storm.workers.notes import BEGUN, DOING, DONE, ENDED, Note
-from sidecar.storm.workers.plan import DOOMED, LATE, PAID, POINTS, Job, Plan
-from sidecar.storm.workers.world import SUPERVISOR, WORKER, Death
+from sidecar.tools.chaos.workers import report
+from sidecar.tools.chaos.workers.checker import Journal, judge, pauses, runs
+from sidecar.tools.chaos.workers.command import main, storm
+from sidecar.tools.chaos.workers.injector import SUPERVISOR, WORKER, Death
+from sidecar.tools.chaos.workers.notes import BEGUN, DOING, DONE, ENDED, Note
+from sidecar.tools.chaos.workers.plan import DOOMED, LATE, PAID, POINTS, Job, Plan
 
 
 @pytest.mark.slow

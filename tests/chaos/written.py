@@ -15,9 +15,9 @@ from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis
 from bridge.jsontext import write
 from bridge.quorum import Append, Appended
 from sidecar.records import Caller
-from sidecar.runtime.clock import HostClock
+from sidecar.runtime.node import HostClock
 from sidecar.runtime.views import row_of
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 
 Json = dict[str, Any]
 CONTEXT = "c0ffee"

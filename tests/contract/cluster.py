@@ -13,14 +13,14 @@ from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis, tip_o
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.session import Renewal
 from bridge.voterset import Voters
+from sidecar.cluster.replication.election import Circle
+from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.peers.circle import Circle
-from sidecar.peers.quorum import QuorumVoter
 from sidecar.records import NO_RIDERS, Riders, SessionCard
-from sidecar.store.hosttime import now_ms
-from sidecar.store.localvoter import Heard as Hearing
-from sidecar.store.localvoter import LocalVoter
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.connection import now_ms
+from sidecar.store.sqlite.store import SqliteStore
+from sidecar.store.sqlite.voter import Heard as Hearing
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import BODY, view_of
 from tests.contract.peering import Said
 

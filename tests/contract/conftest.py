@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from sidecar.ports import Voter
-from sidecar.store.localvoter import LocalVoter
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.cluster import Cluster
 from tests.contract.memory_voter import MemoryVoter
 from tests.contract.peering import Said

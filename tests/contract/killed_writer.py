@@ -9,7 +9,7 @@ from collections import deque
 
 from bridge.journal import Fence
 from bridge.quorum import Appended, Refused
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import after, beginning, events
 from tests.contract.journals import at as append_at
 

@@ -18,7 +18,7 @@ from bridge.quorum import (
     decide_dispatch,
 )
 from sidecar.records import KeyRow, TaskView
-from sidecar.store.hosttime import now_ms
+from sidecar.store.sqlite.connection import now_ms
 
 
 class MemoryVoter:

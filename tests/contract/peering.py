@@ -8,7 +8,7 @@ from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.quorum import Append, Appended
 from bridge.session import Renewal
 from sidecar.records import SessionCard
-from sidecar.store.localvoter import LocalVoter
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import events
 
 BEGIN = [Draft(Kind.DISPATCHED, b'{"task":"t"}'), Draft(Kind.CLAIMED, b'{"owner":"a"}')]

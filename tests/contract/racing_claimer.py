@@ -10,7 +10,7 @@ import sys
 
 from bridge.journal import Draft, Fence, Kind, Tip, chain
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 
 
 async def main(url: str, name: str, count: int) -> None:

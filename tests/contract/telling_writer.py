@@ -7,7 +7,7 @@ import sys
 
 from bridge.journal import Fence
 from bridge.quorum import Appended
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning
 
 

@@ -11,11 +11,10 @@ import pytest
 from bridge.journal import Kind
 from bridge.lease import Evidence
 from bridge.quorum import Appended, Refusal, Refused
+from sidecar.cluster.leases import INCARNATION, ClusterSessions, Heard
+from sidecar.cluster.replication.election import Circle
+from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.errors import PeerUnavailable
-from sidecar.peers.circle import Circle
-from sidecar.peers.heard import Heard
-from sidecar.peers.quorum import QuorumVoter
-from sidecar.peers.sessions import INCARNATION, ClusterSessions
 from sidecar.records import RenewalResult, Session, SessionCard
 from tests.contract.cluster import TASK, Candidate, Cluster, Wire
 

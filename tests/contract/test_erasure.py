@@ -11,8 +11,8 @@ from bridge.journal import Draft, Fence, Kind, tip_of
 from bridge.jsontext import write
 from bridge.quorum import Claim, Refusal, Refused
 from bridge.tombstone import Tombstone
-from sidecar.store.erasure import left
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.retention import left
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import at, beginning, following, view_of
 
 A, B = Fence(1, "aa"), Fence(2, "bb")

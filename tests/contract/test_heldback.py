@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from bridge.journal import Fence
-from sidecar.store import heldback
-from sidecar.store.heldback import EACH_MAX, HeldBack, Later
+from sidecar.store.sqlite import batch
+from sidecar.store.sqlite.batch import EACH_MAX, HeldBack, Later
 from tests.contract.journals import view_of
 
 A, B = Fence(1, "aa"), Fence(2, "bb")
@@ -50,8 +50,8 @@ def test_a_row_that_changes_faster_than_it_commits_keeps_the_next_and_the_newest
 
 
 def test_it_is_bounded_by_tasks_and_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(heldback, "TASKS_MAX", 3)
-    monkeypatch.setattr(heldback, "BYTES_MAX", 10_000)
+    monkeypatch.setattr(batch, "TASKS_MAX", 3)
+    monkeypatch.setattr(batch, "BYTES_MAX", 10_000)
     back = HeldBack()
     for task in ("a", "b", "c", "d"):
         back.add(task, A, later(1))

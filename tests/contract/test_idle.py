@@ -5,8 +5,8 @@ from __future__ import annotations
 import sqlite3
 
 from bridge.journal import Draft, Fence, Kind
-from sidecar.store.idle import _COUNT, _UNREPORTED
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.operations import _COUNT, _UNREPORTED
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, following, view_of
 
 A = Fence(1, "aa")

@@ -13,9 +13,8 @@ import pytest
 from bridge.journal import Fence, Tip
 from bridge.placement import MEMBERS
 from bridge.quorum import VoterView
-from sidecar.peers.heard import Heard
-from sidecar.peers.listeners import LIST, TOPICS, WHO, WORK, Listeners
-from sidecar.peers.sessions import IDLE_AFTER_MS
+from sidecar.cluster.leases import IDLE_AFTER_MS, Heard
+from sidecar.cluster.membership.nonvoter import LIST, TOPICS, WHO, WORK, Listeners
 from sidecar.records import HandoffRow, RenewalResult, SessionCard
 from tests.contract.cluster import Cluster
 from tests.contract.test_cluster_sessions import MARGIN, TTL, Clock, Host

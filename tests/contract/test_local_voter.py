@@ -15,8 +15,8 @@ from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused
 from bridge.session import Renewal
 from bridge.tombstone import Tombstone, tombstone_in
 from sidecar.records import SessionCard
-from sidecar.store.localvoter import LocalVoter
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import events
 from tests.contract.peering import BEGIN, Said, begun, grown, journal, part
 

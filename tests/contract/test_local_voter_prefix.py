@@ -5,7 +5,7 @@ from __future__ import annotations
 from bridge.catchup import DEFAULT_BOUNDS
 from bridge.journal import Draft, Entry, Fence, Kind, genesis, tip_of, verify
 from bridge.quorum import Appended
-from sidecar.store.localvoter import LocalVoter
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import events
 from tests.contract.peering import begun, grown, journal, part
 

@@ -20,8 +20,8 @@ from bridge.push import Standing
 from bridge.quorum import Append, Claim, Refused, VoterView, decide_append, decide_claim
 from bridge.states import TRANSITIONS
 from sidecar.records import NO_RIDERS, Riders
-from sidecar.store.localvoter import LocalVoter
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import view_of
 from tests.contract.peering import Said, grown, part
 
@@ -207,7 +207,9 @@ async def history(seed: int, path: Path) -> Counter[str]:
 
 
 async def test_the_file_says_what_the_rules_say(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sidecar.store.voter.now_ms", count(10_000, 1_000).__next__)  # grants run out at once
+    monkeypatch.setattr(
+        "sidecar.store.sqlite.voter.now_ms", count(10_000, 1_000).__next__
+    )  # grants run out at once
     seen: Counter[str] = Counter()
     for seed in range(12):
         seen += await history(seed, tmp_path / f"{seed}.db")

@@ -10,8 +10,8 @@ from bridge.journal import Draft, Fence, Kind
 from bridge.quorum import Append, Appended
 from sidecar.errors import StoreError
 from sidecar.records import NO_RIDERS, KeyRow, Riders
-from sidecar.store.localvoter import LocalVoter
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import events, view_of
 from tests.contract.peering import Said, begun, grown, journal, part
 
@@ -201,7 +201,7 @@ async def test_what_waited_is_shown_although_the_write_that_should_have_shown_it
                 raise sqlite3.OperationalError("for a test")
 
         with monkeypatch.context() as patched:
-            patched.setattr("sidecar.store.transactions.reach", reached)
+            patched.setattr("sidecar.store.sqlite.writer.reach", reached)
             with pytest.raises(StoreError):
                 await local_voter.append_soon(append, riders)
         assert await peer_store.view("t") is None

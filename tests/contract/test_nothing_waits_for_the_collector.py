@@ -12,9 +12,9 @@ from typing import Any, cast
 import pytest
 
 from bridge.journal import Entry, Kind
+from sidecar.cluster.reads.subscriptions import VoterTails
+from sidecar.cluster.rpc.client import Calls
 from sidecar.errors import PeerUnavailable
-from sidecar.peers.calls import Calls
-from sidecar.peers.votertails import VoterTails
 from tests.contract.cluster import TASK, Cluster
 from tests.contract.test_quorum_voter import until
 

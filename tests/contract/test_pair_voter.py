@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from bridge.journal import Draft, Entry, Fence, Kind
 from bridge.jsontext import write
 from bridge.quorum import Append, Appended, Claim, Granted
-from sidecar.store import elsewhere
-from sidecar.store.localvoter import LocalVoter
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite import operations
+from sidecar.store.sqlite.store import SqliteStore
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import events
 from tests.contract.peering import FIRST, Said, begun, grown, part
 
@@ -88,7 +88,7 @@ async def test_a_sweep_passes_by_what_is_kept_elsewhere(url: str, said: Said) ->
     store = await SqliteStore.open(url, alone=False)
     await begun(store.local_voter(said, listed=False), named([OTHER]), 0)
     assert [row.task for row in await store.handoffs_at_work()] == ["t"]
-    await elsewhere.mark(store.writer, ["t", "never heard of"])
+    await operations.mark(store.writer, ["t", "never heard of"])
     assert await store.handoffs_at_work() == []
     await store.close()
     store = await SqliteStore.open(url, alone=False)

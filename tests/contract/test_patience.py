@@ -12,8 +12,8 @@ import pytest
 from bridge.journal import Fence
 from bridge.quorum import Appended
 from sidecar.errors import StoreUnavailable
-from sidecar.store import patience, transactions
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite import writer
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, events, following
 
 A = Fence(1, "aa")
@@ -24,9 +24,9 @@ def moving(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
     """The writer's thread passes no commit while this is not set."""
     event = threading.Event()
     event.set()
-    monkeypatch.setattr(transactions, "reach", lambda _: event.wait(20))
-    monkeypatch.setattr(patience, "STUCK_S", 0.2)
-    monkeypatch.setattr(patience, "LOOK_S", 0.05)
+    monkeypatch.setattr(writer, "reach", lambda _: event.wait(20))
+    monkeypatch.setattr(writer, "STUCK_S", 0.2)
+    monkeypatch.setattr(writer, "LOOK_S", 0.05)
     yield event
     event.set()
 

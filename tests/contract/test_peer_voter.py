@@ -9,12 +9,12 @@ import pytest
 
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis, tip_of
 from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.transport.handshake import Peer
 from sidecar.errors import PeerUnavailable
-from sidecar.peers.handshake import Peer
-from sidecar.peers.link import PeerLink
 from sidecar.records import KeyRow, Riders
-from sidecar.store.localvoter import LocalVoter
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import events, view_of
 from tests.contract.peering import FIRST, grown, journal, part
 from tests.hosts.peer_side import Remembers, link, port

@@ -14,8 +14,8 @@ from bridge import push
 from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from bridge.quorum import Append
-from sidecar.runtime import delivery, ownership
-from sidecar.runtime.beginning import first_entries
+from sidecar.runtime.ownership import outbox, registry
+from sidecar.runtime.ownership.claim import first_entries
 from tests.contract.cluster import TASK, Cluster
 from tests.contract.journals import view_of
 from tests.contract.test_quorum_voter import until
@@ -28,10 +28,10 @@ END_AT = 5
 async def test_what_it_takes_then_is_journalled_and_so_not_posted_again(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ownership, "RESTING_KEPT_S", -1)
+    monkeypatch.setattr(registry, "RESTING_KEPT_S", -1)
     pausing, paused = asyncio.Event(), asyncio.Event()
 
-    async def pause(self: delivery.Delivery) -> None:
+    async def pause(self: outbox.Delivery) -> None:
         self.pausing = True
         pausing.set()
         await paused.wait()
@@ -42,7 +42,7 @@ async def test_what_it_takes_then_is_journalled_and_so_not_posted_again(
     async def post(*_: object) -> Any:
         return SimpleNamespace(problem="" if paused.is_set() else "down", final=False)
 
-    monkeypatch.setattr(delivery.Delivery, "_pause", pause)
+    monkeypatch.setattr(outbox.Delivery, "_pause", pause)
     sidecar, store = cluster.sidecar("aa", answer_s=5), cluster.stores[0]
     quorum, sidecar.circle.linger_s = sidecar.quorum, 0
     node: Any = MagicMock(session="aa", endpoint="e", superseded=False)
@@ -61,7 +61,7 @@ async def test_what_it_takes_then_is_journalled_and_so_not_posted_again(
     entries = chain(genesis(TASK), Fence(1, "aa"), 1, [*begun, Draft(Kind.COMPLETED, END)])
     await quorum.dispatch(Append(TASK, Fence(1, "aa"), 0, genesis(TASK).hash, entries, 0), view_of(TASK))
     await cluster.agree(END_AT)
-    owned = ownership.Ownership(node)
+    owned = registry.Ownership(node)
     await owned.own(TASK, "released")
     await pausing.wait()
     owned.let_go()

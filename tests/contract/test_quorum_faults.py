@@ -6,8 +6,8 @@ import asyncio
 
 from bridge.journal import Kind, verify
 from bridge.quorum import Appended, Refused
+from sidecar.cluster.replication.progress import WINDOW_APPENDS
 from sidecar.errors import StoreError
-from sidecar.peers.ways import WINDOW_APPENDS
 from tests.contract.cluster import TASK, Candidate, Cluster
 
 

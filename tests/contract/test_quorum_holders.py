@@ -8,9 +8,9 @@ import pytest
 
 from bridge.journal import Fence, Kind, tip_of
 from bridge.quorum import Appended, Claim, Granted, Refusal, Refused
+from sidecar.cluster.replication.progress import FENCED_MS
 from sidecar.errors import StoreError
-from sidecar.peers.standing import FENCED_MS
-from sidecar.store.hosttime import now_ms
+from sidecar.store.sqlite.connection import now_ms
 from tests.contract.cluster import TASK, Alive, Cluster
 
 

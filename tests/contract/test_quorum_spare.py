@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from bridge.quorum import Appended
-from sidecar.peers import sending
-from sidecar.peers.ways import KEPT_BYTES
+from sidecar.cluster.replication import replicator
+from sidecar.cluster.replication.progress import KEPT_BYTES
 from tests.contract.cluster import Candidate, Cluster
 
 SLOW_S = 0.1
@@ -33,7 +33,7 @@ async def quiet(owner: Candidate) -> None:
 
 @pytest.fixture(autouse=True)
 def _words_wait_longer_than_any_commit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sending, "WORD_S", 0.3)
+    monkeypatch.setattr(replicator, "WORD_S", 0.3)
 
 
 async def test_the_spare_gets_an_entry_and_the_word_of_its_commit_in_one_append(cluster: Cluster) -> None:
@@ -72,20 +72,20 @@ async def test_while_commits_follow_each_other_the_spare_waits_longer_but_not_fo
     owner = await with_a_spare(cluster)
     clock = asyncio.get_running_loop().time
     began = clock()
-    async with asyncio.timeout((sending.PUT_OFF_MAX + 3) * sending.WORD_S):
+    async with asyncio.timeout((replicator.PUT_OFF_MAX + 3) * replicator.WORD_S):
         while not owner.wires[2].appends:
             assert isinstance(await owner.write(), Appended)
-            await asyncio.sleep(sending.WORD_S / 8)  # so few that KEPT_BYTES does not end the wait
-    assert clock() - began > sending.PUT_OFF_MAX * sending.WORD_S
+            await asyncio.sleep(replicator.WORD_S / 8)  # so few that KEPT_BYTES does not end the wait
+    assert clock() - began > replicator.PUT_OFF_MAX * replicator.WORD_S
 
 
 async def test_the_spare_is_not_put_off_for_entries_that_only_it_can_commit(cluster: Cluster) -> None:
     owner = await with_a_spare(cluster)
     owner.wires[1].hanging = True
     answers = [owner.write()]
-    async with asyncio.timeout(sending.PUT_OFF_MAX * sending.WORD_S):
+    async with asyncio.timeout(replicator.PUT_OFF_MAX * replicator.WORD_S):
         while not owner.wires[2].appends:
-            await asyncio.sleep(sending.WORD_S / 20)
+            await asyncio.sleep(replicator.WORD_S / 20)
             answers.append(owner.write())
     assert all(isinstance(answer, Appended) for answer in await asyncio.gather(*answers))
 

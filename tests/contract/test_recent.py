@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from bridge.journal import Draft, Fence, Kind
-from sidecar.store.localvoter import LocalVoter
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
+from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.peering import begun, grown, journal, part
 
 A = Fence(1, "aa")
@@ -41,7 +41,7 @@ async def test_one_entry_at_least_comes_however_large(peer_store: SqliteStore, l
 async def test_memory_is_bounded(
     peer_store: SqliteStore, local_voter: LocalVoter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sidecar.store.recent.BYTES_MAX", 100)
+    monkeypatch.setattr("sidecar.store.changes.BYTES_MAX", 100)
     await local_voter.append_soon(part("t", LOG, 4, A, 8))
     assert peer_store.recent.since("t", 4, 9) is None
     assert await peer_store.latest("t", 4, 9, ALL) == LOG[4:8]

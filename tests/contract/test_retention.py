@@ -7,7 +7,7 @@ import sqlite3
 from bridge.journal import Draft, Fence, Kind
 from bridge.quorum import Claim, Refusal, Refused
 from sidecar.records import KeyRow
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, events, following, view_of
 
 A, B = Fence(1, "aa"), Fence(2, "bb")

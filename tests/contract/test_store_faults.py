@@ -25,10 +25,9 @@ from sidecar.errors import (
     StoreUnavailable,
 )
 from sidecar.records import Caller, ListQuery
-from sidecar.store import transactions, writer
-from sidecar.store.connect import connect
-from sidecar.store.faults import translate, translated
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite import writer
+from sidecar.store.sqlite.connection import connect, translate, translated
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import after, at, beginning, events, following
 
 A = Fence(1, "aa")
@@ -137,7 +136,7 @@ def failing(monkeypatch: pytest.MonkeyPatch) -> type[FailingCommit]:
             patch.setattr(sqlite3, "connect", lambda *args, **named: plain(*args, **named, factory=FailingCommit))
             return connect(path, **named)
 
-    monkeypatch.setattr(transactions, "connect", connect_failing)
+    monkeypatch.setattr(writer, "connect", connect_failing)
     FailingCommit.failure = None
     return FailingCommit
 

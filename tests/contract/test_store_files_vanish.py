@@ -16,8 +16,8 @@ from bridge.lease import Evidence
 from bridge.quorum import Appended, Claim, Refused
 from sidecar.errors import StoreError
 from sidecar.records import RenewalResult, Session
-from sidecar.store.sessionfile import KEPT_MS, SessionFile
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.sessions import KEPT_MS, SessionFile
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, view_of
 
 A = Fence(1, "aa")

@@ -11,15 +11,14 @@ from pathlib import Path
 import pytest
 
 from sidecar.errors import StoreUnavailable
-from sidecar.store.connect import writing_engine
-from sidecar.store.engine import prepare
-from sidecar.store.identity import place_of_file
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.connection import writing_engine
+from sidecar.store.sqlite.database import place_of_file, prepare
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, fence
 
 HOLDER = """
 import asyncio, sys
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 
 async def main():
     store = await SqliteStore.open(sys.argv[1], alone=sys.argv[2] == "alone")
@@ -132,7 +131,7 @@ async def test_a_store_that_could_not_be_opened_is_nobodys(
     def fails(*_: object, **__: object) -> str:
         raise StoreUnavailable("for a test")
 
-    monkeypatch.setattr("sidecar.store.store.prepare", fails)
+    monkeypatch.setattr("sidecar.store.sqlite.store.prepare", fails)
     with pytest.raises(StoreUnavailable, match="for a test"):
         await SqliteStore.open(tmp_path / "journal.db", alone=False)
     monkeypatch.undo()

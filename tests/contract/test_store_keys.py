@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from bridge.journal import Fence
 from sidecar.records import KeyRow
-from sidecar.store.reads import KEYS_MOST
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.reads import KEYS_MOST
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning
 
 A = Fence(1, "aa")

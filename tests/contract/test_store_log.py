@@ -12,10 +12,9 @@ import pytest
 
 from bridge.journal import Fence
 from bridge.quorum import Append, Appended
-from sidecar.store import place
-from sidecar.store.ahead import LOG_BYTES, PART_BYTES
-from sidecar.store.place import look, place_of
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite import connection
+from sidecar.store.sqlite.connection import LOG_BYTES, PART_BYTES, look, place_of
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, bodies, events, following
 
 A = Fence(1, "aa")
@@ -105,8 +104,8 @@ def test_a_look_finds_what_the_system_says(tmp_path: Path, monkeypatch: pytest.M
     link = tmp_path / "link"
     link.symlink_to(file)
     told = file.stat()
-    for call in (place._statx, None, lambda *_: -1):  # another C library has none, an old sandbox refuses it
-        monkeypatch.setattr(place, "_statx", call)
+    for call in (connection._statx, None, lambda *_: -1):  # another C library has none, an old sandbox refuses it
+        monkeypatch.setattr(connection, "_statx", call)
         assert look(file) == look(link) == (told.st_dev, told.st_ino, 5)
         assert place_of(file) == (told.st_dev, told.st_ino)
         with pytest.raises(FileNotFoundError, match="nobody"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bridge.journal import Fence, Kind
 from bridge.quorum import Appended
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, events, following
 
 A = Fence(1, "aa")

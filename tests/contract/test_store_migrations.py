@@ -11,11 +11,11 @@ from alembic import command
 from bridge.journal import Draft, Fence, Kind
 from bridge.states import FINAL
 from sidecar.errors import StoreError
-from sidecar.store import engine
-from sidecar.store.backend import SqliteBackend
-from sidecar.store.connect import writing_engine
-from sidecar.store.schema import APPLICATION_ID
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite import database
+from sidecar.store.sqlite.backend import SqliteBackend
+from sidecar.store.sqlite.connection import writing_engine
+from sidecar.store.sqlite.schema import APPLICATION_ID
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, events, following, view_of
 
 A = Fence(1, "aa")
@@ -38,7 +38,7 @@ def of_schema(path: Path, revision: str) -> None:
     made = writing_engine(path)
     with made.begin() as connection:
         connection.exec_driver_sql(f"PRAGMA application_id={APPLICATION_ID}")
-        config = engine._config()
+        config = database._config()
         config.attributes["connection"] = connection
         command.upgrade(config, revision)
     made.dispose()

@@ -23,11 +23,11 @@ from sidecar.errors import (
     StoreReadOnly,
     StoreUnavailable,
 )
-from sidecar.store.backend import SqliteBackend
-from sidecar.store.connect import BUSY_TIMEOUT_MS, path_of, writing_engine
-from sidecar.store.engine import check_filesystem, prepare
-from sidecar.store.schema import metadata
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.backend import SqliteBackend
+from sidecar.store.sqlite.connection import BUSY_TIMEOUT_MS, path_of, writing_engine
+from sidecar.store.sqlite.database import check_filesystem, prepare
+from sidecar.store.sqlite.schema import metadata
+from sidecar.store.sqlite.store import SqliteStore
 from sidecar.worker import Store as Worker
 from sidecar.worker import dispatch, status
 from tests.contract.journals import beginning, fence

@@ -12,10 +12,10 @@ from sqlalchemy import Connection
 
 from bridge.journal import Fence
 from sidecar.records import Caller, ListQuery
-from sidecar.store.pieces import driver
-from sidecar.store.reads import READERS
-from sidecar.store.schema import LISTED, OPEN
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.entries import driver
+from sidecar.store.sqlite.reads import READERS
+from sidecar.store.sqlite.schema import LISTED, OPEN
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning
 
 A = Fence(1, "aa")

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from bridge.journal import Fence, Kind, verify
 from bridge.lease import Evidence
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning
 
 ROOT = Path(__file__).parents[2]

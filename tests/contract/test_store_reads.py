@@ -14,9 +14,9 @@ from bridge.quorum import Appended, Claim, Refused, VoterView
 from bridge.states import State
 from sidecar.errors import StoreCorrupt
 from sidecar.records import Caller, KeyRow, ListQuery
-from sidecar.store import pieces as pieces_module
-from sidecar.store.held import COLUMNS, OVER, Held, held_of, row_of
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite import entries as pieces_module
+from sidecar.store.sqlite.batch import COLUMNS, OVER, Held, held_of, row_of
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, events, following, view_of
 
 A, B = Fence(1, "aa"), Fence(1, "bb")

@@ -12,8 +12,8 @@ from bridge.journal import Fence
 from bridge.lease import Evidence
 from bridge.quorum import Claim, Granted, Refusal, Refused
 from sidecar.records import RenewalResult
-from sidecar.store.sessionfile import SessionFile
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.sessions import SessionFile
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning
 
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from bridge.journal import Fence
-from sidecar.store.store import SqliteStore
-from sidecar.store.wakeaddress import Mailbox
+from sidecar.store.sqlite.notify import Mailbox
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import after, at, beginning, events
 
 A = Fence(1, "aa")
@@ -168,7 +168,7 @@ def test_where_no_socket_can_stand_an_abstract_one_serves(tmp_path: Path) -> Non
 def test_sockets_of_killed_processes_do_not_pile_up(tmp_path: Path) -> None:
     box = tmp_path / "wake"
     living = Mailbox(box)
-    program = "import os, sys; from pathlib import Path; from sidecar.store.wakeaddress import Mailbox; "
+    program = "import os, sys; from pathlib import Path; from sidecar.store.sqlite.notify import Mailbox; "
     program += "Mailbox(Path(sys.argv[1])); os.kill(os.getpid(), 9)"
     for _ in range(3):
         subprocess.run([sys.executable, "-c", program, str(box)], cwd=ROOT, check=False)

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.store.turns import PATIENCE_S, Turns
+from sidecar.store.sqlite.locks import PATIENCE_S, Turns
 
 HOLDER = """
-import sys; from pathlib import Path; from sidecar.store.turns import Turns
+import sys; from pathlib import Path; from sidecar.store.sqlite.locks import Turns
 turns = Turns(Path(sys.argv[1])); turns.take(); print("held", flush=True); sys.stdin.readline(); turns.give()
 print("given", flush=True); sys.stdin.readline()
 """

@@ -13,9 +13,9 @@ from bridge.jsontext import write
 from bridge.tombstone import Tombstone
 from sidecar.ops import inspect
 from sidecar.ops.inspect import Screen
-from sidecar.ops.shelf import open_shelf
+from sidecar.ops.readonly import open_shelf
 from sidecar.records import Riders
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.peering import Said, grown, part
 from tests.unit.ops.journals import FIRST, SECOND, killed_and_finished, row
 

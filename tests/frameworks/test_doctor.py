@@ -1,7 +1,7 @@
 """``dhp-sidecar doctor`` finds no fault with real frameworks, and makes them call no model unless it sends."""
 
-from sidecar import doctor
 from sidecar.config import load
+from sidecar.tools import doctor
 from tests.frameworks.catalog import frameworks
 from tests.frameworks.fake_model import REPORT, TOOLS
 

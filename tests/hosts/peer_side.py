@@ -18,17 +18,14 @@ import uvloop
 from bridge.journal import NO_FENCE, Draft, Entry, Fence, Kind, Tip, chain, genesis
 from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
 from bridge.session import Renewal
-from sidecar.listen import bind
-from sidecar.ops.metrics import Metrics
-from sidecar.peers.counting import TaskCount
-from sidecar.peers.handshake import Peer, Side
-from sidecar.peers.link import PeerLink
-from sidecar.peers.port import PeerPort
-from sidecar.peers.sealing import Identity
-from sidecar.peers.shapes import Page
-from sidecar.peers.stands import Begun, Stand
-from sidecar.peers.told import Told
+from sidecar.cluster.rpc.messages import Begun, Page, Stand, TaskCount, Told
+from sidecar.cluster.rpc.server import PeerPort
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.transport.channel import Identity
+from sidecar.cluster.transport.handshake import Peer, Side
+from sidecar.net.server import bind
 from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
+from sidecar.telemetry.metrics import Metrics
 
 SECRET = b"the secret of this cluster"
 TASK = "0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11"

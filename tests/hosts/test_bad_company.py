@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
-from sidecar.peers.handshake import Side
+from sidecar.cluster.transport.handshake import Side
 from tests.hosts.peer_side import identity, port
 from tests.hosts.peers import BRIEF, cluster, verify
 from tests.hosts.test_cluster_show import ALL_WELL, gauges, report

@@ -9,7 +9,7 @@ import pytest
 
 from bridge.journal import Kind
 from bridge.jsontext import parse
-from sidecar.storm import clocks
+from sidecar.tools.chaos import clocks
 from tests.hosts.peers import BRIEF, cluster, completed, verify
 from tests.integration.stage import Stage, wait_for
 from tests.integration.test_takeover import as_if_nothing_had_happened, steps, whole

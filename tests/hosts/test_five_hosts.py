@@ -21,8 +21,8 @@ import pytest_asyncio
 from bridge.envelope import MessageKey, task_id
 from bridge.jsontext import write
 from bridge.placement import chosen
-from sidecar.peers.handshake import Side
-from sidecar.peers.sealing import Identity
+from sidecar.cluster.transport.channel import Identity
+from sidecar.cluster.transport.handshake import Side
 from tests.hosts.peer_side import link
 from tests.hosts.peers import BRIEF, completed, verify
 from tests.integration.agents import free_port

@@ -11,15 +11,15 @@ from types import MappingProxyType
 
 import pytest
 
+from sidecar.cluster.cards import GroupCards
+from sidecar.cluster.connections import Guests
+from sidecar.cluster.rpc import server
+from sidecar.cluster.rpc.methods import CARD_BYTES_MAX
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.transport.handshake import Peer
 from sidecar.errors import PeerUnavailable
-from sidecar.ops.metrics import Metrics
-from sidecar.peers import serving
-from sidecar.peers.groupcards import GroupCards
-from sidecar.peers.guests import Guests
-from sidecar.peers.handshake import Peer
-from sidecar.peers.kinds import CARD_BYTES_MAX
-from sidecar.peers.link import PeerLink
 from sidecar.records import SessionRow
+from sidecar.telemetry.metrics import Metrics
 from tests.hosts.peer_side import End, Remembers, identity, link, port, side, until
 
 CARD = b'{"name":"census","version":"1"}'
@@ -118,8 +118,8 @@ async def test_who_does_not_know_the_question_is_passed_by(
         south = has(new)
         async with link(old.url) as to_east, link(new.url) as to_south:
             cards = GroupCards(lines(to_east, to_south), Sessions(session("east"), session("south")), kept)
-            known = {name: call for name, call in serving.CALLS.items() if name != "card"}
-            monkeypatch.setattr(serving, "CALLS", MappingProxyType(known))
+            known = {name: call for name, call in server.CALLS.items() if name != "card"}
+            monkeypatch.setattr(server, "CALLS", MappingProxyType(known))
             for _ in range(3):
                 assert not await cards.look()
             with pytest.raises(PeerUnavailable, match="unsupported"):
@@ -147,7 +147,7 @@ async def test_gateways_and_groups_without_a_name_are_not_asked() -> None:
 async def test_what_cannot_be_served_is_not_kept_and_told_once(
     card: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    caplog.set_level(logging.WARNING, "sidecar.peers.groupcards")
+    caplog.set_level(logging.WARNING, "sidecar.cluster.cards")
     kept = Kept()
     kept.values["group census"] = CARD.decode()
     async with port() as end:

@@ -8,11 +8,11 @@ from dataclasses import replace
 
 import pytest
 
-from sidecar.ops.metrics import Metrics
-from sidecar.peers import guests as module
-from sidecar.peers.guests import Guests
-from sidecar.peers.link import PeerLink
+from sidecar.cluster import connections as module
+from sidecar.cluster.connections import Guests
+from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.records import SessionRow
+from sidecar.telemetry.metrics import Metrics
 from tests.hosts.peer_side import identity, link, port, side, until
 
 

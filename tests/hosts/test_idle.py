@@ -6,7 +6,7 @@ import asyncio
 import time
 from functools import partial
 
-from sidecar.peers.sessions import IDLE_AFTER_MS
+from sidecar.cluster.leases import IDLE_AFTER_MS
 from tests.hosts.peers import BRIEF, alive, cluster, verify
 from tests.hosts.test_join import joined_standby
 from tests.integration.stage import SidecarProcess, Stage, wait_for

@@ -10,14 +10,13 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from sidecar.cluster.rpc.methods import GOSSIP, TAIL
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.transport import framing
+from sidecar.cluster.transport.channel import Broken, Rejected, Rejection, refuse, send
+from sidecar.cluster.transport.framing import PIECES_AHEAD, Ask, Credit, Message, Stop
+from sidecar.cluster.transport.handshake import accepted
 from sidecar.errors import PeerUnavailable
-from sidecar.peers import frames
-from sidecar.peers.channel import Broken, refuse, send
-from sidecar.peers.frames import PIECES_AHEAD, Ask, Credit, Message, Stop
-from sidecar.peers.handshake import accepted
-from sidecar.peers.kinds import GOSSIP, TAIL
-from sidecar.peers.link import PeerLink
-from sidecar.peers.sealing import Rejected, Rejection
 from tests.hosts.peer_side import TASK, entries, link, side, until
 
 Answers = Callable[[Ask], list[bytes]]
@@ -55,8 +54,8 @@ async def answering(answers: Answers) -> AsyncIterator[tuple[PeerLink, list[Mess
 
 
 NO_ANSWERS: dict[str, Answers] = {
-    "an ask": lambda ask: [frames.ask(ask.id, "gossip", b"")],
-    "a credit": lambda ask: [frames.credit(ask.id)],
+    "an ask": lambda ask: [framing.ask(ask.id, "gossip", b"")],
+    "a credit": lambda ask: [framing.credit(ask.id)],
     "a message of no kind": lambda _: [b"\x92\x63\x01"],
 }
 
@@ -72,8 +71,8 @@ async def test_what_no_answering_side_says_ends_the_connection(what: str) -> Non
 
 
 async def test_answers_to_what_was_not_asked_are_nothing() -> None:
-    stray = [frames.answer(77, b"x"), frames.failed(78, "busy", ""), frames.pushed(79, [])]
-    async with answering(lambda ask: [*stray, frames.answer(ask.id, b"yes"), frames.answer(ask.id, b"no")]) as (
+    stray = [framing.answer(77, b"x"), framing.failed(78, "busy", ""), framing.pushed(79, [])]
+    async with answering(lambda ask: [*stray, framing.answer(ask.id, b"yes"), framing.answer(ask.id, b"no")]) as (
         to,
         _,
         _,
@@ -86,7 +85,7 @@ async def test_an_answer_that_comes_too_late_is_nothing() -> None:
     late: list[bytes] = []
 
     def answers(ask: Ask) -> list[bytes]:
-        late.append(frames.answer(ask.id, b"late"))
+        late.append(framing.answer(ask.id, b"late"))
         return late[:1] if len(late) > 1 else []
 
     async with answering(answers) as (to, _, _):
@@ -102,7 +101,7 @@ async def test_who_does_not_wait_any_more_is_not_answered() -> None:
 
     def answers(ask: Ask) -> list[bytes]:
         asked.append(ask)
-        return [frames.answer(each.id, b"yes") for each in asked] if len(asked) == 2 else []
+        return [framing.answer(each.id, b"yes") for each in asked] if len(asked) == 2 else []
 
     async with answering(answers) as (to, _, _):
         given_up = to.ask(GOSSIP, b"x")
@@ -111,14 +110,16 @@ async def test_who_does_not_wait_any_more_is_not_answered() -> None:
 
 
 async def test_a_failure_says_why() -> None:
-    async with answering(lambda ask: [frames.failed(ask.id, "store_full", "x" * 9000)]) as (to, _, _):
+    async with answering(lambda ask: [framing.failed(ask.id, "store_full", "x" * 9000)]) as (to, _, _):
         with pytest.raises(PeerUnavailable, match=r"store_full: x{1000}$"):
             await to.gossip(b"x")
 
 
 async def test_a_piece_that_cannot_be_read_ends_its_subscription_alone() -> None:
     def answers(ask: Ask) -> list[bytes]:
-        return [frames.pushed(ask.id, ["no entry"])] if ask.kind == TAIL.name else [frames.answer(ask.id, b"yes")]
+        return (
+            [framing.pushed(ask.id, ["no entry"])] if ask.kind == TAIL.name else [framing.answer(ask.id, b"yes")]
+        )
 
     async with answering(answers) as (to, heard, _):
         with pytest.raises(PeerUnavailable, match="malformed"):
@@ -130,7 +131,7 @@ async def test_a_piece_that_cannot_be_read_ends_its_subscription_alone() -> None
 
 async def test_more_pieces_than_were_asked_for_end_the_connection() -> None:
     piece = TAIL.answered.pack(entries(1))
-    async with answering(lambda ask: [frames.pushed(ask.id, piece)] * (PIECES_AHEAD + 1)) as (to, _, ended):
+    async with answering(lambda ask: [framing.pushed(ask.id, piece)] * (PIECES_AHEAD + 1)) as (to, _, ended):
         tail = to.tail(TASK, 0)
         with pytest.raises(PeerUnavailable, match="lost"):
             _ = [piece async for piece in tail]
@@ -139,7 +140,7 @@ async def test_more_pieces_than_were_asked_for_end_the_connection() -> None:
 
 async def test_each_piece_that_is_taken_allows_another() -> None:
     piece = TAIL.answered.pack(entries(1))
-    async with answering(lambda ask: [frames.pushed(ask.id, piece)] * PIECES_AHEAD) as (to, heard, _):
+    async with answering(lambda ask: [framing.pushed(ask.id, piece)] * PIECES_AHEAD) as (to, heard, _):
         tail = to.tail(TASK, 0)
         for _ in range(PIECES_AHEAD):
             assert await anext(tail) == entries(1)

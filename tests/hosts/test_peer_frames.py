@@ -9,16 +9,15 @@ from contextlib import asynccontextmanager
 import aiohttp
 import pytest
 
+from sidecar.cluster.rpc.client import PATH
+from sidecar.cluster.transport import framing
+from sidecar.cluster.transport.channel import REFUSED, Channel, Rejection, Sealer
+from sidecar.cluster.transport.handshake import dialled
 from sidecar.errors import PeerUnavailable
-from sidecar.peers import frames
-from sidecar.peers.channel import REFUSED, Channel
-from sidecar.peers.handshake import dialled
-from sidecar.peers.line import PATH
-from sidecar.peers.sealing import Rejection, Sealer
 from tests.hosts.peer_lines import BadLine
 from tests.hosts.peer_side import TASK, End, append, entries, link, port, side, until
 
-GOSSIP = b"\x91" + frames.ask(1, "gossip", b"hello")
+GOSSIP = b"\x91" + framing.ask(1, "gossip", b"hello")
 
 
 class Raw:
@@ -67,15 +66,15 @@ BAD_FRAMES: dict[str, tuple[Rejection, Callable[[Sealer], list[bytes]], int]] = 
     "nothing": (Rejection.TRUNCATED, lambda _: [b""], 0),
     "an unsealed frame": (Rejection.ALTERED, lambda _: [GOSSIP * 10], 0),
     "junk, well sealed": (Rejection.MALFORMED, lambda sealer: [sealer.seal(b"\xff" * 50)], 0),
-    "an answer": (Rejection.MALFORMED, lambda sealer: [sealer.seal(b"\x91" + frames.answer(1, None))], 0),
+    "an answer": (Rejection.MALFORMED, lambda sealer: [sealer.seal(b"\x91" + framing.answer(1, None))], 0),
     "an id twice": (
         Rejection.MALFORMED,
-        lambda sealer: [sealer.seal(b"\x92" + 2 * frames.ask(1, "tail", [TASK, 0]))],
+        lambda sealer: [sealer.seal(b"\x92" + 2 * framing.ask(1, "tail", [TASK, 0]))],
         1,
     ),
     "a message without end": (
         Rejection.TOO_LARGE,
-        lambda sealer: [sealer.seal(b"\x91" + frames._encode((7, True, b"x" * (250 << 10)))) for _ in range(20)],
+        lambda sealer: [sealer.seal(b"\x91" + framing._encode((7, True, b"x" * (250 << 10)))) for _ in range(20)],
         0,
     ),
     "a frame above the limit": (Rejection.TOO_LARGE, lambda sealer: [sealer.seal(b"x" * (1 << 20))], 0),
@@ -86,7 +85,7 @@ BAD_FRAMES: dict[str, tuple[Rejection, Callable[[Sealer], list[bytes]], int]] = 
 async def test_a_frame_that_is_not_the_next_ends_the_connection(
     what: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sidecar.peers.channel.Inbox", lambda: frames.Inbox(4 << 20))
+    monkeypatch.setattr("sidecar.cluster.transport.channel.Inbox", lambda: framing.Inbox(4 << 20))
     code, made, done = BAD_FRAMES[what]
     async with port() as end, link(end.url) as other:
         async with raw(end) as peer:

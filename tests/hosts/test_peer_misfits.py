@@ -13,9 +13,9 @@ from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from bridge.placement import MEMBERS, chosen
 from bridge.quorum import Append, Claim, Refused
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.transport.handshake import Side
 from sidecar.errors import PeerUnavailable
-from sidecar.peers.handshake import Side
-from sidecar.peers.link import PeerLink
 from tests.hosts.peer_side import TASK, append, entries, identity, link
 from tests.hosts.peers import cluster, verify
 from tests.hosts.test_cluster_show import gauges, report

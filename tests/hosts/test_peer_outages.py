@@ -11,10 +11,10 @@ import pytest
 
 from bridge.quorum import Appended
 from bridge.session import Renewal
+from sidecar.cluster.rpc import client, methods, server
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.transport.framing import PIECES_AHEAD
 from sidecar.errors import PeerUnavailable, StoreFull
-from sidecar.peers import calls, kinds, line, serving
-from sidecar.peers.frames import PIECES_AHEAD
-from sidecar.peers.link import PeerLink
 from sidecar.records import Riders, SessionCard
 from tests.hosts.peer_lines import BadLine
 from tests.hosts.peer_side import TASK, append, entries, link, port, until
@@ -32,7 +32,7 @@ async def outcomes(*asked: asyncio.Future[Any]) -> tuple[int, list[str]]:
 
 def append_within(to: PeerLink, at: int, timeout_s: float) -> asyncio.Future[Any]:
     some = entries(1)
-    return to.ask(kinds.APPEND, kinds.AppendAsk("v-south", append(some, at), Riders()), timeout_s)
+    return to.ask(methods.APPEND, methods.AppendAsk("v-south", append(some, at), Riders()), timeout_s)
 
 
 async def test_a_peer_that_is_not_there_costs_nobody_time() -> None:
@@ -50,7 +50,7 @@ async def test_a_peer_that_is_not_there_costs_nobody_time() -> None:
 async def test_a_peer_that_is_heard_of_is_dialled_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     async with port() as end:
         at, url = end.listener.getsockname()[1], end.url
-    monkeypatch.setattr(line, "DIAL_AGAIN_S", (60.0, 60.0))
+    monkeypatch.setattr(client, "DIAL_AGAIN_S", (60.0, 60.0))
     async with link(url, up=False) as to:
         await until(lambda: "cannot be reached" in to.problem)
         async with port(at=at):
@@ -64,7 +64,7 @@ async def test_a_peer_that_is_needed_is_dialled_soon_and_not_more_often_than_tha
     """A client was told that no majority answers while the host that made one had been back for two seconds."""
     async with port() as end:
         at, url = end.listener.getsockname()[1], end.url
-    monkeypatch.setattr(line, "DIAL_AGAIN_S", (60.0, 60.0))
+    monkeypatch.setattr(client, "DIAL_AGAIN_S", (60.0, 60.0))
     dialled: list[float] = []
     connection = PeerLink._connection
 
@@ -79,7 +79,7 @@ async def test_a_peer_that_is_needed_is_dialled_soon_and_not_more_often_than_tha
         while time.monotonic() < begin + 1:
             await outcomes(to.append_soon(append(entries(1))))
             await asyncio.sleep(0.01)
-        assert 2 <= len(dialled) <= 1 + 1 / line.WANTED_AGAIN_S
+        assert 2 <= len(dialled) <= 1 + 1 / client.WANTED_AGAIN_S
         async with port(at=at):
             while (await outcomes(to.append_soon(append(entries(1)))))[0] == 0:
                 await asyncio.sleep(0.01)
@@ -139,7 +139,7 @@ async def test_renewals_are_answered_while_appends_wait_for_a_disk() -> None:
 
 
 async def test_what_a_slow_peer_leaves_unanswered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(calls, "UNANSWERED_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(client, "UNANSWERED_BYTES_MAX", 1 << 20)
     async with port() as end, link(end.url) as to:
         end.handler.answers = False
         some = entries(300, size=10_000)
@@ -156,7 +156,7 @@ async def test_what_a_slow_peer_leaves_unanswered_is_bounded(monkeypatch: pytest
 
 @pytest.mark.parametrize("bound", ["UNANSWERED_MAX", "UNANSWERED_BYTES_MAX"])
 async def test_what_is_asked_beyond_a_bound_is_put_off(bound: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(serving, bound, {"UNANSWERED_MAX": 10, "UNANSWERED_BYTES_MAX": 5000}[bound])
+    monkeypatch.setattr(server, bound, {"UNANSWERED_MAX": 10, "UNANSWERED_BYTES_MAX": 5000}[bound])
     async with port() as end, link(end.url) as to:
         end.handler.answers = False
         asked = [to.append_soon(append([each])) for each in entries(50, size=250)]
@@ -170,7 +170,7 @@ async def test_what_is_asked_beyond_a_bound_is_put_off(bound: str, monkeypatch: 
 
 
 async def test_tasks_of_a_connection_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(serving, "TASKS_MAX", 5)
+    monkeypatch.setattr(server, "TASKS_MAX", 5)
     async with port() as end, link(end.url) as to:
         end.handler.answers = False
         asked = [asyncio.ensure_future(to.gossip(b"x")) for _ in range(20)]
@@ -184,10 +184,10 @@ async def test_long_answers_are_made_a_few_at_a_time() -> None:
         end.handler.journal = entries(4, size=100_000)
         end.handler.answers = False
         asked = [asyncio.ensure_future(to.entries(TASK, at % 4, 1)) for at in range(100)]
-        await until(lambda: len(end.handler.asked) == serving.BULKY_MAX)
+        await until(lambda: len(end.handler.asked) == server.BULKY_MAX)
         end.handler.answers = True  # of what is asked from now on
         assert await asyncio.wait_for(to.append_soon(append(entries(1))), 20) is not None
-        assert len(end.handler.asked) == serving.BULKY_MAX + 1
+        assert len(end.handler.asked) == server.BULKY_MAX + 1
         end.handler.let_go()
         assert [each[0].seq for each in await asyncio.gather(*asked)] == [at % 4 + 1 for at in range(100)]
 
@@ -195,8 +195,8 @@ async def test_long_answers_are_made_a_few_at_a_time() -> None:
 async def test_time_runs_from_the_last_byte_that_was_sent() -> None:
     async with port() as end, BadLine(end.url, bytes_per_s=4e6) as line, link(line.url) as to:
         begin = time.monotonic()
-        long = kinds.AppendAsk("v-south", append(entries(1, size=8 << 20)), Riders())
-        answer = await to.ask(kinds.APPEND, long, 1.5)
+        long = methods.AppendAsk("v-south", append(entries(1, size=8 << 20)), Riders())
+        answer = await to.ask(methods.APPEND, long, 1.5)
         assert isinstance(answer, Appended)
         assert time.monotonic() - begin > 1.8
 

@@ -11,9 +11,9 @@ from aiohttp import web
 
 from bridge.quorum import Appended
 from bridge.session import Renewal
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable
-from sidecar.peers import kinds
-from sidecar.peers.link import PeerLink
 from sidecar.records import Riders, SessionCard
 from tests.hosts.peer_lines import BadLine
 from tests.hosts.peer_side import append, entries, link, port, process, until
@@ -31,11 +31,11 @@ async def outcomes(*asked: asyncio.Future[Any]) -> tuple[int, list[str]]:
 
 def append_within(to: PeerLink, at: int, timeout_s: float) -> asyncio.Future[Any]:
     some = entries(1)
-    return to.ask(kinds.APPEND, kinds.AppendAsk("v-south", append(some, at), Riders()), timeout_s)
+    return to.ask(methods.APPEND, methods.AppendAsk("v-south", append(some, at), Riders()), timeout_s)
 
 
 async def test_a_silent_line_is_noticed_and_dialled_anew(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sidecar.peers.channel.TICK_S", 0.1)
+    monkeypatch.setattr("sidecar.cluster.transport.channel.TICK_S", 0.1)
     async with port() as end, BadLine(end.url) as line, link(line.url) as to:
         assert await to.renew(LIFE, CARD)
         line.silent = True
@@ -69,7 +69,7 @@ async def test_who_is_gone_before_the_answer_is_no_fault_of_the_program(
 
 
 async def test_a_quiet_line_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sidecar.peers.channel.TICK_S", 0.05)
+    monkeypatch.setattr("sidecar.cluster.transport.channel.TICK_S", 0.05)
     async with port() as end, BadLine(end.url) as line, link(line.url) as to:
         before = line.carried
         await asyncio.sleep(1.5)  # thirty ticks, in which nobody asks anything
@@ -79,17 +79,17 @@ async def test_a_quiet_line_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_a_line_that_dies_while_nobody_says_anything_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sidecar.peers.channel.TICK_S", 0.05)
+    monkeypatch.setattr("sidecar.cluster.transport.channel.TICK_S", 0.05)
     async with port() as end, BadLine(end.url) as line, link(line.url) as to:
         line.silent = True
         await until(lambda: not to.connected)
 
 
 async def test_a_process_that_stood_still_does_not_take_its_peer_for_dead(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sidecar.peers.channel.TICK_S", 0.05)
+    monkeypatch.setattr("sidecar.cluster.transport.channel.TICK_S", 0.05)
     async with process() as (_, url), link(url) as to:
         for _ in range(5):
-            asked = to.ask(kinds.GOSSIP, b"ab")
+            asked = to.ask(methods.GOSSIP, b"ab")
             await asyncio.sleep(0.01)
             time.sleep(0.6)  # more than it gives a silent line
             assert await asked == b"ba"

@@ -13,15 +13,15 @@ import pytest
 from msgspec.msgpack import encode
 
 from bridge.quorum import Claim
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.rpc import server as port_module
+from sidecar.cluster.rpc.client import PATH, pause
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.transport import framing, handshake
+from sidecar.cluster.transport.channel import REFUSED, Hello, Rejected, Rejection, Sealer, hello_bytes
+from sidecar.cluster.transport.handshake import Side, dialled, is_loopback
 from sidecar.errors import PeerUnavailable
-from sidecar.ops.metrics import Metrics
-from sidecar.peers import frames, handshake, kinds
-from sidecar.peers import port as port_module
-from sidecar.peers.channel import REFUSED
-from sidecar.peers.handshake import Side, dialled, is_loopback
-from sidecar.peers.line import PATH, pause
-from sidecar.peers.link import PeerLink
-from sidecar.peers.sealing import Hello, Rejected, Rejection, Sealer, hello_bytes
+from sidecar.telemetry.metrics import Metrics
 from tests.hosts.peer_side import (
     FENCE,
     SECRET,
@@ -34,7 +34,7 @@ from tests.hosts.peer_side import (
 )
 
 NORTH = identity("north")
-GOSSIP = b"\x91" + frames.ask(1, "gossip", b"hello")
+GOSSIP = b"\x91" + framing.ask(1, "gossip", b"hello")
 
 
 def log_lines(caplog: pytest.LogCaptureFixture, module: str) -> list[str]:
@@ -55,7 +55,7 @@ UNWANTED: dict[str, tuple[Side, Side]] = {
 async def test_who_does_not_belong_here_is_refused_on_both_sides(
     code: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sidecar.peers.line.DIAL_AGAIN_S", (0.01, 0.01))
+    monkeypatch.setattr("sidecar.cluster.rpc.client.DIAL_AGAIN_S", (0.01, 0.01))
     caplog.set_level(logging.INFO)
     theirs, ours = UNWANTED[code]
     metrics = Metrics(strict=True)
@@ -73,7 +73,7 @@ async def test_who_does_not_belong_here_is_refused_on_both_sides(
         assert not to.itself
         dialling.cancel()
         assert end.handler.asked == []
-        for module in ("sidecar.peers.line", "sidecar.peers.port"):
+        for module in ("sidecar.cluster.rpc.client", "sidecar.cluster.rpc.server"):
             (line,) = log_lines(caplog, module)
             assert code in line
         assert not [each for each in caplog.records if each.exc_info]
@@ -82,9 +82,9 @@ async def test_who_does_not_belong_here_is_refused_on_both_sides(
 async def test_an_address_of_the_sidecar_itself_is_no_refusal(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sidecar.peers.line.DIAL_AGAIN_S", (0.01, 0.01))
-    monkeypatch.setattr("sidecar.peers.line.ITSELF_AGAIN_S", 0.2)
-    monkeypatch.setattr("sidecar.peers.line.WANTED_AGAIN_S", 0.0)
+    monkeypatch.setattr("sidecar.cluster.rpc.client.DIAL_AGAIN_S", (0.01, 0.01))
+    monkeypatch.setattr("sidecar.cluster.rpc.client.ITSELF_AGAIN_S", 0.2)
+    monkeypatch.setattr("sidecar.cluster.rpc.client.WANTED_AGAIN_S", 0.0)
     caplog.set_level(logging.INFO)
     metrics = Metrics(strict=True)
     async with port("south") as end:
@@ -109,8 +109,8 @@ async def test_an_address_of_the_sidecar_itself_is_no_refusal(
             await to.gossip(b"")
         assert end.refused("itself") == 0
         assert metrics.value("dhp_sidecar_peers_refused_total", side="dialling", code="itself") == 0
-        assert log_lines(caplog, "sidecar.peers.line") == [f"{end.url} in --peers is this sidecar itself"]
-        assert log_lines(caplog, "sidecar.peers.port") == []
+        assert log_lines(caplog, "sidecar.cluster.rpc.client") == [f"{end.url} in --peers is this sidecar itself"]
+        assert log_lines(caplog, "sidecar.cluster.rpc.server") == []
 
 
 async def test_a_side_without_the_secret_is_refused_by_one_that_has_it() -> None:
@@ -282,9 +282,9 @@ def test_dials_are_spread_and_bounded() -> None:
 
 
 def test_every_ask_has_its_way_to_the_handler() -> None:
-    from sidecar.peers.serving import CALLS, SUBSCRIPTIONS
+    from sidecar.cluster.rpc.server import CALLS, SUBSCRIPTIONS
 
-    table = {each.name for each in vars(kinds).values() if isinstance(each, kinds.Kind)}
+    table = {each.name for each in vars(methods).values() if isinstance(each, methods.Kind)}
     assert table == {*CALLS, *SUBSCRIPTIONS, "append"}
 
 

@@ -13,12 +13,12 @@ from bridge.errors import BrokenChain, InvariantViolation
 from bridge.journal import Draft, Fence, Kind, Tip, chain, genesis, tip_of
 from bridge.quorum import Appended, Claim, Granted, Refused
 from bridge.session import Renewal
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.transport.channel import Sealer
+from sidecar.cluster.transport.framing import NAME, Codec, as_it_is
+from sidecar.cluster.transport.handshake import Side
 from sidecar.errors import PeerUnavailable, StoreFull
-from sidecar.listen import bind
-from sidecar.peers import kinds
-from sidecar.peers.handshake import Side
-from sidecar.peers.packing import NAME, Codec, as_it_is
-from sidecar.peers.sealing import Sealer
+from sidecar.net.server import bind
 from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
 from tests.hosts.peer_lines import BadLine
 from tests.hosts.peer_side import (
@@ -204,7 +204,7 @@ async def test_a_broken_invariant_stops_the_process() -> None:
 
 
 async def test_a_kind_that_is_not_known_changes_nothing() -> None:
-    later: kinds.Kind[str, str] = kinds.Kind("of_a_later_version", NAME, NAME)
+    later: methods.Kind[str, str] = methods.Kind("of_a_later_version", NAME, NAME)
     async with port() as end, link(end.url) as to:
         with pytest.raises(PeerUnavailable, match="unsupported"):
             await to.ask(later, "x")
@@ -214,7 +214,7 @@ async def test_a_kind_that_is_not_known_changes_nothing() -> None:
 
 async def test_an_ask_that_is_not_what_it_should_be_is_refused_alone(caplog: pytest.LogCaptureFixture) -> None:
     anything: Codec[object] = Codec(object, as_it_is, as_it_is)
-    strange: kinds.Kind[object, object] = kinds.Kind("claim", anything, anything)
+    strange: methods.Kind[object, object] = methods.Kind("claim", anything, anything)
     some = entries(3)
     async with port() as end, link(end.url) as to:
         with pytest.raises(PeerUnavailable, match="malformed"):
@@ -232,7 +232,7 @@ async def test_an_ask_that_is_not_what_it_should_be_is_refused_alone(caplog: pyt
 
 
 async def test_an_answer_that_is_none_is_an_unknown_outcome() -> None:
-    strange: kinds.Kind[bytes, str] = kinds.Kind("gossip", kinds.GOSSIP.asked, NAME)
+    strange: methods.Kind[bytes, str] = methods.Kind("gossip", methods.GOSSIP.asked, NAME)
     async with port() as end, link(end.url) as to:
         with pytest.raises(PeerUnavailable, match="malformed"):
             await to.ask(strange, b"ab")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from sidecar.runtime.ownership import RESTING_KEPT_S
+from sidecar.runtime.ownership.registry import RESTING_KEPT_S
 from tests.hosts.peers import LEASE, cluster, completed, state_is, verify
 from tests.integration.stage import V1, SidecarProcess, Stage, message, wait_for
 from tests.integration.test_followups import asked, changing_ids, ids_stay

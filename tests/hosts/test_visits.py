@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from sidecar.listen import bind
-from sidecar.ops.metrics import Metrics
-from sidecar.peers import visits as module
-from sidecar.peers.link import PeerLink
-from sidecar.peers.visits import Visits
+from sidecar.cluster import gossip as module
+from sidecar.cluster.gossip import Visits
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.net.server import bind
+from sidecar.telemetry.metrics import Metrics
 from tests.hosts.peer_side import port, side, until
 
 

@@ -10,13 +10,13 @@ from functools import partial
 import pytest
 
 from bridge.journal import Entry
+from sidecar.cluster.reads import subscriptions as module
+from sidecar.cluster.reads.routing import Near
+from sidecar.cluster.reads.subscriptions import VoterTails
+from sidecar.cluster.rpc.messages import Stand
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.transport.handshake import Peer
 from sidecar.errors import StoreUnavailable
-from sidecar.peers import votertails as module
-from sidecar.peers.handshake import Peer
-from sidecar.peers.link import PeerLink
-from sidecar.peers.near import Near
-from sidecar.peers.stands import Stand
-from sidecar.peers.votertails import VoterTails
 from tests.hosts.peer_side import TASK, End, Remembers, entries, link, port, until
 
 ALL = entries(60)

@@ -21,9 +21,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 from google.protobuf.json_format import ParseDict
 
-from sidecar.agent.card import Address, read_card
-from sidecar.agent.overgrpc import GrpcBinding
-from sidecar.agent.wire import AgentSettings, AgentWire
+from sidecar.agent.address import Address, read_card
+from sidecar.agent.client import AgentSettings, AgentWire
+from sidecar.agent.grpc_binding import GrpcBinding
 from sidecar.ports import EndKind, RunEnd
 from sidecar.testing import free_port
 from tests.integration.agent_side import PARAMS, drain, until

@@ -16,7 +16,7 @@ from a2a.server.tasks import InMemoryTaskStore
 from starlette.applications import Starlette
 
 from sidecar.agent import HttpAgentLink
-from sidecar.agent.card import ASKED
+from sidecar.agent.address import ASKED
 from sidecar.ports import EndKind
 from tests.integration.agent_card import REST_PATH, RPC_PATH, card_of
 from tests.integration.agent_side import drain, until

@@ -17,7 +17,7 @@ import pytest
 from bridge.journal import Entry, genesis
 from bridge.quorum import Append, Appended
 from sidecar.cli import main
-from sidecar.store.store import SqliteStore
+from sidecar.store.sqlite.store import SqliteStore
 from tests.unit.ops.journals import SECOND, killed_and_finished, row
 
 TASK, ENTRIES = killed_and_finished()

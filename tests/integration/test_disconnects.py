@@ -13,9 +13,8 @@ from urllib.parse import urlsplit
 import pytest
 import uvicorn
 
-from sidecar.connection import BoundedHttp
 from sidecar.front.asgi import Receive, Scope, Send
-from sidecar.listen import Server
+from sidecar.net.server import BoundedHttp, Server
 from tests.integration.proxies import Proxy
 from tests.integration.raw_agent import Exchange, RawAgent
 from tests.integration.raw_scripts import http_500, no_answer

@@ -8,7 +8,7 @@ import pytest
 
 from bridge.a2a.extension import ASKED_AGAIN, FORGOTTEN
 from sidecar.ops import inspect
-from sidecar.ops.shelf import open_shelf
+from sidecar.ops.readonly import open_shelf
 from tests.integration.chat_agent import CHAT
 from tests.integration.stage import message, wait_for
 

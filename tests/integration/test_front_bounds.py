@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from sidecar import connection, listen
 from sidecar.front.asgi import Receive, Send, read_body, respond
+from sidecar.net import server
 
 
 async def app(scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
@@ -19,16 +19,16 @@ async def app(scope: MutableMapping[str, Any], receive: Receive, send: Send) -> 
 
 
 @asynccontextmanager
-async def listening(limit: int | None = None, served: listen.App = app) -> AsyncIterator[int]:
-    listener = listen.bind("127.0.0.1", 0, "the test")
-    server = listen.server(served)
+async def listening(limit: int | None = None, served: server.App = app) -> AsyncIterator[int]:
+    listener = server.bind("127.0.0.1", 0, "the test")
+    http = server.server(served)
     if limit is not None:
-        server.config.limit_concurrency = limit
-    running = asyncio.ensure_future(server.serve([listener]))
+        http.config.limit_concurrency = limit
+    running = asyncio.ensure_future(http.serve([listener]))
     try:
         yield listener.getsockname()[1]
     finally:
-        server.should_exit = True
+        http.should_exit = True
         await running
 
 
@@ -69,7 +69,7 @@ async def test_a_head_has_a_bound(kind: str) -> None:
         assert answer in {b"cut", b""} or answer.startswith(b"HTTP/1.1 431 ")
         # Slowly, so that nothing more is under way when the connection closes: the answer is read.
         if kind != "trailers":
-            short = ENDLESS[kind][: connection.HEAD_BYTES_MAX + 1]
+            short = ENDLESS[kind][: server.HEAD_BYTES_MAX + 1]
             assert (await told(port, short)).startswith(b"HTTP/1.1 431 ")
 
 
@@ -88,7 +88,7 @@ async def test_bodies_and_pipelined_requests_are_no_heads() -> None:
 async def test_a_head_that_never_ends_is_waited_for_only_so_long(
     begun: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "HEAD_WITHIN_S", 0.2)  # divided by 150
+    monkeypatch.setattr(server, "HEAD_WITHIN_S", 0.2)  # divided by 150
     async with listening() as port:
         assert b"HTTP/1.1 408 " in await told(port, begun)
 
@@ -100,13 +100,13 @@ POST = START.replace(b"GET", b"POST")
 async def test_a_body_that_stands_still_is_waited_for_only_so_long(
     begun: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "BODY_SILENT_S", 0.2)  # divided by 300
+    monkeypatch.setattr(server, "BODY_SILENT_S", 0.2)  # divided by 300
     async with listening() as port:
         assert b"HTTP/1.1 408 " in await told(port, POST + begun)
 
 
 async def test_a_slow_body_that_goes_on_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "BODY_SILENT_S", 1.0)
+    monkeypatch.setattr(server, "BODY_SILENT_S", 1.0)
     async with listening() as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(POST + b"content-length: 6\r\nconnection: close\r\n\r\n")
@@ -168,6 +168,6 @@ def test_descriptors_are_taken_up_to_the_hard_limit(monkeypatch: pytest.MonkeyPa
     limits = [(256, 900)]
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
     monkeypatch.setattr(resource, "setrlimit", lambda _, given: limits.append(given))
-    listen.bind("127.0.0.1", 0, "the test").close()
+    server.bind("127.0.0.1", 0, "the test").close()
     assert limits[-1] == (900, 900)
-    assert 2 * listen.connections_max() < 900 - listen.DESCRIPTORS_KEPT
+    assert 2 * server.connections_max() < 900 - server.DESCRIPTORS_KEPT

@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from bridge.a2a import extension
-from sidecar.front.signatures import Signatures
+from sidecar.front.signing import Signatures
 from tests.integration.over_grpc import Asked
 from tests.unit.front.serving import SEND, V1, FakeAgent, agent_card, post, rpc, serving, until
 

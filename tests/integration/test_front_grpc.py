@@ -17,7 +17,7 @@ from grpc import StatusCode
 from bridge.a2a.dialect import OPERATIONS
 from bridge.a2a.extension import URI
 from sidecar.errors import RpcError, StoreFull, StoreUnavailable
-from sidecar.front.grpc.messages import PARTS_MAX, SERVICE
+from sidecar.front.bindings.grpc.messages import PARTS_MAX, SERVICE
 from sidecar.records import SendCall
 from tests.integration.over_grpc import V1, Asked
 from tests.unit.front.fake_tasks import FakeTask, FakeTasks, text_artifact

@@ -8,7 +8,7 @@ import time
 from io import BytesIO, StringIO
 
 from sidecar.ops import inspect
-from sidecar.ops.shelf import open_shelf
+from sidecar.ops.readonly import open_shelf
 from tests.integration.scripted import COMPLETED, INPUT_REQUIRED
 from tests.integration.stage import SidecarProcess, Stage, message, wait_for
 

@@ -20,9 +20,9 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
+from sidecar.config import FrontOptions
 from sidecar.errors import ConfigError
-from sidecar.sections import FrontOptions
-from sidecar.signing import signatures_of
+from sidecar.front.signing import signatures_of
 from tests.conformance import keys
 from tests.integration.agent_card import NEW, OLD
 from tests.integration.old_sdk import environment, packages

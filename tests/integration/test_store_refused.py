@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.store.engine import SCHEMA_HEAD
+from sidecar.store.sqlite.database import SCHEMA_HEAD
 from tests.integration.agents import free_port
 from tests.integration.broken_disk import full_disk, read_only_disk
 from tests.integration.processes import ROOT

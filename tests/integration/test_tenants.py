@@ -7,7 +7,7 @@ import uuid
 
 import pytest
 
-from sidecar.ops.shelf import open_shelf
+from sidecar.ops.readonly import open_shelf
 from tests.integration.agent_card import REST_PATH, RPC_PATH
 from tests.integration.raw_agent import RawAgent
 from tests.integration.scripted import COMPLETED, INPUT_REQUIRED, WORKING, Play, chunk, status, stream, task

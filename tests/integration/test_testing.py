@@ -51,7 +51,7 @@ def test_nothing_is_imported(pytestconfig):
     assert pytestconfig.pluginmanager.hasplugin("dhp_sidecar"), "pip install -e . again: it is an entry point"
     assert not {{name for name in {HEAVY!r} if name in sys.modules}}
     assert {{name for name in sys.modules if name.startswith("sidecar")}} <= {{
-        "sidecar", "sidecar.testing", "sidecar.testing.plugin", "sidecar.about"}}
+        "sidecar", "sidecar.testing", "sidecar.testing.plugin", "sidecar.telemetry.context"}}
 """
     status, said = run(tmp_path, text)
     assert status == 0, said

@@ -16,13 +16,12 @@ from msgspec.msgpack import Encoder
 from bridge.journal import Draft, Fence, Kind, Tip, chain, genesis
 from bridge.quorum import Append, Claim
 from bridge.session import Renewal
-from sidecar.peers import frames, kinds
-from sidecar.peers.channel import Broken, received
-from sidecar.peers.counting import TaskCount
-from sidecar.peers.handshake import Side, dialled
-from sidecar.peers.line import PATH
-from sidecar.peers.sealing import Hello, Identity, Rejected, hello_bytes
-from sidecar.peers.shapes import TaskQuery
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.rpc.client import PATH
+from sidecar.cluster.rpc.messages import TaskCount, TaskQuery
+from sidecar.cluster.transport import framing
+from sidecar.cluster.transport.channel import Broken, Hello, Identity, Rejected, hello_bytes, received
+from sidecar.cluster.transport.handshake import Side, dialled
 from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
 from tests.malformed.dice import ODD, RAW, changed, damaged
 
@@ -41,25 +40,35 @@ _AMONG = tuple(
 )  # fmt: skip
 
 
-def asks(task: str, voter: str) -> list[tuple[kinds.Kind[Any, Any], Any]]:
+def asks(task: str, voter: str) -> list[tuple[methods.Kind[Any, Any], Any]]:
     """One ask of each kind, as a peer makes it; none that could change a task that there is."""
-    claim = kinds.ClaimAsk(voter, Claim(_NAMES[0], _FENCE, _FENCE.session))
+    claim = methods.ClaimAsk(voter, Claim(_NAMES[0], _FENCE, _FENCE.session))
     begun = chain(genesis(_NAMES[0]), _FENCE, 1, [Draft(Kind.EVENT, b'{"n":1}')])
     append = Append(_NAMES[0], _FENCE, 5, _DIGEST, begun, 0)  # follows on nothing: it is never taken
     renewal, query = Renewal("nonsense", 1, "b" * 32), ListQuery("c", "TASK_STATE_WORKING", 17, 20, (3, task))
     return [
-        (kinds.PRE_VOTE, claim), (kinds.CLAIM, claim), (kinds.APPEND, kinds.AppendAsk(voter, append, _RIDERS)),
-        (kinds.READ_PREFIX, kinds.PrefixAsk(voter, task, Tip(_FENCE, 7, _DIGEST), 3)),
-        (kinds.RENEW, kinds.RenewAsk(voter, renewal, _CARD)),
-        (kinds.RELEASE, kinds.ReleaseAsk(voter, renewal)),
-        (kinds.DELIVER, kinds.Delivery(_NAMES[0], "input", b'{"input":{}}')), (kinds.ROW_OF, task),
-        (kinds.VIEW_OF, task), (kinds.KEYS_OF, _DIGEST), (kinds.ENTRIES_OF, kinds.EntriesAsk(task, 0, 9, 9999)),
-        (kinds.LIST, TaskQuery(query, Caller(), 1 << 20)), (kinds.TAIL, kinds.TailAsk(task, 0)),
-        (kinds.COUNT_OF, TaskCount(query, Caller(), [voter], [voter])), (kinds.CARD, kinds.CardAsk("g", b"")),
-        (kinds.BEHIND, [(task, 3)]), (kinds.BEGUN, 0), (kinds.SESSIONS, None),
-        (kinds.AT_WORK, kinds.WorkAsk(["b" * 32], "b" * 32)), (kinds.GOSSIP, b"hello"),
-        (kinds.OTHER, kinds.Other("x", b"y")),
-    ]  # fmt: skip
+        (methods.PRE_VOTE, claim),
+        (methods.CLAIM, claim),
+        (methods.APPEND, methods.AppendAsk(voter, append, _RIDERS)),
+        (methods.READ_PREFIX, methods.PrefixAsk(voter, task, Tip(_FENCE, 7, _DIGEST), 3)),
+        (methods.RENEW, methods.RenewAsk(voter, renewal, _CARD)),
+        (methods.RELEASE, methods.ReleaseAsk(voter, renewal)),
+        (methods.DELIVER, methods.Delivery(_NAMES[0], "input", b'{"input":{}}')),
+        (methods.ROW_OF, task),
+        (methods.VIEW_OF, task),
+        (methods.KEYS_OF, _DIGEST),
+        (methods.ENTRIES_OF, methods.EntriesAsk(task, 0, 9, 9999)),
+        (methods.LIST, TaskQuery(query, Caller(), 1 << 20)),
+        (methods.TAIL, methods.TailAsk(task, 0)),
+        (methods.COUNT_OF, TaskCount(query, Caller(), [voter], [voter])),
+        (methods.CARD, methods.CardAsk("g", b"")),
+        (methods.BEHIND, [(task, 3)]),
+        (methods.BEGUN, 0),
+        (methods.SESSIONS, None),
+        (methods.AT_WORK, methods.WorkAsk(["b" * 32], "b" * 32)),
+        (methods.GOSSIP, b"hello"),
+        (methods.OTHER, methods.Other("x", b"y")),
+    ]
 
 
 class Nonsense:
@@ -130,8 +139,8 @@ class Nonsense:
                 sent = self._dice.choice((damaged(sealed, self._dice), before, sealed[:30])) if odd else sealed
                 await ws.send_bytes(sent)
                 before = sealed
-            await ws.send_bytes(seal(b"\x91" + frames.ask(PROBE, "row", "no-such-task")))
-            inbox = frames.Inbox()
+            await ws.send_bytes(seal(b"\x91" + framing.ask(PROBE, "row", "no-such-task")))
+            inbox = framing.Inbox()
             while not self._answered(inbox.messages(channel._opener.open(await received(ws)))):
                 pass
 
@@ -143,16 +152,16 @@ class Nonsense:
             for _ in range(dice.choice((0, 1, 1, 2))):
                 body = changed(body, dice, _AMONG)
             name = kind.name if dice.random() < 0.95 else dice.choice(("x", "Row", "", "answer"))
-            messages.append(frames.ask(dice.randrange(PROBE) if number else PROBE + 1, name, body))
+            messages.append(framing.ask(dice.randrange(PROBE) if number else PROBE + 1, name, body))
         part, unknown = _encode((7, True, b"\x94")), _encode((9, 1))
-        extra = (frames.credit(1), frames.stop(1), frames.answer(1, None), part, unknown)
+        extra = (framing.credit(1), framing.stop(1), framing.answer(1, None), part, unknown)
         messages += [dice.choice(extra)] if dice.random() < 0.1 else []
         payload = bytes((0x90 | len(messages),)) + b"".join(messages)
         return damaged(payload, dice) if dice.random() < 0.1 else payload
 
-    def _answered(self, messages: list[frames.Message]) -> bool:
+    def _answered(self, messages: list[framing.Message]) -> bool:
         for each in messages:
-            if isinstance(each, frames.Failed) and each.code == "internal":
+            if isinstance(each, framing.Failed) and each.code == "internal":
                 self.wrong.append(f"peers: an ask failed as nobody has foreseen: {each.text}")
         return any(each.id == PROBE for each in messages)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.__main__ import NETWORKED, OVER_HOSTS
-from sidecar.storm.hosts import permitted
+from sidecar.tools.chaos.network import permitted
 from tests.tour.test_benchmarks import forked, measures
 
 __all__ = ["forked"]

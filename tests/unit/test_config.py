@@ -9,8 +9,8 @@ from typing import Any, Literal, get_origin
 import pytest
 
 from sidecar.config import OPTIONS, Config, default_store, kept_name, load, ready_to_run
+from sidecar.config.options import Option, nearest, parse
 from sidecar.errors import ConfigError, StoreError
-from sidecar.options import Option, nearest, parse
 
 HOME = {"HOME": "/home/ada"}
 AGENT = {"agent.url": "http://127.0.0.1:9000"}

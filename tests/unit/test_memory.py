@@ -7,7 +7,7 @@ import sys
 
 import psutil
 
-from sidecar.memory import trim
+from sidecar.main import trim
 
 ASKED = """
 import ctypes, sys

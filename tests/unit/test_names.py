@@ -9,8 +9,8 @@ import time
 import pytest
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from sidecar import names
-from sidecar.names import RememberingResolver
+from sidecar.net import dns
+from sidecar.net.dns import RememberingResolver
 
 
 class NameServer(AbstractResolver):
@@ -64,7 +64,7 @@ async def test_what_was_known_long_ago_or_never_is_not_made_up(monkeypatch: pyte
         await address(resolver)
     server.address = "10.0.0.1"
     assert await address(resolver) == "10.0.0.1"
-    monkeypatch.setattr(names, "KEPT_S", 0.0)
+    monkeypatch.setattr(dns, "KEPT_S", 0.0)
     server.address = ""
     with pytest.raises(OSError, match="not known"):
         await address(resolver)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sidecar.trouble import Trouble
+from sidecar.telemetry.context import Trouble
 
 
 def told(trouble: Trouble, *said: tuple[float, str]) -> list[tuple[float, str, float]]:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from sidecar.cli import main
-from sidecar.ops.asking import whoever
+from sidecar.ops.client import whoever
 from sidecar.worker import ApprovalDenied, Held, NotNow, Store, approve, claim, deny, dispatch, recover, status
 from tests.contract.worker.conftest import OpenStore
 from tests.contract.worker.memory import Killed

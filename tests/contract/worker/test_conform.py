@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from sidecar.cli import conform
-from sidecar.conform.command import carry_out, line
-from sidecar.conform.kinds import KINDS
-from sidecar.conform.trial import Verdict
+from sidecar.tools.conform.catalog import KINDS
+from sidecar.tools.conform.command import carry_out, line
+from sidecar.tools.conform.runner import Verdict
 
 CAREFUL, CARELESS = (f"tests.contract.worker.voters:{name}" for name in ("careful", "careless"))
 

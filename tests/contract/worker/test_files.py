@@ -12,7 +12,7 @@ import pytest
 
 from sidecar.cli import main
 from sidecar.errors import StoreCorrupt, StoreUnavailable
-from sidecar.store.direct import DirectVoter
+from sidecar.store.sqlite.blocking import DirectVoter
 from sidecar.worker import Store, claim, dispatch, last_checkpoint, status
 
 

@@ -20,7 +20,7 @@ from sidecar.worker import (
     export,
     status,
 )
-from sidecar.worker.orders import carry_out
+from sidecar.worker.admin import carry_out
 
 
 @pytest.mark.parametrize("noticed", [False, True])
@@ -30,7 +30,7 @@ def test_a_receipt_is_kept_although_time_ran_out(
     work = claim(store, dispatch(store, "do", deadline="2100-01-01T00:00:00Z"), "w")
 
     def pay(_: str) -> str:
-        monkeypatch.setattr("sidecar.worker.moment.time.time", lambda: 4_102_444_801)
+        monkeypatch.setattr("sidecar.worker.validation.time.time", lambda: 4_102_444_801)
         if noticed:
             with work.hold.lock, suppress(BudgetExhausted):
                 work.hold.look()
@@ -73,7 +73,7 @@ def test_an_effect_that_hangs_is_not_waited_for_for_ever(store: Store, monkeypat
     def hangs(_: str) -> None:
         with pytest.raises(BudgetExhausted):
             work.note_step()
-        monkeypatch.setattr("sidecar.worker.meter.RECEIPT_WAIT_S", 0)
+        monkeypatch.setattr("sidecar.worker.journal.RECEIPT_WAIT_S", 0)
         until = time.monotonic() + 30
         while status(store, work.handoff)["status"] != "failed":
             assert time.monotonic() < until

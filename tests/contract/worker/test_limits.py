@@ -28,8 +28,7 @@ class Time:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.s = 1000.0
-        monkeypatch.setattr("sidecar.worker.hold.time", self)
-        monkeypatch.setattr("sidecar.worker.meter.time", self)
+        monkeypatch.setattr("sidecar.worker.journal.time", self)
 
     def monotonic(self) -> float:
         return self.s
@@ -172,7 +171,7 @@ def test_nothing_is_accepted_after_the_deadline(store: Store, monkeypatch: pytes
     begun, untouched = (dispatch(store, "count", key=key, deadline=soon) for key in "ab")
     work = claim(store, begun, "w1")
     later = (soon + timedelta(seconds=1)).timestamp()
-    monkeypatch.setattr("sidecar.worker.moment.time.time", lambda: later)
+    monkeypatch.setattr("sidecar.worker.validation.time.time", lambda: later)
     with pytest.raises(BudgetExhausted, match="deadline"):
         work.complete(1)
     with pytest.raises(BudgetExhausted, match="deadline"):

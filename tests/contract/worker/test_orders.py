@@ -244,7 +244,7 @@ def test_what_came_too_late_is_tried_again_with_a_deadline_of_its_own(
     handoff = dispatch(store, "late", deadline="2100-01-01T00:00:00Z")
     task = status(store, handoff)["task"]
     with monkeypatch.context() as later:
-        later.setattr("sidecar.worker.moment.time.time", lambda: 4_102_444_801)
+        later.setattr("sidecar.worker.validation.time.time", lambda: 4_102_444_801)
         with pytest.raises(BudgetExhausted, match="deadline"):
             claim(store, handoff, "w1")
         code, (said,) = desk.order("dlq", "retry", task)

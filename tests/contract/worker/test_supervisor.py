@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from sqlalchemy import event
 
-from sidecar.store.lookout import Lookout
+from sidecar.store.sqlite.blocking import Lookout
 from sidecar.supervisor.command import main
 from sidecar.supervisor.starter import Starter
 from sidecar.supervisor.watch import Watch

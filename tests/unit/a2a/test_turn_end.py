@@ -14,7 +14,7 @@ from bridge.a2a.stored import ReadPolicy, patch_for, take_status_message, unstre
 from bridge.a2a.turn_end import INTERIM, TurnEnd
 from bridge.journal import Kind
 from bridge.jsontext import parse
-from sidecar.runtime.notes import event_text
+from sidecar.runtime.streams import event_text
 
 WORKING, DONE, ASKS = "TASK_STATE_WORKING", "TASK_STATE_COMPLETED", "TASK_STATE_INPUT_REQUIRED"
 

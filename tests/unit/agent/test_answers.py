@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 from aiohttp.http_exceptions import HttpProcessingError
 
-from sidecar.agent.answers import decode, end_of, events_of, is_event, result_of
+from sidecar.agent.responses import decode, end_of, events_of, is_event, result_of
 from sidecar.ports import EndKind, RunEnd
 
 EVENT = b'{"jsonrpc":"2.0","id":1,"result":{"task":{"id":"t"}}}'

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from bridge.a2a.extension import URI as DURABILITY
-from sidecar.agent.card import Address, UnusableCard, read_card
+from sidecar.agent.address import Address, UnusableCard, read_card
 from sidecar.errors import ConfigError
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from sidecar.agent.group import GroupLink, GroupView
-from sidecar.agent.wire import AgentSettings
+from sidecar.agent.client import AgentSettings
+from sidecar.agent.gateway import GroupLink, GroupView
 from sidecar.errors import StoreReadOnly
 
 CARD = {"name": "one"}

@@ -12,9 +12,8 @@ from bridge.a2a import legacy as names
 from bridge.a2a.faults import error_object, status_object
 from bridge.a2a.interfaces import Interface
 from bridge.a2a.routes import Routes
-from sidecar.agent.card import ASKED
-from sidecar.agent.wording import LARGE_BYTES, HttpJson, Wording, understood
-from sidecar.agent.wordings import wording_of
+from sidecar.agent.address import ASKED
+from sidecar.agent.dialects import LARGE_BYTES, HttpJson, Wording, understood, wording_of
 from sidecar.ports import EndKind, RunEnd
 
 MESSAGE = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": "é"}]}

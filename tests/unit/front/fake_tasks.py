@@ -79,7 +79,7 @@ async def hello(task: FakeTask, call: SendCall) -> None:
 
 
 class NoReceivers:
-    """Implements ``posting.Receivers`` for an agent whose card offers no push notifications."""
+    """Implements ``ports.Receivers`` for an agent whose card offers no push notifications."""
 
     async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
         raise not_offered()

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sidecar.listen import for_who_is_there
+from sidecar.net.server import for_who_is_there
 
 Message = MutableMapping[str, Any]
 

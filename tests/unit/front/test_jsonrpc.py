@@ -7,7 +7,7 @@ import json
 import pytest
 
 from bridge.a2a.faults import A2AFault
-from sidecar.front import jsonrpc
+from sidecar.front.bindings import envelope
 
 
 def request(**members: object) -> bytes:
@@ -15,9 +15,9 @@ def request(**members: object) -> bytes:
 
 
 def test_a_request() -> None:
-    assert jsonrpc.parse(request(params={"id": "t"})) == (b"1", "GetTask", {"id": "t"})
-    assert jsonrpc.parse(b'{"jsonrpc":"2.0","method":"GetTask"}') == (b"null", "GetTask", {})
-    assert jsonrpc.parse(request(params=None)).params is None
+    assert envelope.parse(request(params={"id": "t"})) == (b"1", "GetTask", {"id": "t"})
+    assert envelope.parse(b'{"jsonrpc":"2.0","method":"GetTask"}') == (b"null", "GetTask", {})
+    assert envelope.parse(request(params=None)).params is None
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ def test_a_request() -> None:
     ['"a"', '"\\u00e9"', "1", "-1", "0", "18446744073709551616", "1" * 400, "1.5", "null", '""'],
 )
 def test_ids_keep_their_value(text: str) -> None:
-    found = jsonrpc.parse(b'{"jsonrpc":"2.0","method":"m","id":%b}' % text.encode()).id
+    found = envelope.parse(b'{"jsonrpc":"2.0","method":"m","id":%b}' % text.encode()).id
     assert json.loads(found) == json.loads(text)
     assert type(json.loads(found)) is type(json.loads(text))
 
@@ -57,20 +57,20 @@ def test_ids_keep_their_value(text: str) -> None:
     ],
 )
 def test_what_is_no_request_is_told_why(body: bytes, number: int, words: str) -> None:
-    with pytest.raises(jsonrpc.NotARequest) as raised:
-        jsonrpc.parse(body)
-    response = json.loads(jsonrpc.failure(raised.value.id, raised.value.fault))
+    with pytest.raises(envelope.NotARequest) as raised:
+        envelope.parse(body)
+    response = json.loads(envelope.failure(raised.value.id, raised.value.fault))
     assert response["error"]["code"] == number
     assert words in response["error"]["message"]
 
 
 def test_the_id_is_kept_where_it_could_be_read() -> None:
-    with pytest.raises(jsonrpc.NotARequest) as raised:
-        jsonrpc.parse(request(id="x", jsonrpc="1.0"))
+    with pytest.raises(envelope.NotARequest) as raised:
+        envelope.parse(request(id="x", jsonrpc="1.0"))
     assert raised.value.id == b'"x"'
 
 
 def test_a_result_is_spliced_in() -> None:
-    wording = jsonrpc.wording(b'"a"')
+    wording = envelope.wording(b'"a"')
     assert (wording.before, wording.after) == (b'{"jsonrpc":"2.0","id":"a","result":', b"}")
     assert wording.failure(A2AFault("TaskNotFound")).status == 200

@@ -8,9 +8,9 @@ from typing import Any, cast
 import pytest
 
 from sidecar.errors import AgentError
-from sidecar.front.agentside import AgentSide
 from sidecar.front.asgi import Message, Receive, Scope, Send
-from sidecar.front.origins import HANGS_S, KEPT_S, ORIGINS_MAX, Origins, is_preflight
+from sidecar.front.cors import HANGS_S, KEPT_S, ORIGINS_MAX, Origins, is_preflight
+from sidecar.front.ports import AgentSide
 
 ALLOWED = (b"access-control-allow-origin", b"https://page")
 
@@ -74,7 +74,7 @@ async def test_the_agent_is_asked_at_the_same_path_once_in_a_while(page: Page) -
 async def test_pages_do_not_wait_again_and_again_for_an_agent_that_hangs(
     page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sidecar.front.origins.ASKED_S", 0.01)
+    monkeypatch.setattr("sidecar.front.cors.ASKED_S", 0.01)
     page.agent.hangs = True
     for _ in range(3):
         assert await page.answered("https://page") == []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sidecar.front.paths import plain, readings
+from sidecar.front.routes import plain, readings
 
 
 @pytest.mark.parametrize(

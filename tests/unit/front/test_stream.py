@@ -10,9 +10,9 @@ import httpx
 import pytest
 from a2a.client.transports.http_helpers import parse_sse_stream
 
-from sidecar.front.blocking import BlockingAnswer
 from sidecar.front.errors import Failure
-from sidecar.front.stream import KEEP_ALIVE, EventStream
+from sidecar.front.responses import BlockingAnswer
+from sidecar.front.sse import KEEP_ALIVE, EventStream
 from sidecar.records import Frame
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from bridge.a2a.extension import STATUS, URI
 from bridge.a2a.holder import Holder
-from sidecar.front.telling import Teller
+from sidecar.front.operations import Teller
 from sidecar.records import Frame
 from tests.unit.front.fake_tasks import FakeTasks
 

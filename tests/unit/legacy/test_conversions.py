@@ -9,8 +9,8 @@ import pytest
 
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.lenient import Layout, read_events
-from sidecar.agent.answers import Unsayable, end_of
-from sidecar.agent.wordings import LegacyHttpJson, LegacyJsonRpc
+from sidecar.agent.dialects import LegacyHttpJson, LegacyJsonRpc
+from sidecar.agent.responses import Unsayable, end_of
 from sidecar.legacy import agents, requests, results
 
 STATUS = {

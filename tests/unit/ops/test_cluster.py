@@ -170,7 +170,7 @@ def test_what_force_says(
         asked.append(json.loads(body or b"{}"))
         return ("there", 200, report()) if method == "GET" else ("there", status, said)
 
-    for module in ("cluster", "asking"):
+    for module in ("cluster", "client"):
         monkeypatch.setattr(f"sidecar.ops.{module}.asked", answer)
     out = StringIO()
     code = force(Screen(out, BytesIO(), False, False), load({}, {}), "b", sure=sure)

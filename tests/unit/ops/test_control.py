@@ -10,9 +10,9 @@ import pytest
 import sidecar
 from sidecar.errors import StoreUnavailable
 from sidecar.ops.control import Asked, control_app
-from sidecar.ops.desk import Desk
-from sidecar.ops.metrics import Metrics
+from sidecar.ops.task_orders import Desk
 from sidecar.records import Order, TaskOrder
+from sidecar.telemetry.metrics import Metrics
 
 
 async def no_change(order: Order | TaskOrder) -> dict[str, object]:

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from sidecar.about import about, note, subject
-from sidecar.ops.logs import configure, hide
-from sidecar.sections import LogOptions
+from sidecar.config import LogOptions
+from sidecar.telemetry.context import about, note, subject
+from sidecar.telemetry.logs import configure, hide
 
 log = logging.getLogger("sidecar.test")
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from sidecar.ops.metrics import COUNTERS, PREFIX, TIMES, Metrics
+from sidecar.telemetry.metrics import COUNTERS, PREFIX, TIMES, Metrics
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -85,5 +85,5 @@ def test_names_are_declared_where_used_and_used_where_declared() -> None:
             given = {word.arg for word in node.keywords if word.arg not in ("value", "seconds")}
             if first.value not in declared[node.func.attr] or given != labels[first.value]:
                 unknown.append(f"{path.relative_to(ROOT)}:{node.lineno}: {first.value} {sorted(map(str, given))}")
-    assert not unknown, "declare these in sidecar/ops/metrics.py:\n" + "\n".join(unknown)
+    assert not unknown, "declare these in sidecar/telemetry/metrics.py:\n" + "\n".join(unknown)
     assert {metric.name for metric in COUNTERS + TIMES} <= used, "a dashboard must not show what nobody counts"

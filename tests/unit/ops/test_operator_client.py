@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import pytest
 
 from sidecar.errors import ConfigError
-from sidecar.ops.asking import asked
+from sidecar.ops.client import asked
 
 
 @contextmanager
@@ -64,6 +64,6 @@ def test_proxy_variables_are_ignored(refusing_port: int, monkeypatch: pytest.Mon
 
 
 def test_commands_load_no_http_library_until_they_send() -> None:
-    script = "import sys, sidecar.ops.cluster, sidecar.ops.waiting; print(*sys.modules)"
+    script = "import sys, sidecar.ops.cluster, sidecar.ops.tasks; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
     assert not {"httpx", "starlette"} & set(loaded)

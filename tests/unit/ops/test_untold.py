@@ -9,8 +9,7 @@ from bridge import push
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Entry, Kind, chain
 from bridge.push import Outbox
-from sidecar.ops.inspect import Screen
-from sidecar.ops.untold import untold
+from sidecar.ops.inspect import Screen, untold
 from tests.unit.ops.journals import AT, SECOND, MemoryShelf, draft, killed_and_finished
 
 TASK, ENTRIES = killed_and_finished(ended=False)

@@ -13,10 +13,9 @@ from msgspec.msgpack import decode, encode
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis
 from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
 from bridge.session import Renewal
-from sidecar.peers import kinds
-from sidecar.peers.codec import APPEND_ANSWER, CLAIM_ANSWER, ENTRIES, PREFIX
-from sidecar.peers.packing import Codec, Malformed
-from sidecar.peers.shapes import TaskQuery
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.rpc.messages import APPEND_ANSWER, CLAIM_ANSWER, ENTRIES, PREFIX, TaskQuery
+from sidecar.cluster.transport.framing import Codec, Malformed
 from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
 
 TASK = "0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11"
@@ -49,18 +48,18 @@ ROW = HandoffRow(
 )
 QUERY = ListQuery("c 1", "TASK_STATE_WORKING", 17, 20, (-3, TASK))
 TRAVELS: list[tuple[Codec[Any], Any]] = [
-    (kinds.CLAIM.asked, kinds.ClaimAsk("v1", Claim(TASK, Fence(LARGEST, "s"), "s"))),
-    (kinds.APPEND.asked, kinds.AppendAsk("v1", append(), Riders(VIEW, 3, (KEY, KEY)))),
-    (kinds.APPEND.asked, kinds.AppendAsk("v1", append([]), Riders())),
-    (kinds.READ_PREFIX.asked, kinds.PrefixAsk("v1", TASK, TIP, 3)),
-    (kinds.RENEW.asked, kinds.RenewAsk("v1", Renewal("north", 4, "b" * 32), CARD)),
-    (kinds.RELEASE.asked, kinds.ReleaseAsk("v1", Renewal("north", 4, "b" * 32))),
-    (kinds.ENTRIES_OF.asked, kinds.EntriesAsk(TASK, 1, 2, 3)),
-    (kinds.TAIL.asked, kinds.TailAsk(TASK, 9)),
-    (kinds.DELIVER.asked, kinds.Delivery(TASK, "input", b"{}")),
-    (kinds.OTHER.asked, kinds.Other("something", b"\xff\x00")),
-    (kinds.LIST.asked, TaskQuery(QUERY, Caller("t", "p"), 1 << 20)),
-    (kinds.LIST.asked, TaskQuery(ListQuery(), Caller())),
+    (methods.CLAIM.asked, methods.ClaimAsk("v1", Claim(TASK, Fence(LARGEST, "s"), "s"))),
+    (methods.APPEND.asked, methods.AppendAsk("v1", append(), Riders(VIEW, 3, (KEY, KEY)))),
+    (methods.APPEND.asked, methods.AppendAsk("v1", append([]), Riders())),
+    (methods.READ_PREFIX.asked, methods.PrefixAsk("v1", TASK, TIP, 3)),
+    (methods.RENEW.asked, methods.RenewAsk("v1", Renewal("north", 4, "b" * 32), CARD)),
+    (methods.RELEASE.asked, methods.ReleaseAsk("v1", Renewal("north", 4, "b" * 32))),
+    (methods.ENTRIES_OF.asked, methods.EntriesAsk(TASK, 1, 2, 3)),
+    (methods.TAIL.asked, methods.TailAsk(TASK, 9)),
+    (methods.DELIVER.asked, methods.Delivery(TASK, "input", b"{}")),
+    (methods.OTHER.asked, methods.Other("something", b"\xff\x00")),
+    (methods.LIST.asked, TaskQuery(QUERY, Caller("t", "p"), 1 << 20)),
+    (methods.LIST.asked, TaskQuery(ListQuery(), Caller())),
     (CLAIM_ANSWER, Granted(TIP, 6)),
     (CLAIM_ANSWER, Refused(Refusal.HELD, FENCE, TIP, 6)),
     (APPEND_ANSWER, Appended(FENCE, 7, "1e" * 32, 6)),
@@ -68,13 +67,13 @@ TRAVELS: list[tuple[Codec[Any], Any]] = [
     (PREFIX, None),
     (PREFIX, tuple(entries())),
     (ENTRIES, [entries(1)[0]._replace(body=None)]),
-    (kinds.ROW_OF.answered, ROW),
-    (kinds.ROW_OF.answered, None),
-    (kinds.VIEW_OF.answered, VIEW),
-    (kinds.KEYS_OF.answered, [KEY]),
-    (kinds.LIST.answered, ([VIEW], 40, (-5, TASK))),
-    (kinds.RENEW.answered, True),
-    (kinds.RELEASE.answered, None),
+    (methods.ROW_OF.answered, ROW),
+    (methods.ROW_OF.answered, None),
+    (methods.VIEW_OF.answered, VIEW),
+    (methods.KEYS_OF.answered, [KEY]),
+    (methods.LIST.answered, ([VIEW], 40, (-5, TASK))),
+    (methods.RENEW.answered, True),
+    (methods.RELEASE.answered, None),
 ]
 
 
@@ -91,8 +90,8 @@ def test_an_acknowledgement_carries_what_is_committed() -> None:
 
 
 def test_ids_of_inbox_rows_stay_at_home() -> None:
-    ask = kinds.AppendAsk("v1", append(), Riders(inbox=(1, 2)))
-    assert kinds.APPEND.asked.read(kinds.APPEND.asked.write(ask)).riders == Riders()
+    ask = methods.AppendAsk("v1", append(), Riders(inbox=(1, 2)))
+    assert methods.APPEND.asked.read(methods.APPEND.asked.write(ask)).riders == Riders()
 
 
 @pytest.mark.parametrize(("codec", "record"), TRAVELS)
@@ -144,16 +143,16 @@ def replaced(record: Any, codec: Codec[Any], *path_and_value: Any) -> bytes:
 
 @pytest.mark.parametrize("n", [-1, 2**63, 2**64 - 1, 1.5, "1", True, None])
 def test_a_fence_is_a_number_that_a_store_can_hold(n: object) -> None:
-    ask = kinds.ClaimAsk("v1", Claim(TASK, FENCE, "s"))
+    ask = methods.ClaimAsk("v1", Claim(TASK, FENCE, "s"))
     with pytest.raises(Malformed):
-        kinds.CLAIM.asked.read(replaced(ask, kinds.CLAIM.asked, 1, 1, 0, n))
+        methods.CLAIM.asked.read(replaced(ask, methods.CLAIM.asked, 1, 1, 0, n))
 
 
 @pytest.mark.parametrize("session", ['a","x":"', "a\nb", "é", "a" * 257, b"a"])
 def test_a_session_is_a_name_that_needs_no_escape(session: object) -> None:
-    ask = kinds.ClaimAsk("v1", Claim(TASK, FENCE, "s"))
+    ask = methods.ClaimAsk("v1", Claim(TASK, FENCE, "s"))
     with pytest.raises(Malformed):
-        kinds.CLAIM.asked.read(replaced(ask, kinds.CLAIM.asked, 1, 1, 1, session))
+        methods.CLAIM.asked.read(replaced(ask, methods.CLAIM.asked, 1, 1, 1, session))
 
 
 @pytest.mark.parametrize("digest", [b"", b"a" * 31, b"a" * 33, "aa" * 32])
@@ -182,8 +181,8 @@ def test_depth_is_no_way_to_end_a_process() -> None:
 
 def test_an_append_whose_checkpoint_was_dropped_travels() -> None:
     some = [entries()[0]._replace(body=None), *entries()[1:]]
-    ask = kinds.AppendAsk("v1", append(some), Riders())
-    assert kinds.APPEND.asked.read(kinds.APPEND.asked.write(ask)) == ask
+    ask = methods.AppendAsk("v1", append(some), Riders())
+    assert methods.APPEND.asked.read(methods.APPEND.asked.write(ask)) == ask
 
 
 def test_a_later_version_may_say_more() -> None:
@@ -194,5 +193,5 @@ def test_a_later_version_may_say_more() -> None:
 @pytest.mark.parametrize(("asked", "given"), [(0, 1), (1, 1), (100, 100), (10**9, 100)])
 def test_a_list_has_a_bounded_page(asked: int, given: int) -> None:
     ask = TaskQuery(QUERY, Caller())
-    got = kinds.LIST.asked.read(replaced(ask, kinds.LIST.asked, 5, asked))
+    got = methods.LIST.asked.read(replaced(ask, methods.LIST.asked, 5, asked))
     assert got.query.page_size == given

@@ -7,9 +7,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.msgpack import decode
 
-from sidecar.peers import frames
-from sidecar.peers.frames import FRAME_BYTES_MAX, PART_BYTES, Answer, Ask, Failed, Inbox, Message, Outbox
-from sidecar.peers.packing import Malformed
+from sidecar.cluster.transport import framing
+from sidecar.cluster.transport.framing import (
+    FRAME_BYTES_MAX,
+    PART_BYTES,
+    Answer,
+    Ask,
+    Failed,
+    Inbox,
+    Malformed,
+    Message,
+    Outbox,
+)
 
 
 def sent(outbox: Outbox) -> list[bytes]:
@@ -27,7 +36,7 @@ def through(outbox: Outbox) -> list[Message]:
 def test_what_waits_leaves_in_one_frame() -> None:
     outbox = Outbox()
     for ask_id in range(100):
-        outbox.put(frames.ask(ask_id, "append", ["body", ask_id]))
+        outbox.put(framing.ask(ask_id, "append", ["body", ask_id]))
     assert outbox.bytes_queued > 0
     (payload,) = sent(outbox)
     got = Inbox().messages(payload)
@@ -41,8 +50,8 @@ def test_what_waits_leaves_in_one_frame() -> None:
 def test_every_kind_of_message_travels() -> None:
     outbox = Outbox()
     for data in (
-        frames.ask(1, "claim", None), frames.answer(2, [1]), frames.failed(3, "busy", "later"),
-        frames.pushed(4, []), frames.credit(5), frames.stop(6),
+        framing.ask(1, "claim", None), framing.answer(2, [1]), framing.failed(3, "busy", "later"),
+        framing.pushed(4, []), framing.credit(5), framing.stop(6),
     ):  # fmt: skip
         outbox.put(data)
     got = through(outbox)
@@ -56,28 +65,28 @@ def test_every_kind_of_message_travels() -> None:
 def test_an_urgent_message_overtakes_a_long_one() -> None:
     outbox, inbox = Outbox(), Inbox()
     long = b"x" * (10 * PART_BYTES)
-    outbox.put(frames.ask(1, "append", long))
-    outbox.put(frames.ask(2, "append", b"after it"))
+    outbox.put(framing.ask(1, "append", long))
+    outbox.put(framing.ask(2, "append", b"after it"))
     first = outbox.frame()
     assert first is not None
     assert inbox.messages(first[0]) == []
-    outbox.put(frames.ask(3, "renew", None), urgent=True)
+    outbox.put(framing.ask(3, "renew", None), urgent=True)
     order = [each.id for payload in sent(outbox) for each in inbox.messages(payload)]
     assert order == [3, 1, 2]
 
 
 def test_a_long_message_is_never_urgent() -> None:
     outbox = Outbox()
-    outbox.put(frames.ask(1, "append", b"x" * (3 * PART_BYTES)))
-    outbox.put(frames.answer(2, b"y" * (3 * PART_BYTES)), urgent=True)
+    outbox.put(framing.ask(1, "append", b"x" * (3 * PART_BYTES)))
+    outbox.put(framing.answer(2, b"y" * (3 * PART_BYTES)), urgent=True)
     assert [each.id for each in through(outbox)] == [1, 2]
 
 
 def test_what_is_urgent_does_not_keep_the_rest_waiting_for_ever() -> None:
     outbox, inbox = Outbox(), Inbox()
-    outbox.put(frames.ask(1, "append", b"x" * 100))
+    outbox.put(framing.ask(1, "append", b"x" * 100))
     for ask_id in range(2, 2000):
-        outbox.put(frames.ask(ask_id, "gossip", b"g" * 1000), urgent=True)
+        outbox.put(framing.ask(ask_id, "gossip", b"g" * 1000), urgent=True)
     first = outbox.frame()
     assert first is not None
     assert 1 in [each.id for each in inbox.messages(first[0])]
@@ -93,8 +102,8 @@ def test_every_message_arrives_whole_once_and_in_the_order_of_its_lane(sizes: li
     told: list[int] = []
     for at, (size, urgent) in enumerate(sizes):
         body = bytes([at % 251]) * size
-        outbox.put(frames.answer(at, body), urgent=urgent, sent=lambda at=at: told.append(at))  # type: ignore[misc]
-    assert outbox.bytes_queued == sum(len(frames.answer(at, b"\0" * size)) for at, (size, _) in enumerate(sizes))
+        outbox.put(framing.answer(at, body), urgent=urgent, sent=lambda at=at: told.append(at))  # type: ignore[misc]
+    assert outbox.bytes_queued == sum(len(framing.answer(at, b"\0" * size)) for at, (size, _) in enumerate(sizes))
     got: list[Message] = []
     while (frame := outbox.frame()) is not None:
         assert len(frame[0]) <= FRAME_BYTES_MAX
@@ -111,14 +120,14 @@ def test_every_message_arrives_whole_once_and_in_the_order_of_its_lane(sizes: li
         ids = [
             each.id
             for each in got
-            if (sizes[each.id][1] and len(frames.answer(0, b"")) + sizes[each.id][0] + 8 <= PART_BYTES) is lane
+            if (sizes[each.id][1] and len(framing.answer(0, b"")) + sizes[each.id][0] + 8 <= PART_BYTES) is lane
         ]
         assert ids == sorted(ids)
 
 
 def test_a_message_does_not_grow_beyond_the_limit() -> None:
     outbox, inbox = Outbox(), Inbox(message_bytes_max=3 * PART_BYTES)
-    outbox.put(frames.answer(1, b"x" * (4 * PART_BYTES)))
+    outbox.put(framing.answer(1, b"x" * (4 * PART_BYTES)))
     *others, too_much = sent(outbox)[:4]
     assert [inbox.messages(payload) for payload in others] == [[], [], []]
     with pytest.raises(Malformed, match="too_large"):
@@ -133,12 +142,12 @@ def test_a_message_does_not_grow_beyond_the_limit() -> None:
         b"\x91\xc0",
         b"\x91\x92\x09\x01",
         b"\x91\x92\x02\xff",
-        b"\x91" + frames.answer(1, None)[:-1],
-        b"\x91" + frames.answer(1, None) + b"\0",
-        b"\x92" + frames.answer(1, None),
-        b"\x91" + frames.ask(1, "Not A Kind", None),
-        b"\x91" + frames.ask(1, "k" * 33, None),
-        b"\x91" + frames.ask(-1, "append", None),
+        b"\x91" + framing.answer(1, None)[:-1],
+        b"\x91" + framing.answer(1, None) + b"\0",
+        b"\x92" + framing.answer(1, None),
+        b"\x91" + framing.ask(1, "Not A Kind", None),
+        b"\x91" + framing.ask(1, "k" * 33, None),
+        b"\x91" + framing.ask(-1, "append", None),
         b"\xdd\xff\xff\xff\xff",
         b"\x91" * 100_000,
         b"\x91\x93\x07\xc2\xc4\x01\xff",

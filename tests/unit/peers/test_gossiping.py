@@ -15,14 +15,12 @@ from bridge.gossip.owners import Tenure
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import write
 from bridge.placement import MEMBERS
+from sidecar.cluster import gossip
+from sidecar.cluster.gossip import Gossiping, Here, Hints, Tenures, Ways
+from sidecar.cluster.leases import INCARNATION
 from sidecar.errors import PeerUnavailable
-from sidecar.ops.metrics import Metrics
-from sidecar.peers import tenures
-from sidecar.peers.gossiping import Gossiping, Ways
-from sidecar.peers.hints import Here, Hints
-from sidecar.peers.sessions import INCARNATION
-from sidecar.peers.tenures import Tenures
 from sidecar.records import SessionCard, SessionRow
+from sidecar.telemetry.metrics import Metrics
 
 
 class World:
@@ -178,7 +176,7 @@ def entries(task: str, fence: Fence, *kinds: Kind) -> list[Entry]:
 
 
 async def test_only_what_lasts_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tenures, "AFTER_S", 0.01)
+    monkeypatch.setattr(gossip, "AFTER_S", 0.01)
     told: list[tuple[str, int, Tenure]] = []
     owner = Tenures(lambda task, fence, tenure: told.append((task, fence.n, tenure)))
     first = Fence(1, "s")
@@ -208,8 +206,8 @@ async def test_only_what_lasts_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_what_there_is_no_room_for_is_taken_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tenures, "AFTER_S", 0.0)
-    monkeypatch.setattr(tenures, "SEEN_MAX", 1)
+    monkeypatch.setattr(gossip, "AFTER_S", 0.0)
+    monkeypatch.setattr(gossip, "SEEN_MAX", 1)
     told: asyncio.Queue[tuple[str, Tenure]] = asyncio.Queue()
     owner, first = Tenures(lambda task, _, tenure: told.put_nowait((task, tenure))), Fence(1, "s")
     owner.committed("old", first, entries("old", first, Kind.DISPATCHED, Kind.CLAIMED), 2)

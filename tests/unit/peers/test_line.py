@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from sidecar.peers import line as module
-from sidecar.peers.channel import Broken
-from sidecar.peers.line import Line
+from sidecar.cluster.rpc import client as module
+from sidecar.cluster.rpc.client import Line
+from sidecar.cluster.transport.channel import Broken
 
 
 async def test_who_was_there_a_moment_ago_is_dialled_soon_however_long_it_had_been_away(

@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
+from sidecar.cluster.transport import handshake as module
+from sidecar.cluster.transport.channel import Identity, Rejected, Rejection
+from sidecar.cluster.transport.handshake import Lives
 from sidecar.errors import StoreUnavailable
-from sidecar.peers import lives as module
-from sidecar.peers.lives import Lives
-from sidecar.peers.sealing import Identity, Rejected, Rejection
 
 
 class Kept:

@@ -10,11 +10,9 @@ from typing import Any, cast
 import pytest
 
 from bridge.placement import MemberList, chosen, hidden
+from sidecar.cluster.reads import routing as module
+from sidecar.cluster.reads.routing import Near, Others, WorkElsewhere
 from sidecar.errors import PeerUnavailable, StoreUnavailable
-from sidecar.peers import others as module
-from sidecar.peers.near import Near
-from sidecar.peers.others import Others
-from sidecar.peers.work import WorkElsewhere
 
 IDS = ("v1", "v2", "v3", "v4", "v5")
 TASK = next(f"t{number}" for number in range(99) if "v1" not in chosen(f"t{number}", IDS))

@@ -6,8 +6,8 @@ import logging
 
 import pytest
 
-from sidecar.peers.outage import AWAY, GRACE_S, SILENT, Fault, Outage, reason, remedy
-from sidecar.peers.sealing import Rejected, Rejection
+from sidecar.cluster.rpc.client import AWAY, GRACE_S, SILENT, Fault, Outage, reason, remedy
+from sidecar.cluster.transport.channel import Rejected, Rejection
 
 URL = "http://c:8473"
 NAME = f"peer c at {URL}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from bridge.placement import chosen
-from sidecar.peers.pages import counts, merged, merged_keys, newer, settled
+from sidecar.cluster.reads.routing import counts, merged, merged_keys, newer, settled
 from sidecar.records import KeyRow, ListQuery, TaskView
 
 VOTERS = ("v1", "v2", "v3", "v4", "v5")

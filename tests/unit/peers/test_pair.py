@@ -8,8 +8,8 @@ from typing import Any, cast
 
 import pytest
 
+from sidecar.cluster.membership.pair import Pair
 from sidecar.errors import StoreUnavailable
-from sidecar.peers.pair import Pair
 
 
 async def test_who_has_met_the_other_host_is_ready_once_that_is_kept() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sidecar.peers.clusterstore import MemberReads
+from sidecar.cluster.store import MemberReads
 
 TASK = "t"
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.msgpack import decode, encode
 
-from sidecar.peers.sealing import (
+from sidecar.cluster.transport.channel import (
     HELLO_BYTES_MAX,
     Hello,
     Identity,

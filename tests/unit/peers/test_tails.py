@@ -9,9 +9,9 @@ from typing import Any, cast
 import pytest
 
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
+from sidecar.cluster.reads import subscriptions
+from sidecar.cluster.reads.subscriptions import Tails
 from sidecar.errors import PeerUnavailable
-from sidecar.peers import tails
-from sidecar.peers.tails import Tails
 
 LOG = chain(genesis("t"), Fence(1, "a"), 1, [Draft(Kind.EVENT, b"{}")] * 5)
 
@@ -48,7 +48,7 @@ async def until_open(link: Link, count: int) -> None:
 
 
 async def test_all_readers_share_one_and_it_goes_on_from_where_it_broke(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tails, "AGAIN_S", 0.001)
+    monkeypatch.setattr(subscriptions, "PAIR_AGAIN_S", 0.001)
     link = Link()
     follows, told = following(link)
     with follows.watch("t", 1), follows.watch("t", 3):
@@ -63,7 +63,7 @@ async def test_all_readers_share_one_and_it_goes_on_from_where_it_broke(monkeypa
 
 
 async def test_it_outlives_its_last_reader_by_a_moment_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tails, "LINGER_S", 0.02)
+    monkeypatch.setattr(subscriptions, "PAIR_LINGER_S", 0.02)
     link = Link()
     follows, _ = following(link)
     with follows.watch("t", 0):

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from sidecar.allowed import Allowed
-from sidecar.posting import Notice
+from sidecar.net.egress import Allowed
+from sidecar.ports import Notice
 from sidecar.push import HttpCourier, Vault
 from tests.integration.receiving import Receiver, receiving
 

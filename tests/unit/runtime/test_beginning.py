@@ -11,8 +11,8 @@ import pytest
 from bridge.journal import Fence, Tip, genesis, verify
 from bridge.quorum import Append, Appended, Refusal, Refused
 from sidecar.records import Caller, KeyRow, SendCall, TaskView
-from sidecar.runtime.beginning import CLAIM_TRIES
-from sidecar.runtime.ownership import Ownership
+from sidecar.runtime.ownership.claim import CLAIM_TRIES
+from sidecar.runtime.ownership.registry import Ownership
 
 TASK = "t"
 BODY: dict[str, Any] = {

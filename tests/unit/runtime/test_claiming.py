@@ -13,11 +13,10 @@ from bridge.handoff import Handoff
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import write
 from bridge.quorum import Append, Appended, Claim, Granted
-from sidecar.runtime.beginning import first_entries, new_run
-from sidecar.runtime.claiming import Known
-from sidecar.runtime.owner import Owner
-from sidecar.runtime.ownership import Ownership
-from sidecar.runtime.requests import Ask, Request, Requests
+from sidecar.runtime.execution.calls import Ask, Request, Requests
+from sidecar.runtime.ownership.claim import Known, first_entries, new_run
+from sidecar.runtime.ownership.owner import Owner
+from sidecar.runtime.ownership.registry import Ownership
 from tests.contract.test_quorum_voter import until
 from tests.unit.runtime.test_beginning import BODY, TASK
 

@@ -10,9 +10,8 @@ from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, TaskView
-from sidecar.runtime import contexts
-from sidecar.runtime.bindings import KEPT, Binding, Bindings
-from sidecar.runtime.node import Node
+from sidecar.runtime.execution import calls
+from sidecar.runtime.node import KEPT, Binding, Bindings, Node
 
 HERE, ME = "http://agent:1", Caller()
 
@@ -60,11 +59,11 @@ async def test_tasks_that_messages_refer_to() -> None:
     )  # fmt: skip
     at, said = node(shelf), handoff(["mine", "theirs", "away", "T"], ["later", "elsewhere", "nobody's", "mine"])
     wanted = {"mine": "agent-mine", "later": "agent-later"}
-    assert await contexts.referred(at, said, ME) == wanted
+    assert await calls.referred(at, said, ME) == wanted
     shelf.read.clear()
-    assert await contexts.referred(at, said, ME) == wanted
+    assert await calls.referred(at, said, ME) == wanted
     assert set(shelf.read) == {"later"}  # what has ended stays as it is
-    assert await contexts.referred(at, handoff([]), ME) == {}
+    assert await calls.referred(at, handoff([]), ME) == {}
 
 
 async def test_what_is_remembered_is_bounded() -> None:

@@ -14,10 +14,10 @@ from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import write
 from bridge.quorum import VoterView
 from sidecar.records import Caller, HandoffRow, KeyRow, SendCall, TaskView
-from sidecar.runtime.contexts import hand_on
-from sidecar.runtime.hub import Hub
-from sidecar.runtime.tasks import RuntimeTasks
-from sidecar.store.store import SqliteStore
+from sidecar.runtime.execution.calls import hand_on
+from sidecar.runtime.service import RuntimeTasks
+from sidecar.runtime.streams import Hub
+from sidecar.store.sqlite.store import SqliteStore
 
 ME, FENCE, WORKING = Caller(), Fence(1, "s"), "TASK_STATE_WORKING"
 BEGUN = {"task": {"id": "t", "contextId": "c", "status": {"state": WORKING}}}

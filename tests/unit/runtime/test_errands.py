@@ -10,8 +10,8 @@ from typing import Any, cast
 import pytest
 
 from sidecar.errors import StoreUnavailable
-from sidecar.runtime import errands as module
-from sidecar.runtime.errands import AT_ONCE, PAUSE_S, Errands
+from sidecar.runtime.recovery import scanner as module
+from sidecar.runtime.recovery.scanner import AT_ONCE, PAUSE_S, Errands
 
 
 class World:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import nullcontext
 
 from bridge.journal import Entry, Kind
-from sidecar.runtime.hub import Hub
+from sidecar.runtime.streams import Hub
 from tests.unit.journals import TASK, journal
 
 K = Kind

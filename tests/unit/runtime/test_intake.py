@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sidecar.runtime import intake
+from sidecar.runtime.requests import intake
 
 
 @pytest.mark.parametrize(("size", "beside"), [(intake.LARGE_BYTES, False), (intake.LARGE_BYTES + 1, True)])

@@ -10,7 +10,7 @@ import pytest
 
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
-from sidecar.runtime import lastwords
+from sidecar.runtime import notices
 
 FENCE = Fence(1, "a" * 32)
 Said = tuple[Kind, dict[str, Any]]
@@ -39,7 +39,7 @@ def journal(*entries: Said) -> list[Entry]:
     ],
 )
 def test_each_run_has_the_reason_that_it_was_lost_for(entries: list[Said], expected: list[str]) -> None:
-    assert lastwords.losses(journal(DISPATCHED, CLAIMED, *entries)) == expected
+    assert notices.losses(journal(DISPATCHED, CLAIMED, *entries)) == expected
 
 
 @pytest.mark.parametrize(
@@ -60,14 +60,14 @@ def test_each_run_has_the_reason_that_it_was_lost_for(entries: list[Said], expec
     ],
 )
 def test_a_dead_letter_says_why(count: int, reasons: list[str], told: str) -> None:
-    assert lastwords.given_up(count, reasons) == f"Given up after {told} The full journal is kept."
+    assert notices.given_up(count, reasons) == f"Given up after {told} The full journal is kept."
 
 
 def test_an_orphan_says_what_happens_next_whatever_the_reason() -> None:
-    assert lastwords.orphaned("agent_gone") == (
+    assert notices.orphaned("agent_gone") == (
         "its agent is gone; released to another sidecar, or to this one when its agent is back (agent_gone)"
     )
-    assert lastwords.orphaned("new_reason").endswith("(new_reason)")
+    assert notices.orphaned("new_reason").endswith("(new_reason)")
 
 
 @pytest.mark.parametrize(
@@ -100,6 +100,6 @@ def test_an_end_is_told_once(
     caplog.set_level(logging.DEBUG)
     entries = journal(DISPATCHED, CLAIMED, BOUND, (kind, body))
     handoff = Handoff.fold("t", entries)
-    lastwords.tell_end(handoff, entries)
-    lastwords.tell_end(handoff, entries[:-1])  # what else is committed once it has ended
+    notices.tell_end(handoff, entries)
+    notices.tell_end(handoff, entries[:-1])  # what else is committed once it has ended
     assert [(each.levelno, each.getMessage()) for each in caplog.records] == ([(level, told)] if told else [])

@@ -13,12 +13,13 @@ from bridge.journal import Fence
 from bridge.quorum import VoterView
 from sidecar.config import Config
 from sidecar.errors import StoreUnavailable
-from sidecar.runtime import errands, storewatch, supervisor
-from sidecar.runtime.clock import HostClock
-from sidecar.runtime.hangs import HangWatch
-from sidecar.runtime.membership import Membership
-from sidecar.runtime.storewatch import StoreWatch
-from sidecar.runtime.supervisor import Supervisor
+from sidecar.runtime.lease import Membership
+from sidecar.runtime.node import HostClock
+from sidecar.runtime.recovery import scanner
+from sidecar.runtime.recovery.scanner import Supervisor
+from sidecar.runtime.recovery.watchdog import HangWatch
+from sidecar.runtime.requests import bypass
+from sidecar.runtime.requests.bypass import StoreWatch
 
 
 class World:
@@ -64,7 +65,7 @@ LOOPS: dict[str, Callable[[Any], Coroutine[Any, Any, None]]] = {
 
 @pytest.mark.parametrize("loop", LOOPS)
 async def test_a_loop_goes_on(loop: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(storewatch, "LOOK_FAILING_S", 0.01)
+    monkeypatch.setattr(bypass, "LOOK_FAILING_S", 0.01)
     world = World()
     running = asyncio.ensure_future(LOOPS[loop](world))
     async with asyncio.timeout(5):
@@ -80,8 +81,8 @@ async def test_case_21_what_this_session_owns_is_looked_at_again_soon_after_a_lo
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An own look comes every 5 s (for ever, here): one that failed must not have been the only one."""
-    monkeypatch.setattr(supervisor, "SWEEP_S", 0.01)
-    monkeypatch.setattr(supervisor, "SWEEP_OWN_S", 3600.0)
+    monkeypatch.setattr(scanner, "SWEEP_S", 0.01)
+    monkeypatch.setattr(scanner, "SWEEP_OWN_S", 3600.0)
     looks: list[bool] = []
     failures = 3
 
@@ -102,7 +103,7 @@ async def test_case_21_what_this_session_owns_is_looked_at_again_soon_after_a_lo
     )
     world.owners = {}
     watching = Supervisor(world, world)
-    monkeypatch.setattr(supervisor, "SWEEP_AGAIN_S", 0.0)
+    monkeypatch.setattr(scanner, "SWEEP_AGAIN_S", 0.0)
     watching._own_at -= 3601
     running = asyncio.ensure_future(watching.run_forever())
     async with asyncio.timeout(5):
@@ -115,8 +116,8 @@ async def test_case_21_what_this_session_owns_is_looked_at_again_soon_after_a_lo
 
 async def test_what_has_to_be_claimed_anew_is_tried_until_that_is_settled(monkeypatch: pytest.MonkeyPatch) -> None:
     """It may have ended: then no look would find it again, and the host that lacks the end would never get it."""
-    monkeypatch.setattr(supervisor, "SWEEP_S", 0.01)
-    monkeypatch.setattr(errands, "PAUSE_S", 0.01)
+    monkeypatch.setattr(scanner, "SWEEP_S", 0.01)
+    monkeypatch.setattr(scanner, "PAUSE_S", 0.01)
     tried: list[str] = []
     settled, given_up = asyncio.Event(), [["t"]]
 

@@ -11,7 +11,7 @@ from bridge.jsontext import write
 from bridge.states import State
 from sidecar.errors import Fenced
 from sidecar.records import KeyRow
-from sidecar.runtime.mail import Mail
+from sidecar.runtime.ownership.inbox import Mail
 
 Json = dict[str, Any]
 KEY: Json = {"key_hash": "k", "generation": 0, "task_id": "t", "intent": "i", "answered": False}

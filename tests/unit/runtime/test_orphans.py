@@ -5,7 +5,7 @@ from __future__ import annotations
 from bridge.journal import Fence, Tip
 from bridge.quorum import VoterView
 from sidecar.records import HandoffRow
-from sidecar.runtime.orphans import Orphans
+from sidecar.runtime.recovery.scanner import Orphans
 
 
 def row(committed: int, *, released: bool) -> HandoffRow:

@@ -13,9 +13,9 @@ from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, ListQuery, TaskView
-from sidecar.runtime import reading
-from sidecar.runtime.reading import Reading
-from sidecar.store.store import SqliteStore
+from sidecar.runtime.requests import reads
+from sidecar.runtime.requests.reads import Reading
+from sidecar.store.sqlite.store import SqliteStore
 
 ME = Caller()
 BIG = 10_000
@@ -44,7 +44,7 @@ class World:
 
     async def entries(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
         self.reads.append(task)
-        assert bytes_max == reading.READ_BYTES
+        assert bytes_max == reads.READ_BYTES
         return [entry for entry in journal(task, 4) if entry.seq > after][:2]
 
     async def view(self, task: str) -> TaskView:
@@ -55,7 +55,7 @@ class World:
         return SimpleNamespace(voter=SimpleNamespace(tip=SimpleNamespace(seq=9)))
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int) -> Any:
-        assert body_max == reading.LISTED_AT_ONCE_BYTES
+        assert body_max == reads.LISTED_AT_ONCE_BYTES
         views = [TaskView(task, "", ME.principal, "c", "completed", "", 1, True) for task in self.finished]
         return views, len(views), None
 
@@ -65,7 +65,7 @@ def reading_of(world: World) -> Reading:
 
 
 async def test_folds_are_kept_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reading, "FOLDS_KEPT_BYTES", 10 * BIG)
+    monkeypatch.setattr(reads, "FOLDS_KEPT_BYTES", 10 * BIG)
     world = World()
     under_test = reading_of(world)
     for n in range(6):
@@ -73,7 +73,7 @@ async def test_folds_are_kept_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
         assert text.count(b"y" * BIG) == 4
     assert list(under_test._folds) == ["t4", "t5"]
     assert under_test._folds_bytes == sum(each.size for each in under_test._folds.values()) < 10 * BIG
-    monkeypatch.setattr(reading, "FOLDS_KEPT_BYTES", BIG)
+    monkeypatch.setattr(reads, "FOLDS_KEPT_BYTES", BIG)
     await under_test.snapshot("larger than all", ME)
     assert (len(under_test._folds), under_test._folds_bytes) == (0, 0)
 
@@ -86,7 +86,7 @@ async def test_a_finished_task_is_kept_for_a_moment_and_not_for_as_long_as_there
     for _ in range(2):
         assert await under_test.get("a", ME, None) == b"{}"
     assert world.reads == ["a"]
-    now[0] = reading.FINISHED_KEPT_S
+    now[0] = reads.FINISHED_KEPT_S
     await under_test.get("b", ME, None)
     assert ([*under_test._finished], under_test._finished_bytes) == (["b"], 2)
 
@@ -165,6 +165,6 @@ async def test_a_snapshot_waits_a_moment_for_a_journal_that_is_behind_the_row(
     world = Torn("running", -1)
     asyncio.get_running_loop().call_later(0.1, setattr, world, "chunks", 0)
     assert b"TASK_STATE_WORKING" in (await reading_of(world).snapshot("t", ME))[1]
-    monkeypatch.setattr(reading, "AHEAD_LOOKS", 2)
+    monkeypatch.setattr(reads, "AHEAD_LOOKS", 2)
     with pytest.raises(StoreUnavailable):
         await reading_of(Torn("running", -1)).snapshot("t", ME)

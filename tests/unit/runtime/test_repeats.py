@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sidecar.records import KeyRow
-from sidecar.runtime.repeats import placed
+from sidecar.runtime.ownership.owner import placed
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,8 @@ from bridge.envelope import MessageKey
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.quorum import VoterView
 from sidecar.records import HandoffRow, KeyRow
-from sidecar.runtime.hub import Hub
-from sidecar.runtime.intake import _sent
+from sidecar.runtime.requests.intake import _sent
+from sidecar.runtime.streams import Hub
 
 FENCE = Fence(1, "s")
 QUESTION = [Draft(Kind.EVENT, b'{"event":{}}'), Draft(Kind.SUSPENDED, b"{}")]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from bridge.journal import Entry, Kind
-from sidecar.runtime.ownership import Ownership
+from sidecar.runtime.ownership.registry import Ownership
 from tests.unit.journals import TASK, journal
 
 

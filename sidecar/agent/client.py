@@ -1,0 +1,322 @@
+"""HTTP connections to the agent, requests on them, and size-limited reading of answers.
+
+There is no read timeout, because an agent may be silent for hours; leases and the progress limit handle that. TCP
+keep-alives detect a dead host, and the kernel answers them even for a stopped process. By default the pool has no
+size limit, and idle connections are dropped before the agent is likely to close them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import aiohttp
+from yarl import URL
+
+from bridge.a2a.faults import REFUSALS
+from sidecar.agent.address import HOPS_MAX, REDIRECTS, Address, CardView, Redirects
+from sidecar.agent.dialects import Request
+from sidecar.agent.headers import query_for, request_headers, response_headers
+from sidecar.agent.responses import FAULTS, decode, end_of, excerpt
+from sidecar.config import Config
+from sidecar.limits import ANSWER_BYTES_CEILING, SizeLimits, answer_bytes_max, arrived
+from sidecar.net.dns import RememberingResolver
+from sidecar.ports import EndKind, Gauge, RunEnd
+from sidecar.responses import AgentResponse
+
+Refusal = Callable[[int, Any], RunEnd | None]
+"""See ``Wording.refusal``."""
+
+_NOT_ALLOWED = 405
+_FAILURE_BYTES = 1024
+_FAILURE_BODY_BYTES = 256 << 10
+_WRAPPED = frozenset({*REFUSALS, 500})
+"""Statuses whose body, if it is not JSON, reaches the client as the message of an A2A error."""
+_REST_STATUSES = frozenset({400, 404, 409, 415, 422, 500, 501, 502})
+"""The statuses with which HTTP+JSON encodes A2A's own errors."""
+_FAILURE_WAIT_S = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class AgentSettings:
+    """Limits and timeouts for calls to the agent.
+
+    Attributes:
+        connect_timeout_s: timeout for connecting. A longer one hides a dead host; a shorter one fails a busy host.
+        call_timeout_s: timeout for GetTask and CancelTask.
+        card_timeout_s: timeout for fetching the card.
+        probe_timeout_s: timeout for a probe.
+        event_bytes_max, answer_bytes_max: see ``SizeLimits``.
+        connections_max: the pool size, 0 for no limit. Each running stream needs one connection.
+        keepalive_s: how long an idle connection is kept. Above the agent's own limit (5 s is common), requests hit
+            connections that are closing; near 0, every request reconnects.
+        retry_min_s, retry_max_s: the delay between attempts to read the card of an absent agent.
+        watch_s: the interval at which a ready agent's card is reread.
+        poll_min_s, poll_max_s: the GetTask interval for agents that cannot stream.
+        authorization_file: holds an ``Authorization`` value for a card that needs one; "" for none.
+        public_url: the sidecar's URL, which the agent may name as its own address.
+        binding, version, endpoint: the operator's overrides of the card; "" for none.
+    """
+
+    connect_timeout_s: float = 2.0
+    call_timeout_s: float = 5.0
+    card_timeout_s: float = 2.0
+    probe_timeout_s: float = 1.0
+    event_bytes_max: int = 16 * 2**20
+    answer_bytes_max: int = ANSWER_BYTES_CEILING
+    connections_max: int = 0
+    keepalive_s: float = 2.0
+    retry_min_s: float = 0.05
+    retry_max_s: float = 1.0
+    watch_s: float = 5.0
+    poll_min_s: float = 0.1
+    poll_max_s: float = 1.0
+    authorization_file: str = ""
+    public_url: str = ""
+    binding: str = ""
+    version: str = ""
+    endpoint: str = ""
+
+    @classmethod
+    def of(cls, config: Config) -> AgentSettings:
+        """Builds the settings from the sidecar's configuration."""
+        agent = config.agent
+        return cls(
+            connect_timeout_s=agent.connect_timeout_s,
+            probe_timeout_s=agent.probe_timeout_s,
+            event_bytes_max=agent.event_bytes_max,
+            answer_bytes_max=answer_bytes_max(config.journal.task_bytes_max, config.front.request_bytes_max),
+            poll_max_s=agent.poll_interval_ms / 1000,
+            authorization_file=agent.authorization_file,
+            public_url=config.public_url,
+            binding="" if agent.binding == "auto" else agent.binding,
+            version="" if agent.protocol_version == "auto" else agent.protocol_version,
+            endpoint=agent.endpoint,
+        )
+
+    @property
+    def sizes(self) -> SizeLimits:
+        """The bounds of events and of whole Tasks."""
+        return SizeLimits(self.event_bytes_max, self.answer_bytes_max)
+
+
+class Pool(aiohttp.TCPConnector):
+    """A connection pool that reports its size."""
+
+    @property
+    def in_use(self) -> int:
+        """The number of connections that are serving a request or being opened for one."""
+        return len(self._acquired)
+
+    @property
+    def idle(self) -> int:
+        """The number of connections that are waiting for a request."""
+        return sum(map(len, self._conns.values()))
+
+
+class AgentWire:
+    """The HTTP client for one agent.
+
+    Args:
+        address: the agent's address.
+        settings: limits and timeouts.
+        credentials: the sidecar's own headers, used if a client sent no ``Authorization``.
+
+    Attributes:
+        pool: the connection pool; None until first used.
+        redirects: the agent's other known addresses.
+    """
+
+    def __init__(
+        self, address: Address, settings: AgentSettings, credentials: Mapping[str, str] | None = None
+    ) -> None:
+        self.address = address
+        self.settings = settings
+        self.redirects = Redirects(address.origin, settings.public_url)
+        self._credentials = dict(credentials or {})
+        self._session: aiohttp.ClientSession | None = None
+        self._names: RememberingResolver | None = None
+        self.pool: Pool | None = None
+
+    @property
+    def session(self) -> aiohttp.ClientSession:
+        """The pooled session, made when first used because it belongs to the running event loop."""
+        if self._session is None:
+            settings = self.settings
+            self.pool = Pool(
+                limit=settings.connections_max,
+                keepalive_timeout=settings.keepalive_s,
+                **self._addressed(),
+            )
+            self._session = _session(self.pool, settings)
+        return self._session
+
+    def fresh_session(self) -> aiohttp.ClientSession:
+        """Returns a session that shares no connections. The caller closes it."""
+        return _session(aiohttp.TCPConnector(force_close=True, **self._addressed()), self.settings)
+
+    def _addressed(self) -> dict[str, Any]:
+        """Returns the connector options. All sessions share one resolver and its remembered addresses."""
+        self._names = self._names or RememberingResolver()
+        return {"ttl_dns_cache": 1, "resolver": self._names, "socket_factory": _socket}
+
+    def url(self, path: str) -> URL:
+        """Returns the agent's URL for a path and query, without re-encoding them."""
+        return URL(self.address.origin + path, encoded=True)
+
+    async def send(
+        self, view: CardView, request: Request, headers: Mapping[str, str], version: str
+    ) -> aiohttp.ClientResponse:
+        """Sends a request to a card's interface and returns at the response headers. Raises ``FAULTS``."""
+        for verb in request.verbs[:-1]:
+            response = await self._send(verb, view, request, headers, version)
+            if response.status != _NOT_ALLOWED:
+                return response
+            response.close()
+        return await self._send(request.verbs[-1], view, request, headers, version)
+
+    async def _send(
+        self, verb: str, view: CardView, request: Request, headers: Mapping[str, str], version: str
+    ) -> aiohttp.ClientResponse:
+        path, _, query = view.path.partition("?")
+        query = query_for(query, headers)
+        known = self.redirects.moved(path)
+        target = known.rstrip("/") + request.path if request.path else known
+        if query:
+            target += f"{'&' if '?' in target else '?'}{query}"
+        sent, hops = self.headers(view, headers, version), 0
+        while True:
+            response = await self.session.request(
+                verb, self.url(target), data=request.body, headers=sent, allow_redirects=False
+            )
+            if response.status not in REDIRECTS or hops == HOPS_MAX:
+                return response
+            following = self.redirects.follow(verb, target, response.status, response.headers.get("Location", ""))
+            if following is None:
+                return response
+            response.close()
+            if hops == 0:
+                self.redirects.remember(path, request.path, response.status, following)
+            target, hops = following, hops + 1
+
+    def headers(self, view: CardView, given: Mapping[str, str], version: str) -> dict[str, str]:
+        """Builds a request's headers from the client's end-to-end headers."""
+        return request_headers(given, durable=view.durable, credentials=self._credentials, version=version)
+
+    async def close(self) -> None:
+        """Closes every connection."""
+        if self._session is not None:
+            await self._session.close()
+            self._session = self.pool = None
+        if self._names is not None:
+            await self._names.close()
+            self._names = None
+
+
+def gauges(wires: Collection[AgentWire]) -> list[Gauge]:
+    """Returns connection gauges for these wires, including wires added to the collection later."""
+
+    def pools() -> list[Pool]:
+        return [wire.pool for wire in wires if wire.pool is not None]
+
+    busy = "HTTP connections to the agent with a request in flight or a response not yet fully read"
+    return [
+        Gauge("agent_connections_in_use", busy, lambda: sum(pool.in_use for pool in pools())),
+        Gauge(
+            "agent_connections_idle",
+            "idle HTTP connections to the agent",
+            lambda: sum(pool.idle for pool in pools()),
+        ),
+    ]
+
+
+async def read_body(response: aiohttp.ClientResponse, limit: int, refusal: Refusal) -> bytes | RunEnd:
+    """Returns the unparsed body of a unary answer, or a ``RunEnd`` if it is unusable.
+
+    Args:
+        response: the response to read.
+        limit: the maximum size in bytes.
+        refusal: extracts the A2A error from a response with a failure status.
+    """
+    if not 200 <= response.status < 300:
+        return await failure_of(response, refusal)
+    if (encoded := encoding_problem(response)) is not None:
+        return encoded
+    body = bytearray()
+    try:
+        while chunk := await response.content.readany():
+            body += chunk
+            if len(body) > limit:
+                return RunEnd(EndKind.TOO_LARGE, SizeLimits(limit, limit).task_excess)
+            arrived(len(chunk))
+    except FAULTS as fault:
+        return end_of(fault)
+    return bytes(body) if body else RunEnd(EndKind.MALFORMED, "the answer is empty")
+
+
+async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunEnd:
+    """Returns the ``RunEnd`` for a response whose status is not 2xx.
+
+    An A2A error in the body is used if there is one: HTTP+JSON always sends one, and some JSON-RPC servers do.
+    """
+    body, status, whole = bytearray(), response.status, False
+    try:
+        async with asyncio.timeout(_FAILURE_WAIT_S):
+            while len(body) <= _FAILURE_BODY_BYTES and (chunk := await response.content.readany()):
+                body += chunk
+        whole = len(body) <= _FAILURE_BODY_BYTES
+    except FAULTS:
+        pass  # the status is enough
+    value: Any = decode(bytes(body)) if body.lstrip()[:1] == b"{" else None
+    found = None if value is None else refusal(status, value)
+    challenge = ", ".join(response.headers.getall("WWW-Authenticate", ()))
+    relayed = None
+    if status in range(300, 600) and status != 304:  # others have no body, or claim success without a result
+        # An A2A error is re-encoded with the client's request id and version. Other bodies pass unchanged.
+        over_rpc = found is not None and "jsonrpc" in value
+        over_rest = found is not None and found.over_rest and status in _REST_STATUSES
+        wrapped = status in _WRAPPED and value is None
+        verbatim = whole and not (over_rpc or over_rest or wrapped)
+        headers = response_headers(response.raw_headers, str(response.url.origin()), with_body=verbatim)
+        relayed = AgentResponse(status, headers, bytes(body) if verbatim else None, over_rest and not over_rpc)
+    if found is not None:
+        return RunEnd(found.kind, found.detail, status, found.error, challenge, relayed)
+    detail = bytes(body[:_FAILURE_BYTES]).decode("utf-8", "replace")
+    return RunEnd(EndKind.HTTP_FAILURE, detail, status, challenge=challenge, response=relayed)
+
+
+def encoding_problem(response: aiohttp.ClientResponse) -> RunEnd | None:
+    """Rejects a compressed answer: it was not requested, and its size cannot be bounded during the read."""
+    encoding = response.headers.get("Content-Encoding", "identity").lower()
+    return (
+        None
+        if encoding == "identity"
+        else RunEnd(EndKind.MALFORMED, f"Content-Encoding {excerpt(encoding.encode())}")
+    )
+
+
+def _session(connector: aiohttp.TCPConnector, settings: AgentSettings) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(
+        connector=connector,
+        cookie_jar=aiohttp.DummyCookieJar(),
+        auto_decompress=False,
+        timeout=aiohttp.ClientTimeout(total=None, sock_connect=settings.connect_timeout_s),
+        read_bufsize=2**18,
+        max_line_size=2**16,
+        max_field_size=2**16,
+        trust_env=False,
+    )
+
+
+def _socket(address: Any) -> socket.socket:
+    """Creates a socket whose TCP keep-alives detect a dead host within seconds, even on a silent stream."""
+    family, kind, protocol, _, _ = address
+    made = socket.socket(family, kind, protocol)
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option, value in (("TCP_KEEPIDLE", 2), ("TCP_KEEPINTVL", 1), ("TCP_KEEPCNT", 2)):
+        if hasattr(socket, option):
+            made.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+    return made

@@ -1,0 +1,278 @@
+"""The HTTP dialects in which an agent is called: one for each binding and version of A2A."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from urllib.parse import quote
+
+from bridge.a2a import legacy as names
+from bridge.a2a.dialect import OPERATIONS, V03, V10
+from bridge.a2a.faults import error_of_body
+from bridge.a2a.interfaces import Interface
+from bridge.a2a.lenient import Layout
+from bridge.jsontext import write
+from sidecar import legacy
+from sidecar.agent.responses import Unsayable, error_in, events_of, refused, result_of, task_or_message
+from sidecar.ports import EndKind, RunEnd
+from sidecar.records import Json
+
+if TYPE_CHECKING:
+    from types import ModuleType
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Encoding of A2A requests and decoding of answers over HTTP, with one ``Wording`` per binding and version.
+#
+# This part does no I/O, so the code that sends requests is the same for all of them.
+
+
+CARD = "GetExtendedAgentCard"
+"""The operation whose answer is a card rather than a Task or Message."""
+
+RECEIVERS = "ListTaskPushNotificationConfigs"
+LIST = "ListTasks"
+
+LARGE_BYTES = 1 << 20
+
+Given = TypeVar("Given")
+Meant = TypeVar("Meant")
+
+
+class Request(NamedTuple):
+    """An encoded request.
+
+    Attributes:
+        verbs: the HTTP methods to try in order; the next is used if the server does not allow one.
+        path: the path below the interface's path; "" for the interface itself.
+        body: JSON text, or None.
+    """
+
+    verbs: tuple[str, ...]
+    path: str
+    body: bytes | None
+
+
+class Wording(Protocol):
+    """The encoding of one binding in one version.
+
+    Attributes:
+        version: the A2A version that is sent to the agent.
+    """
+
+    @property
+    def version(self) -> str: ...  # noqa: D102
+
+    def request(self, operation: str, params: Json) -> Request:
+        """Encodes an A2A 1.0 operation for this binding."""
+        ...
+
+    def result(self, value: Any) -> Json | RunEnd:
+        """Decodes a unary answer to a Task or ``{"message": …}`` in 1.0 JSON, or to a ``RunEnd``.
+
+        Args:
+            value: the result of ``decode``: a JSON value, or a ``RunEnd`` if the answer is not JSON.
+        """
+        ...
+
+    def card(self, value: Any) -> Json | RunEnd:
+        """Returns the card in an answer, as the agent wrote it, or a ``RunEnd``."""
+        ...
+
+    def receivers(self, value: Any) -> Json | RunEnd:
+        """Returns a webhook list as an object with the agent's ``configs`` unchanged, or a ``RunEnd``."""
+        ...
+
+    def refusal(self, status: int, value: Any) -> RunEnd | None:
+        """Returns the A2A error in an answer with a failure status, or None if it holds none."""
+        ...
+
+    def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
+        """Decodes a stream's frames to events in 1.0 JSON, plus a ``RunEnd`` if an error follows them."""
+        ...
+
+
+async def understood(meaning: Callable[[Given], Meant], given: Given, size: int) -> Meant:
+    """Calls a wording's method on an answer of ``size`` bytes, in a thread if the answer is large."""
+    return meaning(given) if size <= LARGE_BYTES else await asyncio.to_thread(meaning, given)
+
+
+def path_of(template: str, params: Json) -> str:
+    """Returns an operation's HTTP+JSON path, with the page token if there is one."""
+    path = template.format_map({name: quote(str(params.get(name)), safe="") for name in ("id", "taskId")})
+    paged = "{taskId}" in template and "pageToken" in params
+    return f"{path}?pageToken={quote(params['pageToken'], safe='')}" if paged else path
+
+
+class JsonRpc:
+    """JSON-RPC of A2A 1.0."""
+
+    version = V10
+    layout = Layout.V10
+
+    def __init__(self) -> None:
+        self._ids = itertools.count(1)
+
+    def request(self, operation: str, params: Json) -> Request:
+        """Encodes a POST to the interface's own path."""
+        body = write({"jsonrpc": "2.0", "id": next(self._ids), "method": operation, "params": params})
+        return Request(("POST",), "", body)
+
+    def result(self, value: Any) -> Json | RunEnd:
+        """Decodes the ``result`` member, or the answer itself if it has no envelope."""
+        bare = isinstance(value, dict) and not value.keys() & {"result", "error"}
+        found = value if bare else self.card(value)
+        return found if isinstance(found, RunEnd) else task_or_message(found, self.layout)
+
+    def card(self, value: Any) -> Json | RunEnd:
+        """Returns the ``result`` member."""
+        found: Json | RunEnd = result_of(value)
+        return found
+
+    def receivers(self, value: Any) -> Json | RunEnd:
+        """Returns the ``result`` member, wrapping the bare list that 0.3 sends."""
+        if isinstance(value, dict) and isinstance(value.get("result"), list):
+            return {"configs": value["result"]}
+        return self.card(value)
+
+    def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
+        """Returns the error in the body. Some servers send JSON-RPC errors with a status other than 200."""
+        if not isinstance(value, dict):
+            return None
+        # Without the envelope it may be a proxy's or a framework's own error, which keeps its own code.
+        error = error_in(value) if "jsonrpc" in value else value.get("error")
+        return refused(error) if isinstance(error, dict) else None
+
+    def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
+        """Decodes the ``result`` member of each frame as a StreamResponse."""
+        return events_of(payloads, self.layout)
+
+
+class HttpJson:
+    """HTTP+JSON of A2A 1.0 (§11)."""
+
+    version = V10
+    layout = Layout.V10
+
+    def request(self, operation: str, params: Json) -> Request:
+        """Encodes the operation's path, below the tenant's. GET and DELETE carry all parameters in the URL."""
+        row = OPERATIONS[operation]
+        tenant = f"/{quote(params['tenant'], safe='')}" if params.get("tenant") else ""
+        path = path_of(row.path, params)
+        return Request(row.verbs, tenant + path, None if {"GET", "DELETE"} & {*row.verbs} else write(params))
+
+    def result(self, value: Any) -> Json | RunEnd:
+        """Decodes the body as a Task, a Message or an error."""
+        found = self.card(value)
+        if isinstance(found, RunEnd):
+            return found
+        error = self._error_in(found)
+        return task_or_message(found, self.layout) if error is None else refused(error)
+
+    def card(self, value: Any) -> Json | RunEnd:
+        """Returns the body, which must be a JSON object."""
+        if isinstance(value, RunEnd):
+            return value
+        if not isinstance(value, dict):
+            return RunEnd(EndKind.MALFORMED, "the answer is not a JSON object")
+        return value
+
+    def receivers(self, value: Any) -> Json | RunEnd:
+        """Returns the body, which must be a JSON object."""
+        return self.card(value)
+
+    def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
+        """Decodes the body as a ``google.rpc.Status``."""
+        error = error_of_body(value)
+        return replace(refused(error), over_rest=True) if error is not None else None
+
+    def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
+        """Decodes each frame as a StreamResponse, or as a Status if the stream failed."""
+        return events_of(payloads, self.layout, self._error_in)
+
+    def _error_in(self, value: Json) -> Json | None:
+        return error_of_body(value) or error_in(value) if "error" in value else None
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Selection of the ``Wording`` for a card's interface, and the wordings of A2A 0.3.
+#
+# ``sidecar.legacy`` converts the requests and ``bridge.a2a.lenient`` the answers. This part supplies the envelopes
+# and paths.
+
+
+async def wording_of(interface: Interface) -> Wording:
+    """Returns the wording for an HTTP interface listed in ``address.ASKED``."""
+    over_rpc = interface.binding.upper() == "JSONRPC"
+    if interface.version != V03:
+        return JsonRpc() if over_rpc else HttpJson()
+    await legacy.prepare()
+    from sidecar.legacy import agents  # noqa: PLC0415 - the SDK
+
+    return LegacyJsonRpc(agents) if over_rpc else LegacyHttpJson(agents)
+
+
+class LegacyJsonRpc(JsonRpc):
+    """JSON-RPC of A2A 0.3.
+
+    Args:
+        agents: ``sidecar.legacy.agents``, which is imported only where it is needed.
+    """
+
+    version = V03
+    layout = Layout.V03_RPC
+
+    def __init__(self, agents: ModuleType) -> None:
+        super().__init__()
+        self._agents = agents
+
+    def request(self, operation: str, params: Json) -> Request:
+        """Encodes a POST to the interface's own path."""
+        asked = _said(self._agents.for_rpc, operation, params)
+        return Request(("POST",), "", write({"jsonrpc": "2.0", "id": next(self._ids), **asked}))
+
+
+class LegacyHttpJson(HttpJson):
+    """HTTP+JSON of A2A 0.3.
+
+    Args:
+        agents: see ``LegacyJsonRpc``.
+    """
+
+    version = V03
+    layout = Layout.V03_REST
+
+    def __init__(self, agents: ModuleType) -> None:
+        self._agents = agents
+
+    def request(self, operation: str, params: Json) -> Request:
+        """Encodes a request with the paths of 0.3, which have a prefix and no tenant."""
+        row = _ROWS.get(operation)
+        if row is None:
+            raise Unsayable(f"The agent supports only HTTP+JSON of A2A 0.3, which has no {operation}")
+        path = path_of(row.path, params)
+        body = write(_said(self._agents.for_rest, params)) if row.kind == "send" else None
+        return Request(row.verbs, path, body)
+
+    def refusal(self, status: int, value: Any) -> RunEnd | None:
+        """Decodes an error from its message and HTTP status, or from a Status as in 1.0."""
+        error = names.error_of_answer(status, value)
+        return replace(refused(error), over_rest=True) if error is not None else None
+
+    def _error_in(self, value: Json) -> Json | None:
+        if isinstance(value.get("message"), str) and "status" not in value:
+            return names.error_of_answer(500, value)
+        return super()._error_in(value)
+
+
+_ROWS = {each.name: each for each in names.PATHS}
+
+
+def _said(convert: Callable[..., Json], *given: Any) -> Json:
+    try:
+        return convert(*given)
+    except ValueError as fault:
+        raise Unsayable(f"The agent supports only A2A 0.3, which cannot carry this request: {fault}") from fault

@@ -1,0 +1,188 @@
+"""The agent link of a gateway, which has no agent of its own.
+
+It behaves like an agent that is always down, so the runtime hands every run to a sidecar that has one. Requests
+that are not A2A are proxied to such a sidecar. The card comes from the group, so a gateway needs no agent
+configuration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass
+
+from bridge.a2a.labels import offering
+from sidecar.agent.address import Address
+from sidecar.agent.client import AgentSettings, AgentWire, gauges
+from sidecar.agent.endpoint import undeclared
+from sidecar.agent.passthrough import Passed, forward, unavailable
+from sidecar.agent.stream import EndedRun
+from sidecar.errors import AgentUnavailable, StoreError
+from sidecar.ports import AgentRun, EndKind, Gauge, Probe, RunEnd
+from sidecar.records import Json
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 2.0
+LOOK_MISSING_S = 0.1
+_ABSENT = "a gateway has no agent of its own"
+
+
+@dataclass(frozen=True, slots=True)
+class GroupView:
+    """A gateway's current view of its group.
+
+    Attributes:
+        card: the agent card that a sidecar of the group last saved, or None.
+        url: the URL of a sidecar with a ready agent, or "" if there is none.
+        problem: why the group cannot be determined, or "".
+    """
+
+    card: Json | None
+    url: str
+    problem: str = ""
+
+
+class GroupLink:
+    """Implements ``ports.AgentLink`` for a gateway.
+
+    Args:
+        look: returns the current view of the group.
+        settings: limits and timeouts for proxied requests.
+        on_change: called when the card or the URL changes.
+    """
+
+    endpoint = ""
+    durable = False
+    ready = False
+    refused_at = 0
+
+    def __init__(
+        self, look: Callable[[], Awaitable[GroupView]], settings: AgentSettings, on_change: Callable[[], None]
+    ) -> None:
+        self.card: Json | None = None
+        self.reason = "no sidecar of the group has been seen"
+        self._look, self._settings, self._on_change = look, settings, on_change
+        self._url = ""
+        self._wires: dict[str, AgentWire] = {}
+
+    async def run_forever(self) -> None:
+        """Keeps ``card`` and ``reason`` current until cancelled."""
+        told = None
+        while True:
+            try:
+                view = await self._look()
+            except StoreError:  # the store watch reports it; keep the last view
+                await asyncio.sleep(LOOK_S)
+                continue
+            # Keep the same card object until it changes: fronts compare by identity before rewriting it.
+            news = view.url != self._url or view.card != self.card
+            if view.card is not None and view.card != self.card:
+                self.card = view.card
+            self._url = view.url
+            self.reason = (
+                "" if view.url else view.problem or "no sidecar of the group has a reachable agent at the moment"
+            )
+            if self.reason != told:
+                told = self.reason
+                if told:
+                    log.warning("%s; new messages wait for an agent or are refused", told)
+                else:
+                    log.info("a sidecar of the group has an agent: %s", view.url)
+            if news:
+                self._on_change()
+            await asyncio.sleep(LOOK_S if self.card is not None and view.url else LOOK_MISSING_S)
+
+    async def start(self, params: Json, headers: Mapping[str, str], unary: Json | None = None) -> AgentRun:  # noqa: ARG002
+        """Returns a REFUSED run."""
+        return EndedRun(RunEnd(EndKind.REFUSED, _ABSENT))
+
+    async def subscribe(
+        self,
+        agent_task: str,  # noqa: ARG002
+        headers: Mapping[str, str] | None = None,  # noqa: ARG002
+        *,
+        tenant: str = "",  # noqa: ARG002
+    ) -> AgentRun:
+        """Returns a REFUSED run."""
+        return EndedRun(RunEnd(EndKind.REFUSED, _ABSENT))
+
+    async def get(
+        self,
+        agent_task: str,  # noqa: ARG002
+        headers: Mapping[str, str] | None = None,  # noqa: ARG002
+        *,
+        tenant: str = "",  # noqa: ARG002
+    ) -> Json | None:
+        """Raises AgentUnavailable."""
+        raise AgentUnavailable(_ABSENT)
+
+    async def cancel(
+        self,
+        agent_task: str,  # noqa: ARG002
+        headers: Mapping[str, str] | None = None,  # noqa: ARG002
+        *,
+        tenant: str = "",  # noqa: ARG002
+        metadata: Json | None = None,  # noqa: ARG002
+    ) -> Json | None:
+        """Raises AgentUnavailable."""
+        raise AgentUnavailable(_ABSENT)
+
+    async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:  # noqa: ARG002
+        """Returns None, so that the front proxies the request to a sidecar that has an agent."""
+        return None
+
+    async def receivers(self, agent_task: str, headers: Mapping[str, str], *, tenant: str = "") -> dict[str, Json]:  # noqa: ARG002
+        """Raises AgentUnavailable."""
+        raise AgentUnavailable(_ABSENT)
+
+    async def delete_receiver(
+        self,
+        agent_task: str,  # noqa: ARG002
+        id_: str,  # noqa: ARG002
+        headers: Mapping[str, str],  # noqa: ARG002
+        *,
+        tenant: str = "",  # noqa: ARG002
+    ) -> None:
+        """Raises AgentUnavailable."""
+        raise AgentUnavailable(_ABSENT)
+
+    async def probe(self) -> Probe:
+        """Returns ``Probe.REFUSED``."""
+        return Probe.REFUSED
+
+    def hung(self) -> None:
+        """Does nothing: a gateway has no agent that could hang."""
+
+    async def raw(
+        self,
+        method: str,
+        path: str,
+        headers: Iterable[tuple[bytes, bytes]],
+        body: AsyncIterable[bytes] | bytes | None = None,
+    ) -> Passed:
+        """Proxies a request that is not A2A to a sidecar of the group that has an agent."""
+        if not self._url:
+            return unavailable(self.reason)
+        return await forward(self._wire(), method, path, headers, body)
+
+    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
+        """Probes a sidecar of the group, which then probes its agent; its corrected card arrives only later."""
+        if self._url and self.card is not None and binding:
+            for interface in await undeclared(self._wire(), self.card, binding, headers):
+                self.card = offering(self.card, interface, preferred=False)
+
+    def _wire(self) -> AgentWire:
+        if self._url not in self._wires:
+            self._wires[self._url] = AgentWire(Address.parse(self._url), self._settings)
+        return self._wires[self._url]
+
+    def gauges(self) -> list[Gauge]:
+        """Returns the gauges of the connections to other sidecars; see ``client.gauges``."""
+        return gauges(self._wires.values())
+
+    async def close(self) -> None:
+        """Closes every connection."""
+        for wire in self._wires.values():
+            await wire.close()

@@ -1,0 +1,239 @@
+"""The gRPC implementation of ``binding.Binding``, imported only for an agent that needs it.
+
+It checks the connection before each call, so that a request that was never sent is distinct from one whose outcome
+is unknown. The reconnect backoff is short and fixed, because the library's growing default would be slow to notice
+a restarted agent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import grpc.aio
+from a2a.types import a2a_pb2, a2a_pb2_grpc
+from a2a.utils.grpc_status import status_from_call
+from google.protobuf import json_format, message_factory
+from google.protobuf.message import DecodeError
+from grpc import ChannelConnectivity, StatusCode
+
+from bridge.a2a.dialect import V10
+from bridge.a2a.faults import error_object, error_of_status
+from bridge.a2a.lenient import Layout, read_events
+from sidecar.agent.address import CardView
+from sidecar.agent.binding import Noticed
+from sidecar.agent.client import AgentWire
+from sidecar.agent.headers import response_headers
+from sidecar.agent.responses import task_or_message
+from sidecar.agent.stream import Run
+from sidecar.limits import SizeLimits
+from sidecar.ports import EndKind, RunEnd
+from sidecar.records import Json
+from sidecar.responses import AgentResponse, TaskHeaders
+
+RECONNECT_MS = 100
+_SERVICE = a2a_pb2.DESCRIPTOR.services_by_name["A2AService"]
+_MISFITS = (json_format.Error, ValueError, TypeError, OverflowError, RecursionError)
+_KEY = re.compile(r"(?!grpc-)[0-9a-z_.-]+(?<!-bin)\Z")
+_TEXT = re.compile(r"[\x20-\x7e]*\Z")
+#: grpcio's message when it rejects an oversized answer. That error does not come from the agent.
+_TOO_LARGE = re.compile(r"(?i)received message larger than max")
+_EMPTY = RunEnd(EndKind.CLEAN, "the agent's stream had no event", empty=True)
+#: Headers of HTTP with JSON that are not sent as metadata; grpcio sets its own.
+_NOT_OURS = frozenset({"accept", "accept-encoding", "content-type", "user-agent"})
+#: The HTTP status for a gRPC failure that has no A2A details.
+_HTTP = {
+    StatusCode.UNAUTHENTICATED: 401,
+    StatusCode.PERMISSION_DENIED: 403,
+    StatusCode.RESOURCE_EXHAUSTED: 429,
+    StatusCode.UNIMPLEMENTED: 501,
+}
+_BROKEN = frozenset({StatusCode.UNAVAILABLE, StatusCode.CANCELLED, StatusCode.DEADLINE_EXCEEDED})
+
+
+class GrpcBinding:
+    """A2A 1.0 over gRPC, with TLS if the agent's configured address is https.
+
+    Args:
+        wire: supplies the agent's address, limits, timeouts and headers.
+        view: the chosen interface of the card.
+    """
+
+    def __init__(self, wire: AgentWire, view: CardView) -> None:
+        self._wire, self._view = wire, view
+        self._target = wire.address.beside(view.interface.url)
+        options = [
+            ("grpc.max_receive_message_length", wire.settings.answer_bytes_max),
+            ("grpc.max_send_message_length", -1),
+            ("grpc.enable_retries", 0),
+            ("grpc.use_local_subchannel_pool", 1),
+            ("grpc.initial_reconnect_backoff_ms", RECONNECT_MS),
+            ("grpc.max_reconnect_backoff_ms", RECONNECT_MS),
+        ]
+        if wire.address.origin.startswith("https:"):
+            credentials = grpc.ssl_channel_credentials(_trusted())
+            self._channel = grpc.aio.secure_channel(self._target, credentials, options=options)
+        else:
+            self._channel = grpc.aio.insecure_channel(self._target, options=options)
+        self._stub: Any = a2a_pb2_grpc.A2AServiceStub(self._channel)  # type: ignore[no-untyped-call]
+
+    async def ask(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
+        """See ``Binding``."""
+        call = await self._begin(operation, params, headers)
+        if isinstance(call, RunEnd):
+            return call
+        try:
+            answer = _json(await call)
+        except grpc.aio.AioRpcError as error:
+            return _failure(error, self._wire.settings.sizes)
+        about_task = operation in ("SendMessage", "GetTask", "CancelTask")
+        return task_or_message(answer, Layout.V10) if about_task and not isinstance(answer, RunEnd) else answer
+
+    def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> GrpcRun:
+        """See ``Binding``."""
+        return GrpcRun(partial(self._begin, operation, params, headers), self._wire.settings.sizes, noticed)
+
+    async def reached(self) -> bool:
+        """See ``Binding``. Once there is a connection, a failed call may have reached the agent."""
+        state = self._channel.get_state(try_to_connect=True)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._wire.settings.connect_timeout_s):
+                while state is not ChannelConnectivity.READY:
+                    await self._channel.wait_for_state_change(state)
+                    state = self._channel.get_state(try_to_connect=True)
+                    if state is ChannelConnectivity.TRANSIENT_FAILURE:
+                        break
+        return state is ChannelConnectivity.READY
+
+    async def close(self) -> None:
+        """See ``Binding``."""
+        await self._channel.close()
+
+    async def _begin(self, operation: str, params: Json, headers: Mapping[str, str]) -> Any:
+        """Starts a call and returns it, or a ``RunEnd`` if it could not be sent."""
+        kind = message_factory.GetMessageClass(_SERVICE.methods_by_name[operation].input_type)
+        try:
+            request = json_format.ParseDict(params, kind(), ignore_unknown_fields=True)
+        except _MISFITS as error:
+            told = f"The agent supports only gRPC, which cannot carry this request: {error}"
+            return RunEnd(EndKind.RPC_FAILURE, told, error=error_object("InvalidParams", told))
+        if not await self.reached():
+            return RunEnd(EndKind.REFUSED, f"no connection to {self._target}")
+        metadata = [
+            (name, value)
+            for key, value in self._wire.headers(self._view, headers, V10).items()
+            if (name := key.lower()) not in _NOT_OURS and _KEY.match(name) and _TEXT.match(value)
+        ]
+        call = getattr(self._stub, operation)(request, metadata=metadata)
+        if isinstance(headers, TaskHeaders):
+            try:
+                response = _response(200, await call.initial_metadata())
+            except asyncio.CancelledError:
+                call.cancel()
+                raise
+            headers.received(response, to_message=operation.startswith("Send"))
+        return call
+
+
+class GrpcRun(Run):
+    """A server-streaming call.
+
+    Args:
+        opening: starts the call and returns it, or a ``RunEnd``.
+        sizes: the size limits of its messages.
+        noticed: called with the run's end.
+    """
+
+    def __init__(self, opening: Callable[[], Awaitable[Any]], sizes: SizeLimits, noticed: Noticed) -> None:
+        self._sizes = sizes
+        self._call: Any = None
+        super().__init__(self._opened(opening), noticed)
+
+    async def _opened(self, opening: Callable[[], Awaitable[Any]]) -> RunEnd | None:
+        begun = await opening()
+        if isinstance(begun, RunEnd):
+            return begun
+        self._call = begun
+        return None
+
+    async def _receive(self) -> AsyncGenerator[list[Json]]:
+        failed = await self._wait(self._pending)
+        if failed is not None:
+            self._ended = failed
+            return
+        end = _EMPTY
+        try:
+            while (message := await self._next(self._call.read())) is not grpc.aio.EOF:
+                if message.ByteSize() > self._sizes.event and not message.HasField("task"):
+                    self._ended = RunEnd(EndKind.TOO_LARGE, self._sizes.event_excess)
+                    return
+                event = _json(message)
+                if isinstance(event, RunEnd):
+                    self._ended = event
+                    return
+                if events := read_events(event):
+                    end = RunEnd(EndKind.CLEAN)
+                    yield events
+                elif end is _EMPTY:
+                    end = RunEnd(EndKind.MALFORMED, "the answer is not a StreamResponse")
+        except grpc.aio.AioRpcError as error:
+            self._ended = _failure(error, self._sizes)
+        else:
+            self._ended = end
+
+    def _abandon(self) -> None:
+        super()._abandon()
+        if self._call is not None:
+            self._call.cancel()
+
+
+def _trusted() -> bytes | None:
+    """Returns the CA certificates that HTTP uses too, or None for the library's defaults."""
+    file = ssl.get_default_verify_paths().cafile
+    return Path(file).read_bytes() if file else None
+
+
+def _failure(error: grpc.aio.AioRpcError, sizes: SizeLimits) -> RunEnd:
+    end = end_of(error)
+    return RunEnd(end.kind, sizes.task_excess) if end.kind is EndKind.TOO_LARGE else end
+
+
+def end_of(error: grpc.aio.AioRpcError) -> RunEnd:
+    """Returns the ``RunEnd`` for a call that raised ``error``."""
+    code, text = error.code(), error.details() or ""
+    detail = f"{code.name}: {text}"
+    if code in _BROKEN:
+        return RunEnd(EndKind.BROKEN, detail)
+    if code is StatusCode.RESOURCE_EXHAUSTED and _TOO_LARGE.search(text):
+        return RunEnd(EndKind.TOO_LARGE, text)
+    try:
+        status = status_from_call(error)
+        details = json_format.MessageToDict(status)["details"] if status is not None else []
+    except (*_MISFITS, KeyError, DecodeError):
+        details = []  # the code and the text are enough
+    if refusal := error_of_status(code.name, text, details):
+        return RunEnd(EndKind.RPC_FAILURE, detail, error=refusal)
+    response = _response(
+        _HTTP.get(code, 500), (*(error.initial_metadata() or ()), *(error.trailing_metadata() or ()))
+    )
+    return RunEnd(EndKind.HTTP_FAILURE, detail, response.status, response=response)
+
+
+def _response(status: int, metadata: Any) -> AgentResponse:
+    """Converts a call's text metadata to the headers of an HTTP response."""
+    pairs = ((name.encode(), value.encode()) for name, value in metadata or () if _KEY.match(name))
+    return AgentResponse(status, response_headers(pairs, ""))
+
+
+def _json(message: Any) -> Json | RunEnd:
+    try:
+        found: Json = json_format.MessageToDict(message)
+    except _MISFITS as error:
+        return RunEnd(EndKind.MALFORMED, f"the answer cannot be read as JSON: {error}")
+    return found

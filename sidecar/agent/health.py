@@ -1,0 +1,202 @@
+"""Monitoring of the agent's readiness by rereading its card.
+
+Readiness is measured periodically, so no change can be missed. A slow agent does not count as lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from sidecar.agent.address import CardView, UnusableCard, without_queries
+from sidecar.agent.card import CardSearch, FoundCard
+from sidecar.agent.client import AgentWire
+from sidecar.agent.endpoint import Endpoint
+from sidecar.agent.fallback import is_unrecognised
+from sidecar.agent.responses import CONNECTION_REFUSED
+from sidecar.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
+from sidecar.ports import EndKind, RunEnd
+from sidecar.records import Json
+
+log = logging.getLogger(__name__)
+
+_DOUBTFUL = frozenset({EndKind.REFUSED, EndKind.BROKEN})
+_REREAD_GAP_S = 0.05
+_SILENT = "the agent accepts connections but does not answer"
+
+
+class AgentPresence:
+    """Keeps one agent's card and readiness current.
+
+    Args:
+        wire: the connections to the agent.
+        on_ready: called when the card is read after the agent was absent, and when the card changes.
+        on_lost: called when a ready agent refuses or breaks connections, is unreachable, or serves an unusable
+            card. Not called for a slow agent; probes and the progress limit handle that.
+
+    Attributes:
+        card: the last card that was read (see ``Endpoint.card``); it is kept when the agent is lost.
+        ready: the last attempt to read the card succeeded.
+        reason: why the agent is not ready, or "".
+        refused_at: when its address last refused a connection, in milliseconds since 1970 UTC; 0 if never.
+        fault: the error behind ``reason``, if there was one.
+        chosen: the endpoint chosen from the card; None before any card was read.
+    """
+
+    def __init__(
+        self,
+        wire: AgentWire,
+        *,
+        on_ready: Callable[[], None] | None = None,
+        on_lost: Callable[[], None] | None = None,
+    ) -> None:
+        self.card: Json | None = None
+        self.ready = False
+        self.refused_at = 0
+        self.reason = "the agent has not answered yet"
+        self.fault: Exception | None = None
+        self.chosen: Endpoint | None = None
+        self._wire = wire
+        self._search = CardSearch(wire)
+        self._view: CardView | None = None
+        self._told = ""
+        self._unreached = False
+        self._on_ready, self._on_lost = on_ready, on_lost
+        self._doubt = asyncio.Event()
+        self._reading = asyncio.Lock()
+
+    @property
+    def endpoint(self) -> str:
+        """The agent's address, as journalled with a run."""
+        return self._wire.address.name
+
+    @property
+    def streaming(self) -> bool:
+        """Whether runs are streamed; False too while no card was read."""
+        return self._view is not None and self._view.streaming
+
+    @property
+    def durable(self) -> bool:
+        """Whether the agent declares the durability extension."""
+        return self._view is not None and self._view.durable
+
+    async def run_forever(self) -> None:
+        """Keeps ``card`` and ``ready`` current.
+
+        An absent agent is retried with jittered backoff. A ready one is checked every ``watch_s``, and at once
+        after a refused or broken request.
+        """
+        settings = self._wire.settings
+        delay = settings.retry_min_s
+        while True:
+            self._doubt.clear()
+            if await self.refresh():
+                delay = settings.retry_min_s
+                await asyncio.sleep(_REREAD_GAP_S)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(settings.watch_s):
+                        await self._doubt.wait()
+            else:
+                await asyncio.sleep(delay * random.uniform(0.5, 1.0))  # noqa: S311
+                delay = min(delay * 2, settings.retry_max_s)
+
+    async def refresh(self) -> bool:
+        """Reads the card now and returns ``ready``."""
+        async with self._reading:
+            try:
+                chosen = await self._choose(await self._search.find())
+                if self._unreached and not await self._reached(chosen.view):
+                    url = without_queries(self._wire.settings.endpoint or chosen.view.interface.url)
+                    raise AgentUnavailable(f"the agent's card is readable, but {url} accepts no connections")
+            except AgentBusy as fault:
+                if not self.ready:
+                    self._lose(str(fault), type(fault).__name__)
+            except TimeoutError:
+                if self._unreached or not self.ready:
+                    self._lose(_SILENT)
+            except AgentTimeout as fault:
+                if self._unreached or not self.ready:
+                    self._lose(str(fault), type(fault).__name__)
+                self._unreached = True
+                self._doubt.set()
+            except (AgentError, UnusableCard) as fault:
+                self.fault = fault
+                self._lose(str(fault), type(fault).__name__)
+            else:
+                self._gain(chosen)
+            return self.ready
+
+    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
+        """Probes for versions of a binding that the card does not offer; see ``AgentSide``."""
+        if self.chosen is not None and self.ready:
+            await self.chosen.offer(binding, headers)
+
+    def own_headers(self) -> dict[str, str]:
+        """Returns the headers for a probe that is not made for a client."""
+        with suppress(AgentRefuses):
+            if authorization := self._search.authorization():
+                return {"authorization": authorization}
+        return {}
+
+    def noticed(self, end: RunEnd) -> None:
+        """Triggers a new check if a request's end suggests that the agent is gone or its endpoint has changed."""
+        if end.kind in _DOUBTFUL:
+            self._unreached |= end.kind is EndKind.REFUSED
+            self._doubt.set()
+        elif self.chosen is not None and is_unrecognised(end):
+            self.chosen.doubt()
+
+    def hung(self) -> None:
+        """Marks a hung agent as lost until its card can be read again."""
+        self._lose(_SILENT)
+        self._doubt.set()
+
+    async def _reached(self, view: CardView) -> bool:  # noqa: ARG002
+        """Returns whether the chosen interface accepts connections. Checked only after a refusal or timeout."""
+        return True
+
+    async def _choose(self, found: FoundCard) -> Endpoint:
+        if self.chosen is not None and self.chosen.update(found):
+            return self.chosen
+        chosen = Endpoint(self._wire, found, self._corrected)
+        if chosen.doubtful:
+            await chosen.examine(self.own_headers())
+        return chosen
+
+    def _corrected(self) -> None:
+        """Applies a probe's correction of the card or of the chosen interface."""
+        if self.chosen is not None:
+            news, self._view = self.chosen.card != self.card, self.chosen.view
+            self.card = self.chosen.card
+            if news and self.ready and self._on_ready is not None:
+                self._on_ready()
+
+    def _gain(self, chosen: Endpoint) -> None:
+        self.chosen, self.fault, card, view = chosen, None, chosen.card, chosen.view
+        news = not self.ready or card != self.card
+        if not self.ready:
+            log.info("the agent at %s answers%s", self.endpoint, " again" if self._view is not None else "")
+        self._told, self._unreached = "", False
+        self.card, self._view, self.ready, self.reason = card, view, True, ""
+        if news and self._on_ready is not None:
+            self._on_ready()
+
+    def _lose(self, reason: str, kind: str = "silent") -> None:
+        lost, self.ready, self.reason = self.ready, False, reason
+        if CONNECTION_REFUSED in reason:
+            self.refused_at = time.time_ns() // 1_000_000
+        if self.chosen is not None:
+            self.chosen.restarted()
+        if kind != self._told:  # log once per kind of failure
+            self._told = kind
+            log.warning(
+                "no agent at %s: %s; until it answers, new messages go to other sidecars of the group or are "
+                "refused",
+                self.endpoint, reason,
+            )  # fmt: skip
+        if lost and self._on_lost is not None:
+            self._on_lost()

@@ -1,0 +1,72 @@
+"""The HTTP implementation of ``binding.Binding``.
+
+It sends a request and reads the answer, whole or as a stream. A ``Wording`` supplies the encoding for the binding
+and version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import aiohttp
+
+from sidecar.agent.address import CardView
+from sidecar.agent.binding import Noticed
+from sidecar.agent.client import AgentWire, read_body
+from sidecar.agent.dialects import CARD, LIST, RECEIVERS, Wording, understood
+from sidecar.agent.headers import response_headers
+from sidecar.agent.responses import FAULTS, decode, end_of
+from sidecar.agent.stream import StreamRun
+from sidecar.ports import RunEnd
+from sidecar.records import Json
+from sidecar.responses import AgentResponse, TaskHeaders
+
+
+class HttpBinding:
+    """JSON-RPC or HTTP+JSON.
+
+    Args:
+        wire: the connections to the agent; this binding does not own them.
+        view: the chosen interface of the card.
+        wording: the encoding for that interface's binding and version.
+    """
+
+    def __init__(self, wire: AgentWire, view: CardView, wording: Wording) -> None:
+        self._wire, self._view, self._wording = wire, view, wording
+
+    async def ask(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
+        """See ``Binding``."""
+        try:
+            response = await self._send(operation, params, headers)
+        except FAULTS as fault:
+            return end_of(fault)
+        try:
+            body = await read_body(response, self._wire.settings.answer_bytes_max, self._wording.refusal)
+            if isinstance(body, RunEnd):
+                return body
+            others = {CARD: self._wording.card, RECEIVERS: self._wording.receivers, LIST: self._wording.card}
+            meaning = others.get(operation, self._wording.result)
+            return await understood(meaning, decode(body), len(body))
+        finally:
+            response.close()  # a fully read answer has already released its connection
+
+    def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> StreamRun:
+        """See ``Binding``."""
+        opening = self._send(operation, params, headers)
+        return StreamRun(opening, self._wording, self._wire.settings.sizes, noticed)
+
+    async def reached(self) -> bool:
+        """Returns True, since the card was fetched over HTTP too."""
+        return True
+
+    async def close(self) -> None:
+        """See ``Binding``."""
+
+    async def _send(self, operation: str, params: Json, headers: Mapping[str, str]) -> aiohttp.ClientResponse:
+        """Sends a request and returns when the response headers arrive. Raises ``FAULTS``."""
+        request = self._wording.request(operation, params)
+        response = await self._wire.send(self._view, request, headers, self._wording.version)
+        if isinstance(headers, TaskHeaders):
+            kept = response_headers(response.raw_headers, self._wire.address.origin)
+            headers.received(AgentResponse(response.status, kept), to_message=operation.startswith("Send"))
+        return response

@@ -1,0 +1,232 @@
+"""A streaming request to the agent, and the base class that it shares with polled runs.
+
+Each request runs in its own asyncio task, which ``close`` can always cancel. No connection leaks, whether the
+request is still connecting, is streaming, or was never read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Coroutine
+from contextlib import aclosing
+from dataclasses import replace
+from typing import Any, TypeVar
+
+import aiohttp
+
+from sidecar.agent.binding import Noticed
+from sidecar.agent.client import encoding_problem, failure_of
+from sidecar.agent.dialects import Wording, understood
+from sidecar.agent.responses import FAULTS, end_of, excerpt
+from sidecar.agent.sse import BodyParser
+from sidecar.limits import SizeLimits
+from sidecar.ports import EndKind, RunEnd
+from sidecar.records import Json
+
+T = TypeVar("T")
+
+
+class Closed(Exception):
+    """The sidecar closed the run while it was waiting. Never raised outside this package."""
+
+
+class Run:
+    """Base of streamed and polled runs: one pending operation that ``close`` can cancel, and the run's end.
+
+    Args:
+        first: the request; it is sent at once, not at the first read.
+        noticed: called once with the run's end, unless the sidecar closed the run.
+    """
+
+    def __init__(self, first: Coroutine[Any, Any, Any], noticed: Noticed) -> None:
+        self.end: RunEnd | None = None
+        self._noticed = noticed
+        self._pending: asyncio.Task[Any] = asyncio.ensure_future(first)
+        self._pending.add_done_callback(self._settle)
+        self._closed = False
+        self._ended = RunEnd(EndKind.CLOSED)
+
+    def batches(self) -> AsyncIterator[list[Json]]:
+        """Yields StreamResponse objects in order of arrival, one batch per read.
+
+        ``end`` is set afterwards. Nothing that the agent does causes an exception. Iterate only once.
+        """
+        return self._iterate()
+
+    async def close(self) -> None:
+        """Ends the request and releases its connection. May be called at any time and repeatedly."""
+        self._abandon()
+        if not self._pending.done():
+            await asyncio.wait({self._pending})
+
+    async def _iterate(self) -> AsyncIterator[list[Json]]:
+        end = RunEnd(EndKind.CLOSED)
+        try:
+            async with aclosing(self._receive()) as received:
+                async for batch in received:
+                    yield batch
+                    if self._closed:
+                        return
+            end = self._ended
+        except Closed:
+            pass
+        finally:
+            if self.end is None:
+                self.end = end
+                if end.kind is not EndKind.CLOSED:
+                    self._noticed(end)
+            self._abandon()
+
+    def _receive(self) -> AsyncGenerator[list[Json]]:
+        """Yields batches until the agent's answer ends, and then sets ``_ended``. Raises ``Closed``."""
+        raise NotImplementedError
+
+    async def _wait(self, pending: asyncio.Task[T]) -> T:
+        """Awaits an operation that ``close`` may cancel. Raises ``Closed`` if it did."""
+        await asyncio.wait({pending})
+        if self._closed or pending.cancelled():
+            raise Closed
+        return pending.result()
+
+    async def _next(self, work: Coroutine[Any, Any, T]) -> T:
+        if self._closed:
+            work.close()
+            raise Closed
+        pending = self._pending = asyncio.ensure_future(work)
+        pending.add_done_callback(self._settle)
+        return await self._wait(pending)
+
+    def _abandon(self) -> None:
+        self._closed = True
+        if self.end is None:
+            self.end = RunEnd(EndKind.CLOSED)
+        self._pending.cancel()
+        self._settle(self._pending)
+
+    def _settle(self, pending: asyncio.Task[Any]) -> None:
+        """Closes a response that arrives after the run was closed, and retrieves any exception."""
+        if pending.done() and not pending.cancelled() and pending.exception() is None and self._closed:
+            result = pending.result()
+            if isinstance(result, aiohttp.ClientResponse):
+                result.close()
+
+
+class EndedRun:
+    """A run that never started.
+
+    Args:
+        end: the reason.
+    """
+
+    def __init__(self, end: RunEnd) -> None:
+        self.end: RunEnd | None = end
+
+    async def batches(self) -> AsyncIterator[list[Json]]:
+        """Yields nothing."""
+        return
+        yield []
+
+    async def close(self) -> None:
+        """Does nothing."""
+
+
+class StreamRun(Run):
+    """A request answered with a stream of events.
+
+    Args:
+        opening: sends the request and returns when the response headers arrive.
+        wording: decodes the answer.
+        sizes: the size limits of one event.
+        noticed: called with the run's end.
+    """
+
+    def __init__(
+        self,
+        opening: Coroutine[Any, Any, aiohttp.ClientResponse],
+        wording: Wording,
+        sizes: SizeLimits,
+        noticed: Noticed,
+    ) -> None:
+        super().__init__(opening, noticed)
+        self._wording = wording
+        self._sizes = sizes
+        self._first_frame = ""
+
+    async def _receive(self) -> AsyncGenerator[list[Json]]:
+        try:
+            response: aiohttp.ClientResponse = await self._wait(self._pending)
+        except FAULTS as fault:
+            self._ended = end_of(fault)
+            return
+        if not 200 <= response.status < 300:
+            self._ended = await self._until_closed(failure_of(response, self._wording.refusal))
+            return
+        if (problem := encoding_problem(response)) is not None:
+            self._ended = problem
+            return
+        heard = False
+        async with aclosing(self._stream(response.content)) as streamed:
+            async for batch in streamed:
+                heard = True
+                yield batch
+        if heard or self._ended.kind not in (EndKind.CLEAN, EndKind.BROKEN):
+            return
+        if self._first_frame:
+            self._ended = RunEnd(EndKind.MALFORMED, f"not a StreamResponse: {self._first_frame}")
+        else:
+            self._ended = replace(
+                self._ended, detail=self._ended.detail or "the agent's stream had no event", empty=True
+            )
+
+    async def _understood(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
+        return await understood(self._wording.events, payloads, sum(map(len, payloads)))
+
+    async def _until_closed(self, reading: Awaitable[T]) -> T:
+        result = await reading
+        if self._closed:
+            raise Closed
+        return result
+
+    async def _stream(self, content: aiohttp.StreamReader) -> AsyncGenerator[list[Json]]:
+        # The first bytes decide how the body is framed: agents get the content type wrong in both directions.
+        parser = BodyParser(self._sizes)
+        while True:
+            broken: RunEnd | None = None
+            try:
+                chunk = await content.readany()
+            except FAULTS as fault:
+                if self._closed:
+                    raise Closed from None
+                broken, chunk = end_of(fault), _arrived(content)
+            payloads = parser.feed(chunk)
+            if not chunk and broken is None and (cut_off := parser.finish()):
+                payloads.append(cut_off)
+            events, refusal = await self._understood(payloads)
+            if payloads and not self._first_frame:
+                self._first_frame = excerpt(payloads[0])
+            if events:
+                yield events
+            if self._closed:
+                raise Closed
+            if refusal is not None:
+                self._ended = refusal
+                return
+            if excess := parser.excess:
+                self._ended = RunEnd(EndKind.TOO_LARGE, excess)
+                return
+            if broken is not None or not chunk:
+                self._ended = broken or RunEnd(EndKind.CLEAN)
+                return
+
+
+def _arrived(content: aiohttp.StreamReader) -> bytes:
+    """Returns the unread bytes that arrived before a stream broke.
+
+    aiohttp withholds them once the connection is gone, so a slow reader would lose events that the agent did send,
+    including checkpoints. This uses a private attribute; a test fails if it stops working.
+    """
+    content._exception = None  # noqa: SLF001
+    try:
+        return content.read_nowait()
+    except FAULTS:
+        return b""

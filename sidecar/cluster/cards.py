@@ -1,0 +1,133 @@
+"""Replication of agent cards to a gateway's local store.
+
+A gateway has no agent and no shared store, but needs each group's card to know which paths to serve. It polls a
+sidecar of the group with the digest of its cached card, so a card is transferred only when it has changed. The
+cached card is served even while all peers are down. If a peer of an older version does not support the request,
+the next peer is tried.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import Protocol
+
+from bridge.a2a.card import rewrite
+from bridge.jsontext import parse, write
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.errors import PeerUnavailable, StoreError
+from sidecar.ports import Keeping
+from sidecar.records import SessionRow
+from sidecar.runtime.cards import of_group
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 2.0
+LOOK_MISSING_S = 0.1
+TOLD_MAX = 100
+_ANYWHERE = "http://sidecar.invalid"
+
+
+class Sessions(Protocol):
+    """The source of the session list (``ClusterSessions``)."""
+
+    async def list(self) -> Sequence[SessionRow]:
+        """Returns all sessions."""
+        ...
+
+
+class Lines(Protocol):
+    """The source of links to sessions (``Guests``)."""
+
+    def leading_to(self, session: str) -> PeerLink | None:
+        """Returns the link to a session, or None."""
+        ...
+
+    def need(self, session: str) -> bool:
+        """Requests a link to a session and returns whether one may be available shortly."""
+        ...
+
+
+class GroupCards:
+    """Caches the agent card of every group that has an agent in the cluster.
+
+    Args:
+        lines: finds or dials links to peers.
+        sessions: gives each peer's group.
+        keeping: the local store.
+    """
+
+    def __init__(self, lines: Lines, sessions: Sessions, keeping: Keeping) -> None:
+        self._lines, self._sessions, self._keeping = lines, sessions, keeping
+        self._drawn = random.getrandbits(16)
+        self._told: set[str] = set()
+
+    async def run_forever(self) -> None:
+        """Polls for cards until cancelled."""
+        while True:
+            try:
+                whole = await self.look()
+            except StoreError as error:
+                log.warning("could not store a group's agent card; will retry: %s", error)
+                whole = True
+            await asyncio.sleep(LOOK_S if whole else LOOK_MISSING_S)
+
+    async def look(self) -> bool:
+        """Requests each group's card once and returns whether all are known.
+
+        Raises:
+            StoreError: a card could not be stored.
+        """
+        groups: dict[str, list[SessionRow]] = {}
+        for row in sorted(await self._sessions.list(), key=lambda row: (not row.ready, row.name)):
+            if row.group and row.role != "gateway" and row.evidence is None:
+                groups.setdefault(row.group, []).append(row)
+        known = []
+        for group, rows in groups.items():
+            links = [link for row in rows if (link := self._lines.leading_to(row.session)) is not None]
+            knows = bool(links) and await self._known(group, links)
+            more = [row for row in rows if row.ready or not links]
+            if (not knows and self._dialled(more)) or links:
+                known.append(knows)
+        return bool(known) and all(known)
+
+    def _dialled(self, rows: Sequence[SessionRow]) -> bool:
+        """Requests a link to one sidecar of a group and returns whether it may be up by the next poll."""
+        first = self._drawn % max(1, len(rows))  # random, to spread the gateways' requests over the group
+        return any(self._lines.need(row.session) for row in (*rows[first:], *rows[:first]))
+
+    async def _known(self, group: str, links: Sequence[PeerLink]) -> bool:
+        kept = await self._keeping.kept(of_group(group))
+        digest = b"" if kept is None else sha256(kept.encode()).digest()
+        for link in links:
+            try:
+                card = await link.card(group, digest)
+            except PeerUnavailable as error:
+                self._tell(f"could not get the card of group {group} from {link.name}: {error}")
+                continue
+            if card is None:
+                return True
+            if not card:  # that peer has not read its agent's card yet
+                continue
+            if (problem := problem_of(card)) is None:
+                await self._keeping.keep(of_group(group), card.decode())
+                return True
+            self._tell(f"{link.name} has a card of group {group} that cannot be served: {problem}")
+        return kept is not None
+
+    def _tell(self, what: str) -> None:
+        if what not in self._told:
+            self._told = {*list(self._told)[-TOLD_MAX:], what}
+            log.warning("%s; will retry", what)
+
+
+def problem_of(card: bytes) -> str | None:
+    """Returns why a card cannot be served to clients, or None if it can."""
+    try:
+        write(rewrite(parse(card), _ANYWHERE).card)
+    except Exception as fault:  # noqa: BLE001 - a peer's card may contain anything
+        return repr(fault)
+    return None

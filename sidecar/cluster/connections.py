@@ -1,0 +1,315 @@
+"""The connections to other sidecars, outgoing and incoming, and the identity presented on them."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import socket
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from bridge.errors import BridgeError
+from bridge.journal import Entry
+from bridge.placement import MEMBERS, MemberList, member_list
+from bridge.voterset import Voters
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.config import Config
+from sidecar.errors import PeerUnavailable
+from sidecar.records import SessionRow
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Reachability of the configured peers: their identities, and why any of them is unreachable.
+#
+# This is the single source for the log, the readiness page, the metrics and ``dhp-sidecar cluster show``.
+
+
+ID_SHOWN = 8
+NO_VOTE = "has no vote: it was started with --join"
+ASK_S = 1.0
+"""Timeout for fetching a peer's member list; short because a caller is waiting."""
+
+LIST_ENTRIES = 1000
+CLUSTER_ID = 32
+"""Length of a cluster id, which is a prefix of the hash of the member list's first entry."""
+
+
+class Held(NamedTuple):
+    """The member list that a peer holds.
+
+    Attributes:
+        list: the list; version 0 if the peer has none, None if it could not be fetched.
+        cluster: the cluster id; "" if the peer has no list.
+        why: why the list could not be fetched.
+        entries: the list's journal.
+    """
+
+    list: MemberList | None
+    cluster: str = ""
+    why: str = ""
+    entries: Sequence[Entry] = ()
+
+
+class Reach:
+    """One sidecar's view of which peers are reachable.
+
+    Args:
+        voter: id of this sidecar's voter, or "" if it has none.
+        name: this sidecar's name.
+        links: one link to each configured peer, possibly including this sidecar. Links to members that join later
+            are added to it.
+
+    Attributes:
+        voter: as given.
+        name: as given.
+        links: as given.
+        guests: links to sidecars that are not configured, such as a host that is about to be added.
+    """
+
+    guests: Sequence[PeerLink] = ()
+
+    def __init__(self, voter: str, name: str, links: Sequence[PeerLink]) -> None:
+        self.voter, self.name, self.links = voter, name, links
+        self._named = tuple(links)
+
+    @property
+    def configured(self) -> list[PeerLink]:
+        """The configured links, excluding any that lead to this sidecar itself."""
+        return [link for link in self._named if not link.itself]
+
+    @property
+    def others(self) -> list[PeerLink]:
+        """The links to all other configured peers and members, and to guests that have a voter."""
+        return [*(each for each in self.links if not each.itself), *(each for each in self.guests if each.voter)]
+
+    @property
+    def alone(self) -> bool:
+        """Whether every configured address leads to this sidecar itself."""
+        return not self.configured
+
+    def met(self) -> tuple[str, ...] | None:
+        """Returns the ids of this voter and all configured ones, or None while one has never been met."""
+        ids = {self.voter: None} if self.voter else {}
+        for link in self.configured:
+            if not link.voter:
+                return None
+            ids[link.voter] = None
+        return tuple(ids)
+
+    def unmet(self) -> str:
+        """Describes the configured voters that were never met and why; "" if all were."""
+        return "; ".join(f"{link.name} {link.problem or NO_VOTE}" for link in self.configured if not link.voter)
+
+    def missing(self) -> str:
+        """Describes the peers that are disconnected now and why; "" if all are connected."""
+        return "; ".join(f"{link.name} {link.problem}" for link in self.others if not link.connected)
+
+    async def lists(self) -> list[tuple[PeerLink, Held]]:
+        """Fetches every other peer's member list, concurrently."""
+        links = self.others
+        return [*zip(links, await asyncio.gather(*map(_held, links)), strict=True)]
+
+    def reached(self) -> set[str]:
+        """Returns the ids of the connected voters, including the local one."""
+        return {self.voter, *(link.voter for link in self.others if link.connected)} - {""}
+
+    def called(self, voter: str) -> str:
+        """Returns a human-readable label for a voter: its sidecar's name and address."""
+        if voter == self.voter:
+            return f"{self.name} (this sidecar)"
+        for link in self.others:
+            if link.peer is not None and link.voter == voter:
+                return f"{link.peer.identity.member} at {link.url}"
+        return f"the unknown voter {voter[:ID_SHOWN]}"
+
+    def all_called(self, voters: Sequence[str]) -> str:
+        """Returns the labels of several voters, separated by commas."""
+        return ", ".join(self.called(voter) for voter in voters)
+
+
+async def _held(link: PeerLink) -> Held:
+    if not link.connected:
+        return Held(None, why=link.problem)
+    try:
+        async with asyncio.timeout(ASK_S):
+            entries = await link.entries(MEMBERS, 0, LIST_ENTRIES)
+        if not entries:
+            return Held(MemberList(0, ()))
+        return Held(member_list(entries, entries[-1].seq), entries[0].hash[:CLUSTER_ID], "", entries)
+    except TimeoutError:
+        return Held(None, why=f"is connected and has not answered within {ASK_S:g} s")
+    except PeerUnavailable as error:
+        return Held(None, why=f"is connected and does not answer: {error}")
+    except BridgeError as error:
+        return Held(None, why=f"has an invalid member list: {error}")
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Links to sidecars that are not configured here: non-voters, and hosts that joined the cluster later.
+#
+# Each sidecar advertises its address in its lease renewals. These guest links carry input to the handoffs that a
+# guest owns; a guest's vote does not count until it is a member. From then on its link is kept like a configured
+# one, so adding a host requires no restart of the others.
+#
+# A member keeps a link to every guest. Non-voters dial each other only on demand and close idle links, which
+# avoids a full mesh.
+
+
+LOOK_S = 0.25
+GUESTS_MAX = 128
+IDLE_S = 10.0
+ARRIVES_S = 1.0
+
+
+class Guests:
+    """Manages one sidecar's links to guests.
+
+    Args:
+        configured: links to the voters; a guest's link is added when it becomes a member.
+        rows: returns the live sessions.
+        own: this sidecar's session.
+        dial: creates a link to a URL.
+        members: returns the ids of the voters.
+
+    Attributes:
+        links: the current guest links.
+        wanted: addresses to dial although no known session advertises them.
+        keeps: returns whether to keep a permanent link to a session; the others are dialled on demand.
+    """
+
+    def __init__(
+        self,
+        configured: list[PeerLink],
+        rows: Callable[[], Iterable[SessionRow]],
+        own: str,
+        dial: Callable[[str], PeerLink],
+        members: Callable[[], Voters] = tuple,
+    ) -> None:
+        self.links: list[PeerLink] = []
+        self.wanted: set[str] = set()
+        self._configured, self._rows, self._own, self._dial = configured, rows, own, dial
+        self._members = members
+        self.keeps: Callable[[SessionRow], bool] = _everybody
+        self._needed: dict[str, float] = {}
+        self._due = asyncio.Event()
+        self._dialling: dict[str, asyncio.Task[None]] = {}
+        self._kept: dict[PeerLink, asyncio.Task[None]] = {}
+
+    async def run_forever(self) -> None:
+        """Opens and closes guest links as sessions come and go, until cancelled."""
+        try:
+            while True:
+                self._due.clear()
+                self._look()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(LOOK_S):
+                        await self._due.wait()
+        finally:
+            for each in (*self._dialling.values(), *self._kept.values()):
+                each.cancel()
+
+    @property
+    def lines(self) -> Sequence[PeerLink]:
+        """All of this sidecar's links, configured and guest."""
+        return (*self._configured, *self.links)
+
+    def leading_to(self, session: str) -> PeerLink | None:
+        """Returns the link to a session, or None if there is none or the session is this sidecar's."""
+        return next((each for each in self.lines if each.leads_to(session)), None)
+
+    def need(self, session: str) -> bool:
+        """Dials a session on demand, if no link leads to it.
+
+        Returns:
+            Whether a link may be available shortly.
+        """
+        url = next((row.address for row in self._unled() if row.session == session), "")
+        if not url or (url in self._dialling and url not in self._needed):
+            return False
+        now = time.monotonic()
+        if url not in self._needed:
+            self._needed[url] = now
+            self._due.set()
+        link = next((link for link in self.links if link.url == url), None)
+        vain = link is not None and (link.connected or link.deserted)
+        return not vain and now - self._needed[url] < ARRIVES_S
+
+    def take_up(self) -> None:
+        """Moves the links of guests that have become members to the configured links."""
+        members = self._members()
+        for link in [each for each in self.links if each.voter in members]:
+            self.links.remove(link)
+            self._kept[link] = self._dialling.pop(link.url)
+            self._configured.append(link)
+        own = [link.voter for link in self._configured if link not in self._kept and link.voter]
+        for link in [each for each in self._kept if each.voter in own]:  # the same host under another address
+            self._configured.remove(link)
+            self._kept.pop(link).cancel()
+
+    def _unled(self) -> list[SessionRow]:
+        """Returns the live sessions that no configured link leads to."""
+        addresses = {link.url for link in self._configured}
+        sessions = {link.peer.identity.session for link in self._configured if link.peer is not None}
+        known = (*sessions, self._own)
+        return [
+            row
+            for row in self._rows()
+            if row.session not in known and row.address and row.address not in addresses
+        ]
+
+    def _look(self) -> None:
+        self.take_up()
+        rows = self._unled()
+        self._leave_idle({row.address for row in rows})
+        kept = {row.address for row in rows if self.keeps(row)}
+        kept |= self.wanted - {link.url for link in self._configured}
+        for url in self._dialling.keys() - kept - self._needed.keys():
+            self._dialling.pop(url).cancel()
+        more = sorted(kept - self._dialling.keys())[: max(0, GUESTS_MAX - len(self._dialling))]
+        for url in dict.fromkeys([*more, *(self._needed.keys() - self._dialling.keys())]):
+            link = self._dial(url)
+            self.links.append(link)
+            self._dialling[url] = asyncio.get_running_loop().create_task(link.run_forever())
+        self.links[:] = [link for link in self.links if link.url in self._dialling]
+
+    def _leave_idle(self, living: set[str]) -> None:
+        """Forgets on-demand links whose peer is gone or that have been idle for ``IDLE_S``."""
+        since, asked = time.monotonic() - IDLE_S, {link.url: link.asked_at for link in self.links}
+        self._needed = {
+            url: begun
+            for url, begun in self._needed.items()
+            if url in living and max(begun, asked.get(url, begun)) > since
+        }
+
+
+def _everybody(row: SessionRow) -> bool:  # noqa: ARG001 - the default keeps every link
+    return True
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The role and the peer URL that a sidecar advertises. A wildcard listen address is never advertised.
+
+
+def role_of(config: Config) -> str:
+    """Returns the sidecar's role: "gateway", "standby" or "sidecar"."""
+    if config.gateway:
+        return "gateway"
+    return "standby" if config.join else "sidecar"
+
+
+def url_of(listener: socket.socket, seen_as: str = "") -> str:
+    """Returns a listening socket's URL, or "" for a wildcard address if ``seen_as`` is unknown.
+
+    Args:
+        listener: the peer port's socket.
+        seen_as: this machine's address as peers see it; "" if unknown.
+    """
+    host, port = listener.getsockname()[:2]
+    if ipaddress.ip_address(host).is_unspecified:
+        host = seen_as
+    return f"http://{f'[{host}]' if ':' in host else host}:{port}" if host else ""

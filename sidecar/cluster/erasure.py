@@ -1,0 +1,110 @@
+"""Cluster-wide erasure of finished tasks, including on hosts that were down when it was ordered.
+
+A host that has erased a task sends the order to every peer until that peer confirms it. Erasures are stored
+durably and confirmations only in memory; the order is idempotent. So no single host has to stay up until the last
+one returns. Hosts that are not voters of the task get the order too, because they may have been voters earlier or
+may own it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+import msgspec
+
+from bridge.tombstone import Tombstone
+from sidecar.cluster.membership.rebalance import MOVE
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.store import ClusterStore
+from sidecar.errors import PeerUnavailable, StoreError
+from sidecar.store.sqlite.retention import ERASED
+
+log = logging.getLogger(__name__)
+
+ERASE = "erase"
+"""Name of the order to erase a task. The payload is the tombstone."""
+
+LOOK_S = 1.0
+
+Orders = Mapping[str, Callable[[bytes], Awaitable[None]]]
+"""Handlers for the orders that a peer may send, by name. Each takes the payload."""
+
+
+class Erasing:
+    """Erases tasks locally and propagates the erasures to peers.
+
+    Args:
+        store: the local store, joined to the cluster.
+        links: returns the links to all other sidecars.
+    """
+
+    def __init__(self, store: ClusterStore, links: Callable[[], Sequence[PeerLink]]) -> None:
+        self._store, self._links = store, links
+        self._stones: dict[str, Tombstone] = {}
+        self._told: dict[str, set[str]] = {}
+
+    async def erase(self, stone: Tombstone) -> Sequence[str]:
+        """See ``Store.erase``."""
+        await self._here(stone)
+        links = [link for link in self._links() if not link.itself]
+        told = await asyncio.gather(*(self._tell(link, stone) for link in links))
+        return sorted(link.url for link, done in zip(links, told, strict=True) if not done)
+
+    def orders(self, move: Callable[[str], Awaitable[None]]) -> Orders:
+        """Returns the handlers for peers' orders: erase a task, and ``move`` a handoff to new voters."""
+        return {ERASE: self.heard, MOVE: lambda payload: move(payload.decode(errors="replace"))}
+
+    async def heard(self, payload: bytes) -> None:
+        """Erases locally a task that a peer has erased.
+
+        Raises:
+            PeerUnavailable: the payload cannot be decoded.
+            StoreError: the local erasure may not have happened.
+        """
+        try:
+            await self._here(msgspec.msgpack.decode(payload, type=Tombstone))
+        except msgspec.DecodeError as error:
+            raise PeerUnavailable(f"cannot decode the erase request: {error}") from error
+
+    async def run_forever(self) -> None:
+        """Resends erasures to the peers that have not confirmed them, until cancelled."""
+        for task in await self._store.kept_names(ERASED):
+            row = await self._store.local.reads.handoff_row(task)
+            if row is not None:
+                self._stones[task] = Tombstone(task, row.voter.tip)
+        while True:
+            for link in self._links():
+                for task in self._stones.keys() - self._told.get(_who(link), set()) if _there(link) else ():
+                    await self._tell(link, self._stones[task])
+            await asyncio.sleep(LOOK_S)
+
+    async def _here(self, stone: Tombstone) -> None:
+        hand = self._store.voter.owned(stone.task)
+        if hand is not None:  # it holds the whole journal in memory and must append nothing more
+            hand.drop(hand.standing.refusal("purged", hand.fence))
+        await self._store.erase(stone)
+        self._stones[stone.task] = stone
+
+    async def _tell(self, link: PeerLink, stone: Tombstone) -> bool:
+        """Orders a peer to erase a task and returns whether the peer confirmed it."""
+        if not _there(link):
+            return False
+        try:
+            await link.call(ERASE, msgspec.msgpack.encode(stone))
+        except StoreError as error:
+            told = "task %s: %s has not erased it yet; will retry: %s"
+            log.info(told, stone.task, link.name, error, extra={"task": stone.task, "fence": 0})
+            return False
+        self._told.setdefault(_who(link), set()).add(stone.task)
+        return True
+
+
+def _there(link: PeerLink) -> bool:
+    return link.connected and not link.itself
+
+
+def _who(link: PeerLink) -> str:
+    """Identifies a peer by its voter id, which changes if its store is replaced, or a non-voter by its URL."""
+    return link.voter or link.url

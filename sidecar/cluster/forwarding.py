@@ -1,0 +1,83 @@
+"""Forwarding of input from the local inbox to a remote owner, as soon as one is reachable."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.store import ClusterStore
+from sidecar.errors import PeerUnavailable, StoreError
+from sidecar.store.sqlite import operations
+
+log = logging.getLogger(__name__)
+
+FORWARD_S = 0.25
+
+
+class Forwarding:
+    """Forwards the local inbox to remote owners.
+
+    Args:
+        store: the local store, joined to the cluster.
+    """
+
+    def __init__(self, store: ClusterStore) -> None:
+        self._store = store
+        self._emptying: set[asyncio.Task[int]] = set()
+
+    async def run_forever(self) -> None:
+        """Forwards waiting input until cancelled."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FORWARD_S):
+                    await self._store.left.wait()
+            self._store.left.clear()
+            try:
+                await self._forward()
+            except StoreError as error:
+                log.debug("could not yet forward inbox messages to their tasks' owners: %s", error)
+
+    def taken_in(self, ids: Sequence[int]) -> None:
+        """Deletes inbox rows that are now committed in a journal of which this host is not a voter."""
+        emptying = asyncio.get_running_loop().create_task(operations.done(self._store.local.writer, ids))
+        self._emptying.add(emptying)
+        emptying.add_done_callback(self._emptied)
+
+    def _emptied(self, emptying: asyncio.Task[int]) -> None:
+        self._emptying.discard(emptying)
+        if not emptying.cancelled() and (error := emptying.exception()) is not None:
+            told = (
+                "could not delete processed inbox messages; they will be recognised as duplicates if "
+                "redelivered: %s"
+            )
+            log.warning(told, error)
+
+    async def _forward(self) -> None:
+        """Forwards each task's waiting input to its remote owner, or to a sidecar that could claim it."""
+        store = self._store
+        for task in await store.inbox_waiting():
+            owner = await store.owner_of(task)
+            if (link := store.guests.leading_to(owner)) is not None:
+                await self._brought(task, [link])
+            elif not store.guests.need(owner):  # otherwise the new link triggers another round
+                await self._claimed(task)
+
+    async def _claimed(self, task: str) -> None:
+        """Sends input with no reachable owner to a ready sidecar, which claims the task unless its owner lives."""
+        store = self._store
+        sessions = await store.sessions.list()
+        ready = [each.session for each in sessions if each.evidence is None and each.ready and not each.draining]
+        if not await self._brought(task, [each for each in store.guests.lines if any(map(each.leads_to, ready))]):
+            any(map(store.guests.need, ready))  # dials one more sidecar per round
+
+    async def _brought(self, task: str, links: Sequence[PeerLink]) -> bool:
+        for link in links:
+            with suppress(PeerUnavailable):
+                for row in await self._store.inbox_take(task):
+                    await link.deliver(task, row.kind, row.body)
+                    await operations.done(self._store.local.writer, [row.id])
+                return True
+        return False

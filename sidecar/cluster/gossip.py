@@ -1,0 +1,541 @@
+"""Gossip between sidecars. It yields only hints about liveness and ownership, and never decides a claim."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, Protocol
+
+from bridge.errors import BridgeError
+from bridge.gossip.effect import Effect, NameTaken, OwnerHeard, Send, StoreLife
+from bridge.gossip.member import Incarnation, Member, Role, State, Told
+from bridge.gossip.owners import Owned, Tenure
+from bridge.gossip.roster import Moved
+from bridge.gossip.swim import Gossip
+from bridge.journal import TERMINAL, Entry, Fence, Kind
+from bridge.jsontext import parse, write
+from bridge.placement import MEMBERS
+from sidecar.cluster.leases import INCARNATION, ClusterSessions
+from sidecar.cluster.replication.election import Circle
+from sidecar.cluster.replication.quorum import QuorumVoter
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.rpc.client import Line
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.transport.handshake import Side
+from sidecar.config import Config
+from sidecar.errors import PeerUnavailable, StoreError
+from sidecar.ports import Gauge, Keeping, Observer
+from sidecar.records import Json
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Temporary links for sending a message to a peer to which no other link leads.
+#
+# They avoid a full mesh: their number is bounded and they close when idle. A message waits briefly for its link
+# and is dropped if the link does not connect.
+
+
+VISITS_MAX = 16
+IDLE_S = 10.0
+WAIT_S = 1.0
+
+Dial = Callable[[str, Callable[[Line], None]], PeerLink]
+
+
+class _Visit:
+    def __init__(self, url: str, dial: Dial) -> None:
+        self.changed = asyncio.Event()
+        self.line = dial(url, lambda _: self.changed.set())
+        self.dialling = asyncio.get_running_loop().create_task(self.line.run_forever())
+        self.ends: asyncio.TimerHandle | None = None
+
+    async def arrived(self) -> bool:
+        """Waits up to ``WAIT_S`` for the link and returns whether it is connected."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_S):
+                while not (self.line.connected or self.line.deserted):
+                    self.changed.clear()
+                    await self.changed.wait()
+        return self.line.connected
+
+
+class Visits:
+    """One sidecar's pool of temporary links.
+
+    Args:
+        dial: creates a link from a URL and a callback for its state changes.
+    """
+
+    def __init__(self, dial: Dial) -> None:
+        self._dial = dial
+        self._visits: dict[str, _Visit] = {}
+        self._bringing: set[asyncio.Task[None]] = set()
+
+    def __len__(self) -> int:
+        return len(self._visits)
+
+    def bring(self, url: str, send: Callable[[PeerLink], None], refused: Callable[[], None]) -> None:
+        """Sends a message over a temporary link, in the background.
+
+        Args:
+            url: URL of a peer port.
+            send: called with the connected link; not called if it does not connect in time.
+            refused: called if the address refuses the connection.
+        """
+        if len(self._bringing) >= VISITS_MAX * 4:
+            return
+        task = asyncio.get_running_loop().create_task(self._bring(url, send, refused))
+        self._bringing.add(task)
+        task.add_done_callback(self._bringing.discard)
+
+    def close(self) -> None:
+        """Closes all temporary links and drops the waiting messages."""
+        for task in self._bringing:
+            task.cancel()
+        for url in list(self._visits):
+            self._end(url)
+
+    async def _bring(self, url: str, send: Callable[[PeerLink], None], refused: Callable[[], None]) -> None:
+        visit = self._visits.get(url)
+        if visit is None:
+            while len(self._visits) >= VISITS_MAX:
+                self._end(next(iter(self._visits)))
+            visit = self._visits[url] = _Visit(url, self._dial)
+        if visit.ends is not None:
+            visit.ends.cancel()
+        visit.ends = asyncio.get_running_loop().call_later(IDLE_S, self._end, url)
+        if await visit.arrived():
+            send(visit.line)
+        elif visit.line.deserted:
+            refused()
+
+    def _end(self, url: str) -> None:
+        visit = self._visits.pop(url, None)
+        if visit is not None:
+            if visit.ends is not None:
+                visit.ends.cancel()
+            visit.dialling.cancel()
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# I/O driver for ``bridge.gossip``: feeds it time, randomness and messages, and carries out its effects.
+#
+# A message uses an existing link to its recipient, or else a temporary one; an immediate response is piggybacked
+# on the reply. A message that cannot be sent is dropped, which the protocol tolerates. A peer of an older version
+# refuses gossip and never gossips itself, so gossip never declares it dead. Gossip does not decide ownership or
+# lease expiry.
+
+
+FACTS_S = 0.5
+LEAVE_S = 0.5
+"""How long a departing sidecar waits for its leave announcement to spread."""
+
+
+class Ways(NamedTuple):
+    """The transport for gossip messages.
+
+    Attributes:
+        lines: returns the existing links to peers.
+        visits: dials peers to which no link exists.
+        observer: records metrics.
+    """
+
+    lines: Callable[[], Iterable[PeerLink]]
+    visits: Visits
+    observer: Observer
+
+    def to(self, member: str) -> PeerLink | None:
+        """Returns the connected link to a member, or None."""
+        return next((line for line in self.lines() if line.member == member), None)
+
+    def leading(self, send: Send) -> PeerLink | None:
+        """Returns the link for a message, by member name or URL. It may be disconnected."""
+        return self.to(send.to or "?") or next((line for line in self.lines() if line.url == send.url), None)
+
+
+class Gossiping:
+    """Runs one sidecar's gossip protocol. Bound to the running event loop.
+
+    Args:
+        me: returns this sidecar's current description; its name and incarnation never change.
+        seeds: peer addresses from which to discover other members.
+        ways: the transport.
+        keeping: the local store.
+        now_ms: a monotonic clock.
+
+    Attributes:
+        rules: the protocol's state; read-only for callers.
+        on_moved: callbacks for a member's change of state.
+        on_owner: callbacks for new information about a handoff's owner.
+    """
+
+    def __init__(
+        self, me: Callable[[], Told], seeds: Sequence[str], ways: Ways, keeping: Keeping, now_ms: Callable[[], int]
+    ) -> None:
+        self._me, self._ways, self._keeping, self._now_ms = me, ways, keeping, now_ms
+        self.rules = Gossip(me(), seeds, now_ms(), _drawn())
+        self.on_moved: list[Callable[[str, State | None], None]] = []
+        self.on_owner: list[Callable[[Owned], None]] = []
+        self._due = asyncio.Event()
+        self._facts_ms = 0
+        self._life = 0
+        self._taken = ""
+
+    async def run_forever(self) -> None:
+        """Drives the protocol's timers until cancelled."""
+        try:
+            while True:
+                self._due.clear()
+                if self._now_ms() >= self.rules.due_ms:
+                    self._tick()
+                    await self._keep_life()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(max(0.001, (self.rules.due_ms - self._now_ms()) / 1000)):
+                        await self._due.wait()
+        finally:
+            self._ways.visits.close()
+
+    def heard(self, member: str, payload: bytes) -> bytes:
+        """Handles a member's gossip message and returns the immediate response, or b"" if there is none.
+
+        Raises:
+            MalformedGossip: the message is invalid.
+            ForeignGossip: the message is addressed to another member.
+            PeerUnavailable: the message names a sender other than ``member``.
+        """
+        value = parse(payload)
+        if not isinstance(value, dict) or value.get("from") != member:
+            raise PeerUnavailable(f"{member} sent gossip under another member's name")
+        self._ways.observer.count("gossip.messages", side="heard")
+        return self._carry_out(self.rules.receive(value, self._now_ms(), _drawn()), member)
+
+    def announce(self, task: str, fence: Fence, tenure: Tenure) -> None:
+        """Announces that this sidecar owns a handoff, or no longer does."""
+        self.rules.announce(task, fence, tenure)
+        self._due.set()
+
+    def owner_of(self, task: str) -> str:
+        """Returns the name of a handoff's owner according to gossip, or "". It is only a hint."""
+        record = self.rules.owners.of(task)
+        return record.owner if record is not None and record.tenure is Tenure.OWNS else ""
+
+    async def leave(self) -> None:
+        """Announces this sidecar's departure, so that peers need not detect it as a failure."""
+        self.rules.leave()
+        self._due.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LEAVE_S):
+                while not self.rules.quiet:  # noqa: ASYNC110 - ``quiet`` changes with time, not on an event
+                    await asyncio.sleep(0.02)
+
+    def members(self) -> list[tuple[Member, State]]:
+        """Returns every known member with its state."""
+        return self.rules.roster.all()
+
+    def standing(self, state: State) -> int:
+        """Returns the number of members in a state. This sidecar counts as alive."""
+        return sum(each is state for _, each in self.members())
+
+    def _tick(self) -> None:
+        now = self._now_ms()
+        if now >= self._facts_ms:
+            self._facts_ms = now + int(FACTS_S * 1000)
+            self.rules.say(self._me())
+        self._carry_out(self.rules.tick(now, _drawn()))
+
+    def _carry_out(self, effects: Sequence[Effect], asker: str = "") -> bytes:
+        said = b""
+        for effect in effects:
+            match effect:
+                case Send() if asker and effect.to == asker and not said:
+                    said = write(effect.message)
+                case Send():
+                    self._send(effect)
+                case StoreLife(life):
+                    self._life = max(self._life, life)
+                case NameTaken(session):
+                    self._contested(session)
+                case OwnerHeard(record):
+                    for heard in self.on_owner:
+                        heard(record)
+                case Moved(name, before, after):
+                    self._moved(name, before, after)
+        if effects:
+            self._due.set()
+        return said
+
+    def _send(self, send: Send) -> None:
+        self._ways.observer.count("gossip.messages", side="sent")
+        payload = write(send.message)
+        line = self._ways.leading(send)
+        if line is None:
+            if send.url:
+                self._ways.visits.bring(send.url, partial(self._ask, payload), partial(self._refused, send.seq))
+        elif line.connected:
+            self._ask(payload, line)
+        elif line.deserted:
+            self._refused(send.seq)
+
+    def _ask(self, payload: bytes, line: PeerLink) -> None:
+        asked = line.ask(methods.GOSSIP, payload)
+        asked.add_done_callback(partial(self._answered, line.member))
+
+    def _answered(self, member: str, answer: asyncio.Future[bytes]) -> None:
+        if answer.cancelled() or answer.exception() is not None or not answer.result():
+            return
+        try:
+            said = self.heard(member, answer.result())
+        except (BridgeError, PeerUnavailable) as error:
+            log.debug("invalid gossip reply from %s: %s", member, error)
+            return
+        if said:  # a reply cannot be replied to, so send a new request
+            line = self._ways.to(member)
+            if line is not None:
+                line.ask(methods.GOSSIP, said).add_done_callback(partial(self._answered, member))
+
+    def _refused(self, seq: int) -> None:
+        if seq:  # deferred, to avoid re-entering the rules
+            asyncio.get_running_loop().call_soon(self._told_refused, seq)
+
+    def _told_refused(self, seq: int) -> None:
+        self._carry_out(self.rules.refused(seq, self._now_ms(), _drawn()))
+
+    def _moved(self, name: str, before: State | None, after: State | None) -> None:
+        if before is not None:
+            told = self.rules.roster.of(name)
+            by = ", ".join(told.accused.by) if told is not None and told.accused is not None else ""
+            words = {
+                State.SUSPECT: f"does not answer {by}",
+                State.DEAD: "is considered dead",
+                State.LEFT: "has left",
+            }
+            log.info("gossip: %s %s", name, words.get(after, "is there") if after is not None else "is forgotten")
+        for listener in self.on_moved:
+            listener(name, after)
+
+    def _contested(self, session: str) -> None:
+        if session != self._taken:
+            self._taken = session
+            log.warning(
+                "another sidecar gossips as %s, in session %s: two sidecars have the same name, or a store was "
+                "copied",
+                self.rules.me.name, session,
+            )  # fmt: skip
+
+    async def _keep_life(self) -> None:
+        """Stores a higher incarnation of this sidecar that peers report, so that the next start exceeds it."""
+        if not self._life:
+            return
+        try:
+            kept = await self._keeping.kept(INCARNATION)
+            if kept is None or int(kept) < self._life:
+                await self._keeping.keep(INCARNATION, str(self._life))
+            self._life = 0
+        except StoreError as error:
+            log.debug("could not store the gossip incarnation number yet: %s", error)
+
+
+def _drawn() -> int:
+    return random.getrandbits(64)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Gossip announcements of the handoffs that this sidecar owns, derived from committed entries.
+#
+# Most tasks finish before an announcement would be useful. Ownership is therefore announced after a delay, and its
+# end only if its start was announced.
+
+
+AFTER_S = 1.0
+SEEN_MAX = 50_000
+
+Announce = Callable[[str, Fence, Tenure], None]
+
+
+class Tenures:
+    """Announces the start and end of this sidecar's ownerships. Bound to the running event loop.
+
+    Args:
+        announce: publishes an announcement through gossip.
+    """
+
+    def __init__(self, announce: Announce) -> None:
+        self._announce = announce
+        self._seen: dict[str, tuple[Fence, int]] = {}
+        self._soon: dict[str, asyncio.TimerHandle] = {}
+        self._told: set[str] = set()
+
+    def committed(self, task: str, fence: Fence, log: Sequence[Entry], seq: int) -> None:
+        """Updates the announcements after an owned journal was committed up to ``seq``."""
+        if task == MEMBERS:
+            return
+        before = self._seen.pop(task, (fence, 0))
+        self._seen[task] = fence, seq
+        if len(self._seen) > SEEN_MAX:
+            oldest = next(iter(self._seen))
+            self._over(oldest, self._seen[oldest][0], Tenure.LET_GO)  # evicted: announce its end now
+        tenure = _last(log[before[1] if before[0] == fence else 0 : seq], fence)
+        if tenure is Tenure.OWNS:
+            self._hold(task)
+            if task in self._told:  # announced under an earlier fence
+                self._announce(task, fence, tenure)
+            else:
+                self._soon[task] = asyncio.get_running_loop().call_later(AFTER_S, self._owns, task, fence)
+        elif tenure is not None:
+            self._over(task, fence, tenure)
+
+    def _over(self, task: str, fence: Fence, tenure: Tenure) -> None:
+        self._hold(task)
+        del self._seen[task]
+        if task in self._told:
+            self._told.discard(task)
+            self._announce(task, fence, tenure)
+
+    def _hold(self, task: str) -> None:
+        if (timer := self._soon.pop(task, None)) is not None:
+            timer.cancel()
+
+    def _owns(self, task: str, fence: Fence) -> None:
+        del self._soon[task]
+        self._told.add(task)
+        self._announce(task, fence, Tenure.OWNS)
+
+
+def _last(entries: Sequence[Entry], fence: Fence) -> Tenure | None:
+    tenure: Tenure | None = None
+    for entry in entries:
+        if entry.kind in TERMINAL:
+            return Tenure.ENDED
+        if entry.kind is Kind.CLAIMED and entry.fence == fence:
+            tenure = Tenure.OWNS
+        elif entry.kind is Kind.ORPHANED:
+            tenure = Tenure.LET_GO
+    return tenure
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Uses of gossip: a member overview for operators, an owner to try first, and well-timed sweeps.
+#
+# Any hint may be wrong or missing. The only cost is a detour for a message, a takeover that starts at the next
+# sweep, or a stale status page. A hint never shortens a lease or skips a wait.
+
+
+ROOM, ROOM_STEP = 1_000, 100
+"""Nominal capacity, and the step in which it is advertised. It is only for comparison and limits nothing."""
+
+AFTER_MS = 5
+KEPT_MAX = 500
+
+
+class Store(Keeping, Protocol):
+    """The part of ``ClusterStore`` that gossip uses."""
+
+    said_owner: Callable[[str], str]
+
+    def let_go_elsewhere(self, task: str) -> None:
+        """Reacts to gossip that a handoff's owner has released it."""
+        ...
+
+    def look(self) -> None:
+        """Triggers a sweep now."""
+        ...
+
+
+class Here(NamedTuple):
+    """The parts of a sidecar that gossip reads from or notifies."""
+
+    config: Config
+    circle: Circle
+    quorum: QuorumVoter
+    sessions: ClusterSessions
+    store: Store
+    observer: Observer
+
+
+class Hints:
+    """Connects the gossip protocol to the rest of the sidecar.
+
+    Args:
+        here: the sidecar's parts.
+        lines: returns the existing links to peers.
+        side: returns this sidecar's handshake inputs, for new links.
+    """
+
+    def __init__(self, here: Here, lines: Callable[[], Iterable[PeerLink]], side: Callable[[], Side]) -> None:
+        self._here, observer = here, here.observer
+        visits = Visits(lambda url, changed: PeerLink(url, side, observer, on_change=changed))
+        ways = Ways(lines, visits, observer)
+        self._gossip = Gossiping(self._told, here.config.peer_urls, ways, here.store, here.circle.now_ms)
+        self._gossip.on_moved.append(self._moved)
+        self._gossip.on_owner.append(self._owner)
+        self.heard, self.leave, self.run_forever = (
+            self._gossip.heard, self._gossip.leave, self._gossip.run_forever
+        )  # fmt: skip
+        here.circle.committed = Tenures(self._gossip.announce).committed
+        here.store.said_owner = self._gossip.owner_of
+
+    def _told(self) -> Told:
+        """Returns this sidecar's current description for gossip."""
+        config, card = self._here.config, self._here.sessions.card
+        role = Role.VOTER if not config.join else Role.GATEWAY if config.gateway else Role.STANDBY
+        room = max(0, ROOM - len(self._here.quorum.hands)) // ROOM_STEP * ROOM_STEP
+        return Told(
+            card.name, Incarnation(card.incarnation, 0), card.session, role, card.group, card.url, card.peer_url,
+            card.ready, card.draining, room if card.ready and not card.draining else 0,
+        )  # fmt: skip
+
+    def votes(self, name: str) -> bool:
+        """Returns whether gossip lists a sidecar as a voter."""
+        member = self._gossip.rules.roster.of(name)
+        return member is not None and member.told.role is Role.VOTER
+
+    def _moved(self, name: str, after: State | None) -> None:
+        """Schedules a sweep for the moment when a suspected member's lease expires, and no earlier."""
+        if after is not State.SUSPECT:
+            return
+        lease = self._here.config.lease
+        for row in self._here.sessions.known():
+            wait_ms = lease.ttl_ms + lease.margin_ms - row.age_ms
+            if row.name == name and row.evidence is None and wait_ms > 0:
+                asyncio.get_running_loop().call_later((wait_ms + AFTER_MS) / 1000, self._here.store.look)
+
+    def _owner(self, record: Owned) -> None:
+        if record.tenure is Tenure.LET_GO:
+            self._here.store.let_go_elsewhere(record.task)
+
+    def shown(self) -> Json:
+        """Returns the gossip state for the status report."""
+        rules = self._gossip.rules
+        return {
+            "members": [
+                {
+                    "name": told.name, "state": str(state), "life": told.incarnation.life,
+                    "word": told.incarnation.word, "session": told.session, "role": str(told.role),
+                    "group": told.group, "ready": told.ready, "draining": told.draining,
+                    "capacity": told.capacity, "peer_url": told.peer_url,
+                    "accused_by": [*member.accused.by] if member.accused and member.suspected else [],
+                }
+                for member, state in self._gossip.members()[:KEPT_MAX]
+                for told in (member.told,)
+            ],
+            "owners": len(rules.owners.living()),
+            "slowness": rules.slowness,
+        }  # fmt: skip
+
+    def gauges(self) -> Sequence[Gauge]:
+        """Returns the gossip gauges."""
+        standing, rules = self._gossip.standing, self._gossip.rules
+        rows = (
+            ("alive", "members that gossip considers alive, this one included", lambda: standing(State.ALIVE)),
+            ("suspect", "members that gossip suspects of having failed", lambda: standing(State.SUSPECT)),
+            ("dead", "members that gossip considers dead", lambda: standing(State.DEAD)),
+            ("owned", "handoffs whose owner is known by gossip", lambda: len(rules.owners.living())),
+            ("slowness", "this sidecar's estimate of its own slowness, 0 to 8", lambda: rules.slowness),
+        )
+        return [Gauge(f"gossip_{name}", text, value) for name, text, value in rows]

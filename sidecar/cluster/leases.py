@@ -1,0 +1,491 @@
+"""Session leases in a cluster: their renewal with the voters, and each voter's lease table."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+
+from bridge import session as rules
+from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Evidence
+from bridge.session import Renewal, SessionsHeard
+from bridge.voterset import Voters, everyone, has_majority
+from sidecar.errors import PeerUnavailable, StoreError
+from sidecar.ports import OwnFile, RemoteVoter
+from sidecar.records import RenewalResult, Session, SessionCard, SessionRow
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# This host's table of sessions: their leases, their cards and which of them have ended.
+#
+# ``bridge.session`` has the lease rules that the local voter enforces. Each session's card is kept alongside, for
+# routing and takeover. Ages use this host's monotonic clock and count from receipt. A session that a peer merely
+# reports never counts as renewed at the local voter.
+#
+# Silence does not age a session in two cases: while an idle sidecar holds a subscription here, and while this host
+# is a non-voter that a voter notifies of every departure.
+
+
+KEPT_MS = 3_600_000
+"""How long ended sessions stay listed, as takeover evidence and for operators."""
+
+KEPT_MAX = 1_000
+
+
+@dataclass(slots=True)
+class _Known:
+    card: SessionCard
+    heard_ms: int
+    fenced: bool = False
+    released: bool = False
+    refused: bool = False
+
+
+class Heard:
+    """The sessions that this host knows, including its own. Single event loop; only ``blocks`` is thread-safe.
+
+    Args:
+        now_ms: this host's monotonic clock, in milliseconds.
+        ttl_ms: how long a renewal lasts.
+        margin_ms: safety margin that the voter adds to the TTL and the owner subtracts.
+        refused_is_dead: treat a refused connection as proof that the session has ended (``lease.may_claim``).
+    """
+
+    def __init__(
+        self,
+        now_ms: Callable[[], int],
+        ttl_ms: int = LEASE_TTL_MS,
+        margin_ms: int = LEASE_MARGIN_MS,
+        *,
+        refused_is_dead: bool = False,
+    ) -> None:
+        self.now_ms, self.ttl_ms, self.margin_ms = now_ms, ttl_ms, margin_ms
+        self._rules = SessionsHeard(now_ms(), ttl_ms, margin_ms, refused_is_dead=refused_is_dead)
+        self._refused_is_dead = refused_is_dead
+        self._known: dict[str, _Known] = {}
+        self._newest: dict[str, SessionCard] = {}
+        self._listeners: list[Callable[[], None]] = []
+        self._news: list[Callable[[], None]] = []
+        self._listening: Counter[str] = Counter()
+        self._as_told_ms: int | None = None
+
+    def renewed(self, renewal: Renewal, card: SessionCard) -> bool:
+        """Records a renewal and returns whether the local voter accepts it."""
+        now = self.now_ms()
+        stands = self._rules.renewed(renewal, now)
+        if stands:
+            self._note(card, now)
+        return stands
+
+    def released(self, renewal: Renewal) -> None:
+        """Records that a session has released its lease."""
+        self._rules.released(renewal, self.now_ms())
+        known = self._known.get(renewal.session)
+        if known is not None and not known.released:
+            known.released = True
+            self._tell()
+
+    def blocks(self, holder: str, candidate: str) -> bool:
+        """Returns whether the lease of session ``holder`` blocks a claim by ``candidate``."""
+        known = self._known.get(holder)
+        evidence = Evidence.REFUSED if known is not None and known.refused else None
+        return self._rules.blocks(holder, candidate, self.now_ms(), evidence)
+
+    def refused(self, session: str) -> None:
+        """Records a refused connection to a session's address, which ends it if ``refused_is_dead`` is set."""
+        known = self._known.get(session)
+        if known is not None and self._refused_is_dead and not known.refused:
+            known.refused = True
+            self._tell()
+
+    def told(self, card: SessionCard, age_ms: int, *, released: bool = False) -> None:
+        """Records a session that a peer reports. This does not renew its lease at the local voter."""
+        known = self._known.get(card.session)
+        at = self.now_ms() - age_ms
+        if known is None or known.heard_ms < at:
+            self._note(card, at)
+        elif age_ms >= self.ttl_ms + self.margin_ms:
+            # A delayed earlier reply made the session look younger, and its expiry is reported only once.
+            known.heard_ms = at
+        known = self._known.get(card.session)
+        if released and known is not None and not known.released:
+            known.released = True
+            self._tell()
+
+    @contextmanager
+    def listening(self, session: str) -> Iterator[None]:
+        """Marks a session as subscribed here. While it is subscribed and idle, it need not renew."""
+        self._listening[session] += 1
+        try:
+            yield
+        finally:
+            known = self._known.get(session)
+            if known is not None and self._lasts(known):
+                known.heard_ms = self.now_ms()
+            self._listening[session] -= 1
+            self._listening += Counter()  # drops zero counts
+
+    def stands(self, *, told: bool) -> None:
+        """Freezes session ages while a voter pushes changes (``told``); otherwise lets them grow again."""
+        self._as_told_ms = self.now_ms() if told else None
+
+    def on_news(self, listener: Callable[[], None]) -> None:
+        """Registers a callback for when a session appears, changes its card or is known to have ended."""
+        self._news.append(listener)
+
+    def on_end(self, listener: Callable[[], None]) -> None:
+        """Registers a callback for when a session is known to have ended before its lease expires."""
+        self._listeners.append(listener)
+
+    def card(self, session: str) -> SessionCard | None:
+        """Returns a session's card, or None if the session is not alive."""
+        known = self._known.get(session)
+        if known is None or known.fenced or known.released:
+            return None
+        return known.card if self._silent_ms(known) < self.ttl_ms + self.margin_ms else None
+
+    def rows(self) -> list[SessionRow]:
+        """Returns all known sessions, sorted by name and incarnation."""
+        known = sorted(self._known.values(), key=lambda each: (each.card.name, each.card.incarnation))
+        return [_row(each, self._silent_ms(each)) for each in known]
+
+    def _lasts(self, known: _Known) -> bool:
+        return known.card.idle and self._listening[known.card.session] > 0
+
+    def _silent_ms(self, known: _Known) -> int:
+        if self._lasts(known):
+            return 0
+        now = self.now_ms() if self._as_told_ms is None else self._as_told_ms
+        return max(0, now - known.heard_ms)
+
+    def _note(self, card: SessionCard, at_ms: int) -> None:
+        known = self._known.get(card.session)
+        if known is None:
+            self._known[card.session] = _Known(card, at_ms)
+            self._begun(card)
+            self._forget()
+            self._tell_news()
+        else:
+            before = replace(known.card, idle=card.idle)  # ``idle`` concerns only the session and its voters
+            known.refused = known.refused and at_ms <= known.heard_ms
+            known.card, known.heard_ms = card, max(known.heard_ms, at_ms)
+            if card != before:
+                self._tell_news()
+
+    def _begun(self, card: SessionCard) -> None:
+        newest = self._newest.get(card.name)
+        if newest is None or newest.incarnation < card.incarnation:
+            self._newest[card.name] = card
+            over = newest
+        else:
+            over = card if newest.incarnation > card.incarnation else None
+        if over is not None and (known := self._known.get(over.session)) is not None:
+            known.fenced = True
+            self._tell()
+
+    def _forget(self) -> None:
+        """Evicts old sessions, so that memory does not grow with every restart of a member."""
+        kept = [each for each in self._known.values() if self._silent_ms(each) <= KEPT_MS]
+        kept = sorted(kept, key=self._silent_ms)[:KEPT_MAX]
+        if len(kept) < len(self._known):
+            self._known = {each.card.session: each for each in kept}
+            self._newest = {name: card for name, card in self._newest.items() if card.session in self._known}
+
+    def _tell(self) -> None:
+        for listener in self._listeners:
+            listener()
+        self._tell_news()
+
+    def _tell_news(self) -> None:
+        for listener in self._news:
+            listener()
+
+
+def _row(known: _Known, silent_ms: int) -> SessionRow:
+    card = known.card
+    return SessionRow(
+        card.session, card.name, card.incarnation, card.group, card.role, card.url, card.peer_url, card.ready,
+        card.draining, card.capacity, silent_ms, True, False, known.fenced, known.released,
+        known.refused,
+    )  # fmt: skip
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Session leases in a cluster, with the interface of ``store.sqlite.sessions``.
+#
+# One session covers all handoffs of the process. It is renewed at every known voter, including the local one, and
+# ``bridge.session.OwnSession`` decides how long each accepted renewal counts. An idle sidecar need not renew at
+# voters where it holds a subscription (``Heard.listening``). The incarnation number is stored locally before it is
+# announced, so it is never reused.
+
+
+Rows = list[SessionRow]
+
+INCARNATION, INCARNATION_OF = "incarnation", "incarnation_of"
+RELEASE_S = 1.0
+STANDS_S = 0.5
+"""Timeout for the extra renewal attempt that is made when a caller finds the lease lapsed."""
+
+IDLE_AFTER_MS = 5_000
+"""Delay before a session may become idle, since a recent owner is likely to own a handoff again soon."""
+
+
+class ClusterSessions:
+    """Implements ``store.sqlite.sessions.Sessions`` and ``replication.election.Life`` over a set of voters.
+
+    Args:
+        heard: this host's session table.
+        voters: known voters by id, updated as peers are met.
+        sets: returns the voter sets whose majorities keep the session alive; empty before a member list exists.
+        keeping: the local store.
+        peer_url: returns the URL at which other sidecars reach this one; "" while it is unknown.
+        missing: describes the unreachable peers, for error messages.
+
+    Attributes:
+        owns: returns whether this sidecar owns or is claiming a handoff. Always true on a voter, so it always
+            renews.
+        listens: ids of the voters at which this sidecar holds a subscription.
+    """
+
+    def __init__(
+        self,
+        heard: Heard,
+        voters: Mapping[str, RemoteVoter],
+        sets: Callable[[], Sequence[Voters]],
+        keeping: OwnFile,
+        *,
+        peer_url: Callable[[], str] = str,
+        missing: Callable[[], str] = str,
+    ) -> None:
+        self._missing, self._peer_url = missing, peer_url
+        self._heard, self._voters, self._sets, self._keeping = heard, voters, sets, keeping
+        self._own = rules.OwnSession("", heard.ttl_ms, heard.margin_ms)
+        self._word = rules.Renewal("", 0, "")
+        self._card = SessionCard("", "", 0)
+        self._over = self._superseded = False
+        self._asking: dict[str, asyncio.Task[None]] = {}
+        self._yes: set[str] = set()
+        self._no: set[str] = set()
+        self._changed = asyncio.Event()
+        self._contact: list[Callable[[str], None]] = []
+        self.owns: Callable[[], bool] = lambda: True
+        self.listens: Collection[str] = ()
+        self._woken_ms = heard.now_ms()
+        self._knowing: set[str] = set()
+
+    @property
+    def own(self) -> Session:
+        """This process's session, once it is registered."""
+        return Session(self._word.session, self._word.member, self._word.incarnation)
+
+    @property
+    def card(self) -> SessionCard:
+        """This sidecar's current session card."""
+        return self._card
+
+    # --- store.sessions.Sessions ------------------------------------------------------------------------------
+
+    async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
+        """Starts a session with an incarnation number above all earlier ones.
+
+        Raises:
+            StoreError: the number could not be stored.
+        """
+        kept, of = await self._keeping.kept(INCARNATION), await self._keeping.kept(INCARNATION_OF)
+        if of is not None and of != self._keeping.voter_id:
+            kept = None  # it came from the store that this one was copied from, and may be old
+        # A new store has no number, but peers may remember earlier incarnations. Wall-clock milliseconds exceed
+        # those, even one that has only just started.
+        incarnation = int(kept) + 1 if kept else int(time.time() * 1000)
+        await self._keeping.keep(INCARNATION, str(incarnation))
+        if of != self._keeping.voter_id:
+            await self._keeping.keep(INCARNATION_OF, self._keeping.voter_id)
+        session = secrets.token_hex(16)
+        self._word = rules.Renewal(name, incarnation, session)
+        self._own = rules.OwnSession(session, self._heard.ttl_ms, self._heard.margin_ms)
+        self._card = SessionCard(
+            name, session, incarnation, group=group, role=role, url=url, peer_url=self._peer_url()
+        )
+        self._over = self._superseded = False
+        self._renew_everywhere()
+        return Session(session, name, incarnation)
+
+    async def renew(
+        self, session: Session, *, ready: bool = True, draining: bool = False, capacity: int = 0,
+        group: str | None = None,
+    ) -> RenewalResult:  # fmt: skip
+        """Renews the lease at every voter and returns once a majority has accepted or refused.
+
+        Raises:
+            PeerUnavailable: there was no majority either way. The lease's state is unknown, not lost.
+        """
+        if self._superseded or self._over or session.session != self._word.session:
+            return RenewalResult.FENCED
+        group = self._card.group if group is None else group
+        idle = not self.owns() and self._heard.now_ms() - self._woken_ms >= IDLE_AFTER_MS
+        self._say(
+            replace(
+                self._card, ready=ready, draining=draining, capacity=capacity, group=group,
+                peer_url=self._peer_url(), idle=idle,
+            )
+        )  # fmt: skip
+        self._yes, self._no = self._knowing.intersection(self.listens) if idle else set(), set()
+        self._renew_everywhere()
+        await self._answers(self._decided, self._heard.ttl_ms / 4000)
+        sets = self._sets()
+        if has_majority(sets, [*self._yes]):
+            return RenewalResult.RENEWED
+        if has_majority(sets, [*self._no]):
+            self._superseded = True
+            return RenewalResult.FENCED
+        raise PeerUnavailable(self._too_few(sets))
+
+    async def list(self) -> list[SessionRow]:
+        """Returns all sessions, including ended ones."""
+        return self.known()
+
+    def known(self) -> Rows:
+        """Returns the same as ``list``, synchronously."""
+        mine = self._word.session
+        rows = [row for row in self._heard.rows() if row.session != mine]
+        return [*rows, *self._mine()]
+
+    async def row(self, session: str) -> SessionRow | None:
+        """Returns one session's row, or None if it is unknown."""
+        return next((row for row in await self.list() if row.session == session), None)
+
+    def on_death(self, listener: Callable[[], None]) -> None:
+        """Registers a callback for when another session is known to have ended."""
+        self._heard.on_end(listener)
+
+    async def release(self, session: Session) -> None:
+        """Releases the lease at all voters, so that other sidecars can take over at once."""
+        if session.session != self._word.session:
+            return
+        self._over = True
+        asking = [each.release(self._word) for each in list(self._voters.values())]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RELEASE_S):
+                await asyncio.gather(*asking, return_exceptions=True)
+
+    async def close(self) -> None:
+        """Stops renewing. A session that was not released looks as if its process had died."""
+        self._over = True
+        asking = [*self._asking.values()]
+        for each in asking:
+            each.cancel()
+        await asyncio.gather(*asking, return_exceptions=True)
+
+    # --- circle.Life ------------------------------------------------------------------------------------------
+
+    def may_write(self, sets: Sequence[Voters]) -> bool:
+        """Returns whether the lease is valid for handoffs with these voter sets."""
+        return not self._ended and self._own.may_write(sets, self._heard.now_ms())
+
+    async def stands(self, sets: Sequence[Voters]) -> bool:
+        """Like ``may_write``, but first retries a lapsed lease, since this process may have been paused."""
+        if not self._ended and not self.may_write(sets):
+            self.wake()
+            for voter, remote in list(self._voters.items()):
+                self._renew_at(voter, remote)
+            await self._answers(lambda: self.may_write(sets), STANDS_S)
+        return self.may_write(sets)
+
+    def may_act(self, sets: Sequence[Voters], proven_ms: Mapping[str, int]) -> bool:
+        """Returns whether a handoff with these voters and ownership proofs may start effects and read fresh."""
+        return not self._ended and self._own.may_act(sets, proven_ms, self._heard.now_ms())
+
+    def on_contact(self, listener: Callable[[str], None]) -> None:
+        """Registers a callback for when a voter confirms the lease for the first time or after a lapse."""
+        self._contact.append(listener)
+
+    def wake(self) -> None:
+        """Ends the session's idle state and renews at all voters, because it is about to own a handoff."""
+        self._woken_ms = self._heard.now_ms()
+        if self._card.idle:
+            self._say(replace(self._card, idle=False))
+            self._renew_everywhere()
+
+    def met(self, voter: str) -> None:
+        """Renews at once at a voter that has just connected."""
+        self._knowing.discard(voter)
+        if not self._ended and self._word.session and voter in self._voters:
+            self._renew_at(voter, self._voters[voter])
+
+    # --- renewals ---------------------------------------------------------------------------------------------
+
+    @property
+    def _ended(self) -> bool:
+        return self._over or self._superseded
+
+    def _mine(self) -> Sequence[SessionRow]:
+        card = self._card
+        if not card.session:
+            return []
+        return [
+            SessionRow(
+                card.session, card.name, card.incarnation, card.group, card.role, card.url, card.peer_url,
+                card.ready, card.draining, card.capacity, 0, True, False, self._superseded, self._over,
+            )
+        ]  # fmt: skip
+
+    def _too_few(self, sets: Sequence[Voters]) -> str:
+        voters = everyone(sets)
+        stand = sum(voter in self._yes for voter in voters)
+        why = self._missing() or "the other members are connected but did not answer in time"
+        return f"{stand} of {len(voters)} members confirmed the lease, a majority is needed: {why}"
+
+    async def _answers(self, enough: Callable[[], bool], within_s: float) -> None:
+        """Waits for pending renewals until ``enough`` is true, none is left, or the timeout expires."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                while self._asking and not enough():
+                    self._changed.clear()
+                    await self._changed.wait()
+
+    def _decided(self) -> bool:
+        sets = self._sets()
+        return has_majority(sets, [*self._yes]) or has_majority(sets, [*self._no])
+
+    def _say(self, card: SessionCard) -> None:
+        if card != self._card:
+            self._card, self._yes, self._knowing = card, set(), set()
+
+    def _renew_everywhere(self) -> None:
+        for voter, remote in list(self._voters.items()):
+            if voter not in self._yes:
+                self._renew_at(voter, remote)
+
+    def _renew_at(self, voter: str, remote: RemoteVoter) -> None:
+        if voter not in self._asking:  # at most one renewal in flight per voter
+            asking = asyncio.get_running_loop().create_task(self._renewed(voter, remote))
+            self._asking[voter] = asking
+            asking.add_done_callback(lambda _: self._answered(voter))
+
+    def _answered(self, voter: str) -> None:
+        self._asking.pop(voter, None)
+        self._changed.set()
+
+    async def _renewed(self, voter: str, remote: RemoteVoter) -> None:
+        sent_ms, card = self._heard.now_ms(), self._card
+        try:
+            stands = await remote.renew(self._word, card)
+        except StoreError as error:
+            log.debug("voter %s has not answered a renewal: %s", voter, error)
+            return
+        if not stands:
+            self._no.add(voter)
+            return
+        self._yes.add(voter)
+        if card == self._card:
+            self._knowing.add(voter)
+        if self._own.answered(voter, sent_ms, self._heard.now_ms()):
+            for listener in self._contact:
+                listener(voter)

@@ -1,0 +1,713 @@
+"""The cluster's member list: how it is formed, stored and learnt from peers, and which version is in force."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from itertools import pairwise
+from typing import NamedTuple
+
+from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, tip_of
+from bridge.jsontext import write
+from bridge.placement import (
+    MEMBERS,
+    MemberList,
+    chosen,
+    hidden,
+    in_force,
+    in_question,
+    lists_of,
+    member_list,
+    placed,
+)
+from bridge.quorum import Append, Appended, Claim, Granted
+from bridge.voterset import Voters, VoterSets, everyone
+from sidecar.cluster.connections import CLUSTER_ID, ID_SHOWN, Reach
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.config import JournalOptions
+from sidecar.errors import MembersUnchanged, StoreError, StoreUnavailable
+from sidecar.failpoints import reach
+from sidecar.ports import Clock, TaskReader, Voter
+from sidecar.records import HandoffRow, Json
+from sidecar.store.sqlite.store import SqliteStore
+from sidecar.telemetry.context import Trouble
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Operator messages about a member list that is missing or does not match the configured peers.
+
+
+UNMET = "not all of the configured peers have been contacted"
+REMOVED = "the voter of this store ({}) was removed from cluster {} and can no longer vote; stop this sidecar"
+
+
+def unformed(reach: Reach, met: Sequence[str] | None, failed: str = "") -> str:
+    """Returns why no member list exists yet."""
+    if reach.alone:
+        return "--peers names only this sidecar itself: give every sidecar the addresses of all members"
+    if met is None:
+        return f"{UNMET}: {reach.unmet()}"
+    return "the members are connected and are writing the first member list" + (f": {failed}" if failed else "")
+
+
+def no_member(voter: str, cluster: str) -> str:
+    """Returns the message for a store whose voter is not on the member list."""
+    return (
+        f"the voter of this store ({voter[:ID_SHOWN]}) is not a member of cluster {cluster[:ID_SHOWN]}: its "
+        "store file is new or a copy; start the sidecar on its original file; if that file is lost, the other "
+        "members continue without this sidecar until an operator adds it (dhp-sidecar cluster add, on a "
+        "member's host)"
+    )
+
+
+def doubt(reach: Reach, met: Sequence[str], lists: Sequence[MemberList]) -> str:
+    """Returns how the configured peers differ from the newest list, or "" if they match."""
+    members = lists[-1].members
+    left = {voter for each in lists for voter in each.members}
+    others = [each for each in met if each not in members and each not in left]
+    if others:
+        return (
+            f"--peers names a sidecar that is not a member of this cluster: {reach.all_called(others)}; its "
+            "store file is new or a copy, so it does not vote, and only the other members have the data of its "
+            "old file"
+        )
+    known = {*met, *(link.voter for link in reach.others)}
+    # A member added later advertises its own address; only a founding member must be configured here.
+    first = lists[0].members
+    left_out = [each[:ID_SHOWN] for each in members if each not in (met if each in first else known)]
+    if left_out:
+        return (
+            f"--peers names {len(members) - len(left_out)} of the {len(members)} members: the voter "
+            f"{', '.join(left_out)} is not among them; give every sidecar the addresses of all members"
+        )
+    return ""
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Initial formation of the member list.
+#
+# The list is formed once, after all configured voters have met; they take turns in the order of their ids. A host
+# does not form a list if a peer already holds one without it, or if its peers belong to different clusters.
+
+
+TURN_S = 0.3
+"""Delay per member ahead in the order, before a member forms the list or completes a change itself."""
+
+ELSEWHERE_S = 1.0
+
+
+class Forming:
+    """Decides when this sidecar should form the member list.
+
+    Args:
+        me: id of this host's voter.
+        reach: the peers met so far and the lists that they hold.
+        clock: measures the turns.
+
+    Attributes:
+        elsewhere: why this host must not form a list, for operators; "" if it may.
+        failed: why the last attempt failed.
+    """
+
+    def __init__(self, me: str, reach: Reach, clock: Clock) -> None:
+        self.elsewhere = self.failed = ""
+        self._me, self._reach, self._clock = me, reach, clock
+        self._met_at: float | None = None
+        self._asked_at = float("-inf")
+
+    async def due(self) -> Voters:
+        """Returns the initial members if it is this host's turn to write the list, otherwise ()."""
+        met, now = self._reach.met(), self._clock.monotonic()
+        if met is None or self._reach.alone:
+            self._met_at = None
+            # A newcomer to a cluster with a dead host never meets all peers, so check for an existing list.
+            if now - self._asked_at > ELSEWHERE_S:
+                self._asked_at = now
+                self.elsewhere = await self._settled_elsewhere()
+            return ()
+        self._met_at = now if self._met_at is None else self._met_at
+        ids = tuple(sorted(met))
+        if now - self._met_at < ids.index(self._me) * TURN_S:
+            return ()
+        # Do not write to a list that excludes this voter: it would keep claiming the journal for ever.
+        self.elsewhere = await self._settled_elsewhere()
+        return () if self.elsewhere else ids
+
+    async def _settled_elsewhere(self) -> str:
+        """Returns why the lists that peers hold prevent this host from forming one, or "" if they do not."""
+        held = [(link, said) for link, said in await self._reach.lists() if said.cluster]
+        clusters = {said.cluster: link for link, said in held}
+        if len(clusters) > 1:
+            named = ", ".join(f"{link.name} to {each[:ID_SHOWN]}" for each, link in clusters.items())
+            return (
+                f"the configured peers belong to different clusters ({named}): list the members of only one "
+                "cluster in --peers"
+            )
+        if any(said.list is not None and self._me in said.list.members for _, said in held):
+            return ""  # the host that formed the list died before this host received it
+        return no_member(self._me, next(iter(clusters))) if clusters else ""
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Inputs of the membership classes: the sidecar's identity and its functions for reading journals.
+
+
+Read = Callable[[str, int, int], Awaitable[list[Entry]]]
+
+
+class Own(NamedTuple):
+    """A sidecar's identity.
+
+    Attributes:
+        voter: id of this host's voter, or "" if it has none.
+        name: the sidecar's name.
+        session: boot nonce of this process.
+    """
+
+    voter: str
+    name: str
+    session: str
+
+
+class Sources(NamedTuple):
+    """The store functions that membership uses.
+
+    Attributes:
+        read: reads committed entries from the local store.
+        row: reads a handoff's row from the local store.
+        entries: reads committed entries, from a peer if necessary.
+        kept: reads a small durable value.
+        keep: writes a small durable value.
+    """
+
+    read: Read
+    row: Callable[[str], Awaitable[HandoffRow | None]]
+    entries: Read
+    kept: Callable[[str], Awaitable[str | None]]
+    keep: Callable[[str, str], Awaitable[None]]
+
+
+async def sets_of(given: Sequence[Voters], task: str, read: Read) -> tuple[Voters, ...]:
+    """Returns a handoff's voter sets according to its committed entries, starting from ``given``.
+
+    Raises:
+        StoreError: the journal cannot be read.
+    """
+    sets, known = VoterSets(given), 0
+    while entries := await read(task, known, 1000):
+        sets.follow(entries)
+        known = entries[-1].seq
+    return sets.needed(known)
+
+
+def sources_of(local: SqliteStore, cluster: TaskReader) -> Sources:
+    """Returns a store's ``Sources``. Only ``entries`` may query peers."""
+    return Sources(local.reads.entries, local.reads.handoff_row, cluster.entries, local.kept, local.keep)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Writes to the member list's journal: forming the list, changing it and completing interrupted changes.
+#
+# The journal is claimed like any handoff's, but no lease protects its owner (``placement.leased``). The next
+# claimant adopts the existing entries and commits them with its own ``claimed`` entry. So if a sidecar dies during
+# a change, the next claimant either completes the change or it never happened. A change applies only to the list
+# version that it was decided for, and a change reported as refused never takes effect.
+
+
+AGAIN_S = 0.1
+WITHIN_S = 10.0
+"""Timeout for each phase of a change; short because an operator is waiting."""
+
+_NO_INTENT = "0" * 64
+"""Placeholder intent hash, since no client message dispatches the member list."""
+
+_Opened = tuple[Fence, Tip]
+
+
+class Listing:
+    """One sidecar's writer for the member list's journal.
+
+    Args:
+        name: this sidecar's name.
+        session: this sidecar's session.
+        clock: supplies the entries' timestamps.
+    """
+
+    def __init__(self, name: str, session: str, clock: Clock) -> None:
+        self._name, self._session, self._clock = name, session, clock
+        self._n = 0
+
+    async def form(self, voter: Voter, me: str, ids: Voters) -> None:
+        """Starts the journal with these members, or completes it if another member has started it.
+
+        Raises:
+            StoreError: the outcome is unknown.
+        """
+        log = await self._claim(voter)
+        if log is None or (log and me not in lists_of(log, log[-1].seq)[-1].members):
+            return
+        drafts = [self._claimed("members")]
+        if not log:
+            body = {"task": MEMBERS, "handoff": _NO_INTENT, "voters": [*ids]}
+            drafts = [Draft(Kind.DISPATCHED, write(body)), *drafts]
+        await self._append(voter, tip_of(MEMBERS, log), drafts)
+
+    async def complete(self, voter: Voter) -> None:
+        """Commits all existing entries and replicates them to every reachable member.
+
+        Raises:
+            StoreError: no majority answers.
+        """
+        log = await self._claim(voter)
+        if log:
+            await self._append(voter, tip_of(MEMBERS, log), [self._claimed("behind")])
+
+    async def change(self, voter: Voter, version: int, body: Json, read: Read) -> None:
+        """Appends a change to the list and waits until it is committed.
+
+        Args:
+            voter: writes to a majority.
+            version: the list version that the change was decided for.
+            body: body of the ``voters`` entry.
+            read: reads committed entries from the local store.
+
+        Raises:
+            MembersUnchanged: another change came first, or no majority replies. This change never takes effect.
+            StoreError: the outcome is unknown.
+        """
+        opened = await self._open(voter, version)
+        reach("members.before_change")
+        entries = chain(opened[1], opened[0], self._clock.wall_ms(), [Draft(Kind.VOTERS, write(body))])
+        answering = voter.append_soon(Append(MEMBERS, opened[0], opened[1].seq, opened[1].hash, entries, 0))
+        reach("members.proposed")
+        try:
+            answer = await answering
+        except StoreError as error:
+            raise StoreUnavailable(f"the outcome of the member list change is unknown: {error}", _LOOK) from error
+        if not isinstance(answer, Appended):
+            await self._outdone(entries[0], read)
+        reach("members.after_change")
+
+    async def _open(self, voter: Voter, version: int) -> _Opened:
+        """Takes ownership of the journal, provided that the list is still at ``version``."""
+        loop = asyncio.get_running_loop()
+        end, why = loop.time() + WITHIN_S, "its journal is contended"
+        while loop.time() < end:
+            try:
+                log = await self._claim(voter)
+                if log:
+                    entries = await self._append(voter, tip_of(MEMBERS, log), [self._claimed("change")])
+                    if lists_of(log, log[-1].seq)[-1].version != version:
+                        raise MembersUnchanged("list_changed", _OTHER, _LOOK)
+                    if entries:
+                        return entries[-1].fence, tip_of(MEMBERS, entries)
+            except StoreError as error:
+                why = str(error)
+            await asyncio.sleep(AGAIN_S)
+        raise MembersUnchanged("no_majority", f"the member list cannot be written, nothing was changed: {why}")
+
+    async def _outdone(self, change: Entry, read: Read) -> None:
+        """Waits to learn whether the sidecar that took over the journal adopted this change; raises if not."""
+        loop = asyncio.get_running_loop()
+        end = loop.time() + WITHIN_S
+        while not (stands := await read(MEMBERS, change.seq - 1, 1)):
+            if loop.time() > end:
+                raise StoreUnavailable(
+                    "another sidecar is writing the member list; the outcome of this change is unknown"
+                )
+            await asyncio.sleep(AGAIN_S)
+        if stands[0].hash != change.hash:
+            raise MembersUnchanged("list_changed", _OTHER, _LOOK)
+
+    async def _claim(self, voter: Voter) -> list[Entry] | None:
+        self._n += 1
+        answer = await voter.claim(Claim(MEMBERS, Fence(self._n, self._session), self._session))
+        if not isinstance(answer, Granted):
+            self._n = max(self._n, answer.promised.n)
+            return None
+        return await voter.read(MEMBERS, 0, answer.tip.seq)
+
+    async def _append(self, voter: Voter, tip: Tip, drafts: Sequence[Draft]) -> list[Entry]:
+        """Appends the drafts and returns the entries, or [] if another sidecar has claimed the journal."""
+        fence = Fence(self._n, self._session)
+        entries = chain(tip, fence, self._clock.wall_ms(), drafts)
+        answer = await voter.append(Append(MEMBERS, fence, tip.seq, tip.hash, entries, 0))
+        return [*entries] if isinstance(answer, Appended) else []
+
+    def _claimed(self, reason: str) -> Draft:
+        return Draft(Kind.CLAIMED, write({"owner": self._name, "attempt": 0, "reason": reason}))
+
+
+_OTHER = "another change of the member list came first; this change was not applied"
+_LOOK = "check the current state with dhp-sidecar cluster show"
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Tracking of the member list versions that apply to a dispatch.
+#
+# A committed list does not come into force at once, and its predecessor's voters are still consulted for a while,
+# because a retried message may have been placed by it. This keeps two sidecars with different lists from
+# dispatching one message twice. ``bridge.placement`` has the rules; this part holds their state: the committed
+# lists, the version that each voter holds, and the version in force.
+
+
+SLACK_MS = 60_000
+"""Allowance for wall-clock skew, added to the retry window. It at most doubles the window."""
+
+
+def repeated_s(journal: JournalOptions) -> float:
+    """Returns how long a client may retry a message that an older list placed."""
+    return max(journal.idempotency_window_s, journal.unacknowledged_s)
+
+
+class InForce:
+    """The committed member lists, and which of them are in force.
+
+    Args:
+        clock: wall time, to tell how long ago a list was replaced.
+        window_ms: how long clients may retry a message.
+
+    Attributes:
+        lists: all committed lists, oldest first.
+        version: the newest version known to be in force; 0 for none.
+    """
+
+    def __init__(self, clock: Clock, window_ms: int) -> None:
+        self.lists: list[MemberList] = []
+        self.version = 0
+        self._clock, self._window_ms = clock, window_ms + min(window_ms, SLACK_MS)
+        self._named_ms: dict[int, int] = {}
+        self._held: dict[str, int] = {}
+
+    @property
+    def settled(self) -> bool:
+        """Whether the newest list is in force."""
+        return not self.lists or self.version >= self.lists[-1].version
+
+    @property
+    def lacking(self) -> Voters:
+        """Members of the previous list not known to hold the newest one; empty once that is in force."""
+        if self.settled:
+            return ()
+        before, newest = self.lists[-2:]
+        held = self._held
+        return tuple(
+            each for each in before.members if held.get(each, 0) < newest.version and each not in newest.lost
+        )
+
+    @property
+    def repeated(self) -> tuple[int, ...]:
+        """Versions of older lists whose voters must still be consulted before a dispatch, to detect retries."""
+        return tuple(each.version for each in self._repeated())
+
+    def read(self, entries: Sequence[Entry]) -> None:
+        """Loads the lists from the committed entries of the member list's journal."""
+        self.lists = lists_of(entries, entries[-1].seq)
+        self._named_ms = {entry.seq: entry.at for entry in entries}
+        if len(self.lists) == 1:
+            self.version = max(self.version, self.lists[0].version)
+
+    def holds(self, voter: str, version: int) -> None:
+        """Records the list version that a voter reports holding."""
+        self._held[voter] = max(version, self._held.get(voter, 0))
+
+    def look(self) -> bool:
+        """Updates ``version`` and returns whether the newest list has just come into force."""
+        if self.settled or in_force(in_question(self.lists), self._held)[-1] != self.lists[-1]:
+            return False
+        self.version = self.lists[-1].version
+        return True
+
+    def names(self, task: str) -> Json:
+        """Returns the voter fields for this task's ``dispatched`` entry."""
+        used = self._order()[-1]
+        return {"voters": [*chosen(task, used.members)], "list": used.version}
+
+    def placed(self, task: str) -> Sequence[Voters]:
+        """Returns the voter sets to claim at if no journal is known. ``dispatched`` names the last set."""
+        order, lost = self._order(), self.lists[-1].lost
+        named = chosen(task, order[-1].members)
+        return (*(each for each in placed(task, order[:-1], lost) if each != named), named)
+
+    def hides(self, said: Sequence[str]) -> bool:
+        """Returns whether a journal could be committed although the voters in ``said`` do not know it."""
+        return hidden([*self._repeated(), *in_question(self.lists)], said, self.lists[-1].lost)
+
+    def _order(self) -> list[MemberList]:
+        newest = self.lists[-1]
+        now = [newest] if self.settled else in_force(in_question(self.lists), self._held)
+        return [*(each for each in self._repeated() if each not in now), *now]
+
+    def _repeated(self) -> list[MemberList]:
+        """Returns the replaced lists that are still within the retry window."""
+        now = self._clock.wall_ms()
+        after = pairwise(self.lists)
+        return [each for each, then in after if now < self._named_ms.get(then.version, 0) + self._window_ms]
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# This host's copy of the member list, and the placement of handoffs on voters.
+#
+# The list is a journal that the members' voters replicate like any handoff's (``bridge.placement``). Once all
+# configured voters have met, they take turns in id order to claim and start it. If one dies while forming or
+# changing the list, the next completes the work. No handoff is placed by a list before that list is committed
+# here.
+
+
+LOOK_S = 0.1
+LOOK_FORMED_S = 1.0
+HEAR_S = 5.0
+"""Interval for asking peers for their list, to detect a missed change. Shorter during a change."""
+COMPLETE_AFTER_S = 1.0
+
+TOLD_AFTER_S = 5.0
+"""Grace period before logging a missing list or unmet members, since all hosts may be starting at once."""
+
+UNFORMED = MemberList(0, ())
+IN_FORCE = "list in force"
+
+
+class Members:
+    """The cluster's voters, and which of them each handoff is placed on.
+
+    Args:
+        own: this sidecar's identity.
+        sources: reads journals and stored values.
+        reach: the peers met so far and the lists that they hold.
+        clock: wall and monotonic time.
+        used: tracks which list versions are in force.
+
+    Attributes:
+        list: the list as committed here.
+        cluster: the cluster id; "" before the list is formed.
+        problem: why this sidecar should get no work, for operators; "" if it may.
+        doubt: a mismatch that does not block work, for operators; "" if there is none.
+        used: as given.
+        listing: writes to the list's journal.
+        giving_up: the voters being declared lost, while a forced change is being written.
+    """
+
+    def __init__(self, own: Own, sources: Sources, reach: Reach, clock: Clock, used: InForce) -> None:
+        self.list = UNFORMED
+        self.cluster = self.doubt = ""
+        self.problem = unformed(reach, None)
+        self.used = used
+        self.listing = Listing(own.name, own.session, clock)
+        self.giving_up: Voters = ()
+        self._me, self._sources, self._reach, self._clock = own.voter, sources, reach, clock
+        self._sets: tuple[Voters, ...] = ()
+        self._known_at: float | None = None
+        self._version_told = 0
+        self._heard_at = float("-inf")
+        self._torn_since: float | None = None
+        self._behind = False
+        self._forming = Forming(own.voter, reach, clock)
+        self._unformed, self._wrong = Trouble(TOLD_AFTER_S), Trouble()
+        self._news = asyncio.Event()
+
+    @property
+    def formed(self) -> bool:
+        """Whether a list exists and this host's voter is on it."""
+        return self._me in self.list.members
+
+    def names(self, task: str) -> Json:
+        """Returns the voter fields for this task's ``dispatched`` entry.
+
+        Raises:
+            StoreUnavailable: there is no list yet.
+        """
+        self._formed()
+        return self.used.names(task)
+
+    def placed(self, task: str) -> Sequence[Voters]:
+        """Returns the voter sets to claim at if no journal is known.
+
+        Raises:
+            StoreUnavailable: there is no list yet.
+        """
+        if task == MEMBERS:
+            return self._sets
+        self._formed()
+        return self.used.placed(task)
+
+    async def known(self, task: str) -> Sequence[Voters]:
+        """Returns the voter sets to claim at, according to a copy of the task's journal.
+
+        It falls back to ``placed`` if there is no journal or the member list has never changed.
+
+        Raises:
+            StoreError: too few voters reply to tell whether a journal exists.
+        """
+        given = self.placed(task)
+        if task == MEMBERS or len(self.used.lists) == 1:
+            return given
+        return await sets_of(given, task, self._sources.entries)
+
+    def lost(self, task: str) -> Voters:
+        """Returns the voters declared lost. An uncommitted declaration applies only to the list's own journal."""
+        return (self.giving_up if task == MEMBERS else ()) or self.list.lost
+
+    def hides(self, said: Sequence[str]) -> bool:
+        """Returns whether a journal could be committed although the voters in ``said`` do not know it."""
+        return self.used.hides(said)
+
+    async def refused(self) -> None:
+        """Refreshes the list after a voter refused a dispatch as placed by a different list version."""
+        await self.look()
+        await self._hear()
+
+    async def votes_for(self, link: PeerLink, task: str) -> bool:
+        """Returns whether this host is a voter of a handoff: by placement or, after a list change, by journal."""
+        if task == MEMBERS:
+            return False
+        given = self.placed(task)
+        if len(self.used.lists) > 1:
+            given = await sets_of(given, task, link.entries)
+        return self._me in everyone(given)
+
+    def news(self) -> None:
+        """Triggers a refresh, because the list's journal has changed or a peer may have a newer version."""
+        self._heard_at = float("-inf")
+        self._news.set()
+
+    async def run_forever(self, voter: Voter) -> None:
+        """Refreshes the list, forms it if there is none, and completes stalled changes, until cancelled."""
+        while True:
+            self._news.clear()
+            try:
+                await self.look()
+                if not self.list.members:
+                    await self._form(voter)
+                else:
+                    await self._keep_up(voter)
+                self._tell()
+            except StoreError as error:
+                self._forming.failed = str(error)
+                log.debug("could not read or form the member list; will retry: %s", error)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._pause()):
+                    await self._news.wait()
+
+    def _pause(self) -> float:
+        waits = not self.used.settled or not (self.list.members or self._forming.elsewhere)
+        return LOOK_S if waits else LOOK_FORMED_S
+
+    def _formed(self) -> MemberList:
+        if not self.list.members or not self.used.lists:
+            # Clients see this message, so it names no hosts.
+            raise StoreUnavailable("This cluster takes no work yet: it is not formed", "ask again in a moment")
+        return self.list
+
+    async def recall(self) -> None:
+        """Loads the list and the version in force from the local store, at start-up.
+
+        Raises:
+            StoreError: the store cannot be read.
+        """
+        self.used.version = int(await self._sources.kept(IN_FORCE) or 0)
+        await self.look()
+
+    async def look(self) -> None:
+        """Read this host's copy of the list.
+
+        Raises:
+            StoreError: it cannot be read.
+        """
+        entries = await self._sources.read(MEMBERS, 0, 1000)
+        if entries and entries[-1].seq >= self.list.version:
+            self._take(entries)
+        self._judge(self._reach.met())
+
+    def _take(self, entries: Sequence[Entry]) -> None:
+        self.list = member_list(entries, entries[-1].seq)
+        self.cluster = entries[0].hash[:CLUSTER_ID]
+        self._sets = VoterSets(((),)).follow(entries).needed(entries[-1].seq)
+        self.used.read(entries)
+        if self._me in self.list.members:
+            self.used.holds(self._me, self.list.version)
+
+    async def _hear(self) -> None:
+        """Asks every reachable peer which list it holds."""
+        self._heard_at = self._clock.monotonic()
+        best: Sequence[Entry] = ()
+        for link, said in await self._reach.lists():
+            if said.list is None or said.cluster != self.cluster:
+                continue
+            self.used.holds(link.voter, said.list.version)
+            told = link.voter in said.list.members and said.list.version > self.list.version
+            if told and (not best or said.entries[-1].seq > best[-1].seq):
+                best = said.entries
+        if best and self._me not in member_list(best, best[-1].seq).members:
+            self._take(best)  # this host was removed, so the list is no longer replicated to it
+            best = ()
+        self._behind = bool(best)
+        await self._use()
+
+    async def _use(self) -> None:
+        if self.used.look():
+            await self._sources.keep(IN_FORCE, str(self.used.version))
+            log.info("version %d of the member list is in force here", self.used.version)
+
+    async def _keep_up(self, voter: Voter) -> None:
+        """Detects a missed or stalled change of the list and completes it."""
+        now = self._clock.monotonic()
+        if self.used.settled and now - self._heard_at < HEAR_S:
+            return
+        await self._hear()
+        row = await self._sources.row(MEMBERS)
+        torn = row is not None and row.voter.committed < row.voter.tip.seq
+        if not self.formed or not (torn or self._behind):
+            self._torn_since = None
+            return
+        self._torn_since = now if self._torn_since is None else self._torn_since
+        # The sidecar that started the change goes first, then the members in list order.
+        if now - self._torn_since > COMPLETE_AFTER_S + self.list.members.index(self._me) * TURN_S:
+            self._torn_since = now
+            await self.listing.complete(voter)
+
+    async def _form(self, voter: Voter) -> None:
+        ids = await self._forming.due()
+        if ids:
+            self._sets = self._sets or (ids,)
+            await self.listing.form(voter, self._me, ids)
+            self._forming.failed = ""
+
+    def _judge(self, met: Sequence[str] | None) -> None:
+        self.problem = self.doubt = ""
+        if not self.list.members:
+            self.problem = self._forming.elsewhere or unformed(self._reach, met, self._forming.failed)
+        elif not self.formed:
+            known = any(self._me in each.members for each in self.used.lists)
+            gone = REMOVED.format(self._me[:ID_SHOWN], self.cluster[:ID_SHOWN])
+            self.problem = gone if known else no_member(self._me, self.cluster)
+        elif met is not None:
+            self.doubt = doubt(self._reach, met, self.used.lists)
+
+    def _tell(self) -> None:
+        """Logs the members once per list version, and any problem that persists."""
+        now = self._clock.monotonic()
+        if not self.list.members:
+            lasted = self._unformed.wrong(self.problem, now)
+            if lasted is not None:
+                log.warning("this cluster takes no work yet, for %.0f s: %s", lasted, self.problem)
+            return
+        self._unformed.over(now)
+        self._known_at = now if self._known_at is None else self._known_at
+        in_time = now - self._known_at < TOLD_AFTER_S
+        if self.list.version != self._version_told and not (self._reach.met() is None and in_time):
+            self._version_told = self.list.version
+            log.info(
+                "this cluster has %d members: %s", len(self.list.members),
+                self._reach.all_called(self.list.members),
+                extra={"cluster": self.cluster, "list": self.list.version, "members": [*self.list.members]},
+            )  # fmt: skip
+        wrong = self.problem or self.doubt
+        if not wrong:
+            if self._wrong.over(now) is not None:
+                log.info("the configured peers are the members of this cluster again")
+        elif self._wrong.wrong(wrong, now) is not None:
+            log.log(logging.ERROR if self.problem else logging.WARNING, "%s", wrong)

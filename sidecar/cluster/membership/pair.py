@@ -1,0 +1,177 @@
+"""Membership for two hosts, each the only voter of the tasks that the other dispatches.
+
+See ``bridge.placement.paired``. With one voter per task, the hosts cannot both continue a task during a partition.
+There is no member list: the pair is this host and the host at the other address. That host's voter id is stored,
+because only its store holds the tasks dispatched here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from hashlib import sha256
+
+from bridge.placement import MemberList, paired
+from bridge.voterset import Voters, VoterSets
+from sidecar.cluster.connections import ID_SHOWN, Reach
+from sidecar.cluster.membership.members import Members, Read
+from sidecar.errors import StoreError, StoreUnavailable
+from sidecar.ports import Clock, Keeping, Voter
+from sidecar.records import Json
+from sidecar.telemetry.context import Trouble
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 0.1
+TOLD_AFTER_S = 5.0
+"""Grace period before logging that the other host is missing, since both may be starting at once."""
+
+KEPT = "pair.other"
+UNMET = MemberList(0, ())
+
+
+class Pair:
+    """The voters of a pair and the placement of handoffs, with the interface of ``members.Members``.
+
+    Args:
+        me: id of this host's voter.
+        urls: both addresses, as configured.
+        reach: the peers met so far.
+        keeping: durable store for the other host's voter id.
+        read: reads committed entries from the local store.
+        clock: measures the grace period.
+
+    Attributes:
+        list: both voters, once the other host has been met. Its version is always 0.
+        cluster: the pair's id, derived from its addresses; a host configured with other addresses is refused.
+        problem: why this sidecar should get no work, for operators; "" if it may.
+        doubt: a mismatch that does not block work, for operators; "" if there is none.
+    """
+
+    def __init__(
+        self, me: str, urls: Sequence[str], reach: Reach, keeping: Keeping, read: Read, clock: Clock
+    ) -> None:
+        self.list = UNMET
+        self.cluster = "pair-" + sha256("\n".join(sorted(urls)).encode()).hexdigest()[:27]
+        self.problem, self.doubt = _UNMET, ""
+        self._me, self._reach, self._keeping, self._read, self._clock = me, reach, keeping, read, clock
+        self._other = ""
+        self._trouble, self._told_doubt = Trouble(TOLD_AFTER_S), ""
+
+    @property
+    def formed(self) -> bool:
+        """Whether the other host is known."""
+        return bool(self._other)
+
+    async def recall(self) -> None:
+        """Loads the other host's voter id from the local store.
+
+        Raises:
+            StoreError: the store cannot be read.
+        """
+        self._known(await self._keeping.kept(KEPT) or "")
+
+    def names(self, task: str) -> Json:
+        """Returns the voter fields for this task's ``dispatched`` entry.
+
+        Raises:
+            StoreUnavailable: the other host is not known yet.
+        """
+        return {"voters": [*self.placed(task)[-1]]}
+
+    def placed(self, task: str) -> Sequence[Voters]:  # noqa: ARG002 - all tasks are placed alike
+        """Returns the voter sets to claim at if no journal is known.
+
+        Raises:
+            StoreUnavailable: the other host is not known yet.
+        """
+        if not self._other:
+            # Clients read this: who is missing, and where, is for operators.
+            raise StoreUnavailable(
+                "This pair takes no work yet: its hosts have not connected", "ask again in a moment"
+            )
+        return paired(self._me, (self._me, self._other))
+
+    async def known(self, task: str) -> Sequence[Voters]:
+        """Returns the voter sets to claim at, according to the local copy of the journal.
+
+        A task that the other host dispatched is committed only here, so this host can take it over alone.
+        """
+        first = await self._read(task, 0, 1)
+        return VoterSets(self.placed(task)).follow(first).needed(len(first))
+
+    def lost(self, task: str) -> Voters:  # noqa: ARG002 - a pair never declares a voter lost
+        """See ``Members.lost``."""
+        return ()
+
+    def hides(self, said: Sequence[str]) -> bool:
+        """See ``Members.hides``. In a pair, either host may be a task's only voter."""
+        return any(voter not in said for voter in self.list.members)
+
+    async def refused(self) -> None:
+        """Does nothing, since a pair has no list to refresh; see ``Members.refused``."""
+
+    async def run_forever(self, voter: Voter) -> None:  # noqa: ARG002 - a pair forms no list
+        """Tracks the other host's identity and reachability until cancelled."""
+        while True:
+            try:
+                await self._look()
+            except StoreError as error:
+                log.warning("could not store the identity of this pair's other host: %s", error)
+            self._tell()
+            await asyncio.sleep(LOOK_S)
+
+    def _known(self, other: str) -> None:
+        self._other = other
+        self.list = MemberList(0, (self._me, other)) if other else UNMET
+
+    async def _look(self) -> None:
+        others = self._reach.others
+        problem = self._why(len(others))
+        other = others[0].voter if len(others) == 1 and others[0].connected else ""
+        if other and other != self._other:
+            await self._meet(other)
+        self.problem = problem  # set last: reporting ready before the peer is known would fail requests
+
+    async def _meet(self, other: str) -> None:
+        if self._other:
+            self.doubt = (
+                f"the other host of this pair has a different store file ({other[:ID_SHOWN]}) than before "
+                f"({self._other[:ID_SHOWN]}): the tasks that this sidecar has dispatched so far were stored only "
+                "there, and are lost unless that file is restored"
+            )
+        await self._keeping.keep(KEPT, other)
+        self._known(other)
+
+    def _why(self, others: int) -> str:
+        if not others:
+            return "both addresses of --pair lead to this sidecar itself: one must be the other host's"
+        missing = self._reach.missing()
+        if others > 1 and not missing:
+            return "neither address of --pair leads to this sidecar: one must be its own peer port"
+        if not missing:
+            return ""
+        if not self._other:
+            return f"{_UNMET}: {missing}"
+        return (
+            "the other host of this pair is the only voter for tasks that start here, and is unreachable: "
+            f"{missing}; tasks that started there continue"
+        )
+
+    def _tell(self) -> None:
+        now = self._clock.monotonic()
+        if self.doubt != self._told_doubt:
+            self._told_doubt = self.doubt
+            log.error("%s", self.doubt)
+        if not self.problem:
+            if self._trouble.over(now) is not None:
+                log.info("both hosts of this pair are connected again")
+            return
+        lasted = self._trouble.wrong(self.problem, now)
+        if lasted is not None:
+            log.warning("this host of the pair has taken no work for %.0f s: %s", lasted, self.problem)
+
+
+AnyMembers = Members | Pair
+_UNMET = "the other host of this pair has not been contacted"

@@ -1,0 +1,186 @@
+"""Migration of handoffs to new voters after the member list has changed.
+
+Each host scans its local store for handoffs that ``placement.moved`` would place differently, so that a replaced
+host does not leave them under-replicated. A live owner writes the new voters itself. A handoff without one is
+claimed for that purpose by the first of its remaining voters that is up. Moves start in small batches, and the
+next scan retries any that failed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import chain
+from typing import NamedTuple, Protocol
+
+from bridge.gist import WORKING
+from bridge.placement import MEMBERS, MemberList, moved
+from bridge.voterset import VoterSets
+from sidecar.cluster.membership.members import Own
+from sidecar.cluster.membership.pair import AnyMembers, Pair
+from sidecar.cluster.replication.replicator import Hand
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.errors import PeerUnavailable, StoreError
+from sidecar.records import Json, SessionRow
+from sidecar.store.sqlite.queries import Named, named_after
+from sidecar.store.sqlite.reads import Reads
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Migration of handoffs to new voters after the member list has changed.
+
+
+MOVE = "move"
+"""Name of the order that tells an owner to move a handoff to new voters. The payload is the task id."""
+
+LOOK_S = 0.5
+AGAIN_S, AGAIN_MOST_S = 5.0, 300.0
+SCANNED_AT_ONCE = 200
+BEGUN_AT_ONCE, PAUSE_S = 16, 0.1
+TURN_S = 1.0
+TAKEOVER_S = 5.0
+"""Extra delay before claiming an unowned running task, so that a real takeover goes first."""
+
+_WORKING = frozenset(map(str, WORKING))
+
+
+class Members(Protocol):
+    """The part of the member list that migration uses."""
+
+    list: MemberList
+
+    @property
+    def formed(self) -> bool:
+        """Whether this host's voter is on the list."""
+        ...
+
+
+class Around(NamedTuple):
+    """The live sessions and the links to them.
+
+    Attributes:
+        living: returns the live sessions.
+        links: one or more lists of links.
+        patience_ms: a session that has been silent for this long counts as dead.
+    """
+
+    living: Callable[[], Sequence[SessionRow]]
+    links: Sequence[Sequence[PeerLink]]
+    patience_ms: int
+
+    def lives(self, session: str) -> bool:
+        """Returns whether a session is alive."""
+        return any(row.session == session for row in self.living())
+
+    def leading_to(self, session: str) -> PeerLink | None:
+        """Returns the link to a session, or None."""
+        return next((link for link in chain(*self.links) if link.leads_to(session)), None)
+
+
+class Rehoming:
+    """Moves the handoffs in the local store to their new voters.
+
+    Args:
+        own: this sidecar's identity.
+        members: the current member list.
+        reads: reads the local store.
+        around: the live sessions and the links to them.
+
+    Attributes:
+        left: number of local handoffs that have a non-member voter or too few voters, according to the last
+            complete scan, or the current one if it has found more.
+    """
+
+    def __init__(self, own: Own, members: Members, reads: Reads, around: Around) -> None:
+        self.left = 0
+        self._own, self._members, self._reads, self._around = own, members, reads, around
+        self._since: dict[str, float] = {}
+        self._version, self._again = 0, AGAIN_S
+
+    async def run_forever(self, move: Callable[[str], Awaitable[None]]) -> None:
+        """Scans after each list change until no handoff is left to move, then at growing intervals.
+
+        Args:
+            move: moves a handoff to new voters, claiming it first if necessary.
+        """
+        due, loop = 0.0, asyncio.get_running_loop()
+        while True:
+            await asyncio.sleep(LOOK_S)
+            version = self._members.list.version
+            if version != self._version:
+                self._version, self._again, due = version, AGAIN_S, 0.0
+            if not self._members.formed or version <= 1 or loop.time() < due:
+                continue
+            try:
+                self.left = await self._look(move)
+            except StoreError as error:
+                log.warning("could not check which handoffs need new voters: %s", error)
+            if not self.left:
+                due = loop.time() + self._again
+                self._again = min(2 * self._again, AGAIN_MOST_S)
+
+    async def _look(self, move: Callable[[str], Awaitable[None]]) -> int:
+        at, tasks = 0, dict[str, None]()
+        while rows := await named_after(self._reads, at, SCANNED_AT_ONCE):
+            at = rows[-1].number
+            members = self._members.list.members
+            away = [row for row in rows if row.task != MEMBERS and row.voters]
+            away = [row for row in away if moved(row.task, row.voters, members) is not None]
+            for begin in range(0, len(away), BEGUN_AT_ONCE):
+                for row in away[begin : begin + BEGUN_AT_ONCE]:
+                    tasks[row.task] = None
+                    await self._begin(row, move)
+                self.left = max(self.left, len(tasks))
+                await asyncio.sleep(PAUSE_S)
+        self._since = {task: since for task, since in self._since.items() if task in tasks}
+        return len(tasks)
+
+    async def _begin(self, row: Named, move: Callable[[str], Awaitable[None]]) -> None:
+        if row.owner == self._own.session and not row.released:
+            await move(row.task)
+        elif self._around.lives(row.owner) and not row.released:
+            link = self._around.leading_to(row.owner)
+            try:
+                if link is not None:
+                    await link.call(MOVE, row.task.encode())
+            except PeerUnavailable as error:
+                log.debug("could not ask the owner of task %s to change its voters: %s", row.task, error)
+        elif self._turn(row):
+            await move(row.task)
+
+    def _turn(self, row: Named) -> bool:
+        """Returns whether it is this host's turn to claim a handoff that has no live owner."""
+        now = asyncio.get_running_loop().time()
+        since = self._since.setdefault(row.task, now)
+        staying = [voter for voter in row.voters if voter in self._members.list.members]
+        turn = staying.index(self._own.voter) if self._own.voter in staying else len(staying)
+        working = TAKEOVER_S if row.state in _WORKING else 0.0
+        return now - since >= turn * TURN_S + working
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The ``voters`` entry with which an owner moves a handoff after the member list has changed.
+#
+# If some previous voters were declared lost, the entry records them and the operator who forced the change.
+# Readers of the journal can then see the point at which entries may be missing.
+
+
+def named_anew(hand: Hand | None, members: AnyMembers) -> Json | None:
+    """Returns the body of the next ``voters`` entry, or None if none is needed or can be written now."""
+    if hand is None or isinstance(members, Pair) or not members.formed:
+        return None
+    if hand.proposer.changing or len(hand.proposer.sets) != 1:  # one voter change at a time
+        return None
+    held, named = members.list, VoterSets(hand.proposer.sets).follow(hand.log).newest
+    voters = moved(hand.task, named, held.members)
+    if voters is None:
+        return None
+    body: Json = {"voters": [*voters], "list": held.version}
+    lost = [voter for voter in named if voter in held.lost]
+    if lost:
+        forced = next((each.forced for each in members.used.lists if lost[0] in each.lost), "")
+        body |= {"lost": lost, "forced": forced}
+    return body

@@ -1,0 +1,430 @@
+"""Changes of the member list: adding and removing voters, and forcing a list after a majority is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+from bridge.forcing import Objection, objection
+from bridge.placement import MEMBERS, VOTERS_PER_HANDOFF
+from bridge.voterset import Voters, has_majority
+from sidecar.cluster.connections import ID_SHOWN, Guests, Reach
+from sidecar.cluster.membership.members import Members
+from sidecar.cluster.membership.rebalance import Around
+from sidecar.cluster.rpc.server import PeerPort
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.errors import DeclaredLost, MembersUnchanged, PeerUnavailable
+from sidecar.ports import Voter
+from sidecar.records import Json, Order
+from sidecar.store.sqlite.queries import named_after
+from sidecar.store.sqlite.reads import Reads
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Forced change of the member list, for when members that a majority needs are permanently gone.
+#
+# ``bridge.forcing`` defines when this is allowed and what it costs. A plan only reports what would be given up.
+# Every reachable member is asked whether it has recently heard from one of the lost, so that a host that is merely
+# partitioned is not given up. The remaining members then claim the list's journal and append an entry that records
+# who forced the change and which voters are lost. Each handoff follows automatically (``rebalance``) and records
+# the same.
+
+
+PLAN, FORCE = "plan", "force"
+LOOKED_AT_ONCE = 1000
+ASKED_S = 1.0
+
+
+class Means(NamedTuple):
+    """The objects needed to change the member list.
+
+    Attributes:
+        members: the local copy of the list.
+        voter: writes to a majority.
+        reach: which peers are reachable.
+        reads: reads the local store.
+        around: the live sessions and the links to them.
+    """
+
+    members: Members
+    voter: Voter
+    reach: Reach
+    reads: Reads
+    around: Around
+
+
+async def forced(means: Means, order: Order, lost: Voters) -> Json:
+    """Removes the lost members by force or, for a plan, only reports what that would give up.
+
+    Returns:
+        The names of the ``lost`` and ``left`` members, the number of ``tasks`` in the local store, and how many of
+        those are ``unsure``: a majority of their voters is lost, so entries that clients have seen may be missing
+        here.
+
+    Raises:
+        MembersUnchanged: the list was not changed.
+        StoreError: the outcome is unknown.
+    """
+    members, reach = means.members, means.reach
+    held = members.list
+    why = objection(held.members, lost, await _heard(means, lost))
+    if why is not None:
+        raise _refused(why, reach, held.members, lost)
+    left = tuple(each for each in held.members if each not in lost)
+    tasks, unsure = await _at_stake(means.reads, lost)
+    told: Json = {
+        "lost": [reach.called(each) for each in lost], "left": [reach.called(each) for each in left],
+        "tasks": tasks, "unsure": unsure, "scattered": len(held.members) > VOTERS_PER_HANDOFF,
+    }  # fmt: skip
+    if order.action == PLAN:
+        return told
+    body: Json = {"voters": [*left], "lost": [*lost], "forced": order.by}
+    members.giving_up = (*held.lost, *lost)
+    try:
+        await members.listing.change(means.voter, held.version, body, means.reads.entries)
+    finally:
+        members.giving_up = ()
+    log.warning(
+        "the member list was forced by %s: %s declared lost, %s remaining; %d tasks may lack their last entries",
+        order.by, ", ".join(told["lost"]), ", ".join(told["left"]), unsure, extra={"lost": [*lost]},
+    )  # fmt: skip
+    return told
+
+
+async def _heard(means: Means, lost: Voters) -> set[str]:
+    """Returns the voters that this host or any reachable peer has recently heard from."""
+    reach = means.reach
+    heard = reach.reached()
+    answering = [link for link in reach.others if link.connected and link.voter not in lost]
+    names = {
+        name
+        for each in await asyncio.gather(*map(_living_at, answering, [means] * len(answering)))
+        for name in each
+    }
+    names |= {row.name for row in means.around.living()}
+    met = [link for link in reach.others if link.peer is not None]
+    return heard | {link.voter for link in met if link.peer is not None and link.peer.identity.member in names}
+
+
+async def _living_at(link: PeerLink, means: Means) -> Sequence[str]:
+    patience_ms = means.around.patience_ms
+    try:
+        async with asyncio.timeout(ASKED_S):
+            said = await link.sessions()
+    except (PeerUnavailable, TimeoutError):
+        return ()
+    return [each.card.name for each in said if each.age_ms < patience_ms and not each.released]
+
+
+async def _at_stake(reads: Reads, lost: Voters) -> tuple[int, int]:
+    tasks = unsure = at = 0
+    while rows := await named_after(reads, at, LOOKED_AT_ONCE):
+        at = rows[-1].number
+        known = [row for row in rows if row.task != MEMBERS and row.voters]
+        tasks += len(known)
+        unsure += sum(not has_majority((row.voters,), [v for v in row.voters if v not in lost]) for row in known)
+    return tasks, unsure
+
+
+def _refused(why: Objection, reach: Reach, members: Voters, lost: Voters) -> MembersUnchanged:
+    named = reach.all_called(lost)
+    silent = [each for each in members if each not in lost and each not in reach.reached()]
+    text, hint = {
+        Objection.NOBODY_LEFT: ("cannot declare every member lost: at least one must remain", ""),
+        Objection.STILL_ANSWERS: (
+            f"cannot declare {named} lost: at least one was alive a moment ago",
+            "repair the connection to it, or stop it permanently and wait until its lease has expired",
+        ),
+        Objection.MAJORITY_ANSWERS: (
+            "a majority of the members is reachable, so there is no need to force the member list",
+            "remove a dead member with dhp-sidecar cluster remove",
+        ),
+        Objection.NO_MAJORITY: (
+            (
+                f"too few reachable members would remain: {reach.all_called(silent)} are unreachable but not "
+                "declared lost"
+            ),
+            "start them, or add them to --lost if they are permanently gone",
+        ),
+    }[why]
+    return MembersUnchanged(str(why), f"{text}; nothing was changed", hint)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Operator-requested changes of the member list, run by the sidecar that received the order.
+#
+# An impossible or unsafe change is refused with a stable code before anything is written: a change that a majority
+# of either list cannot commit would block all later ones. A change applies only to the list version that it was
+# decided for, a new member must be reachable, and only one change runs at a time. ``bridge.voterset`` has the
+# rules and ``members`` writes the journal.
+
+
+DIALLED_S = 5.0
+SETTLED_S = 5.0
+CHANGE_POLL_S = 0.05
+PREFIX_LEAST = 4
+
+
+Change = Callable[[Order], Awaitable[Json]]
+
+
+async def no_list(order: Order) -> Json:  # noqa: ARG001
+    """Refuses a change on a sidecar that was started with --join and so has no vote.
+
+    Raises:
+        MembersUnchanged: always.
+    """
+    raise MembersUnchanged(
+        "no_vote_here", "this sidecar has no vote in a member list", "run the command on a member's host"
+    )
+
+
+async def of_a_pair(order: Order) -> Json:  # noqa: ARG001
+    """Refuses a change on a host of a pair, which has no member list.
+
+    Raises:
+        MembersUnchanged: always.
+    """
+    raise MembersUnchanged(
+        "pair", "a pair has no member list: its other host is the sidecar at the other address of --pair",
+        "if that host and its disk are lost, start a new sidecar there with an empty store; to use another "
+        "address, restart this sidecar with that address in --pair",
+    )  # fmt: skip
+
+
+class Changing:
+    """Validates and carries out changes of the member list.
+
+    Args:
+        means: the member list and the objects needed to change it.
+        guests: dials hosts that are not configured as peers.
+    """
+
+    def __init__(self, means: Means, guests: Guests) -> None:
+        self._means, self._guests = means, guests
+        self._members, self._reach = means.members, means.reach
+        self._busy = False
+
+    async def carry_out(self, order: Order) -> Json:
+        """Changes the member list as ordered.
+
+        Args:
+            order: identifies the voter by its id, an id prefix, its sidecar's name or its address.
+
+        Returns:
+            The resulting ``list`` version, its ``members``, and whether it is in force everywhere (``settled``).
+            For a forced change, also what was given up.
+
+        Raises:
+            MembersUnchanged: the list was not changed.
+            StoreError: the outcome is unknown.
+        """
+        if self._busy:
+            raise MembersUnchanged("change_under_way", "this sidecar is changing the member list right now", _LOOK)
+        self._busy = True
+        try:
+            await self._check(order.cluster, order.list)
+            if order.action in (PLAN, FORCE):
+                lost = tuple(dict.fromkeys(self._known(each) for each in order.what.split(",")))
+                told = await forced(self._means, order, lost)
+                return told if order.action == PLAN else {**told, **await self._settled(order.list)}
+            await self._check_last()
+            return await self._changed(order)
+        finally:
+            self._busy = False
+
+    async def _changed(self, order: Order) -> Json:
+        action, what, means = order.action, order.what, self._means
+        wanted = await self._added(what) if action == "add" else self._without(what)
+        self._check_majorities(wanted)
+        body: Json = {"voters": [*wanted]}
+        await self._members.listing.change(means.voter, order.list, body, means.reads.entries)
+        log.warning("an operator is changing the member list (%s %s): %s", action, what, ", ".join(wanted))
+        return await self._settled(order.list)
+
+    async def _check(self, cluster: str, version: int) -> None:
+        members = self._members
+        await members.look()
+        if not members.list.members:
+            raise MembersUnchanged("not_formed", f"there is no member list yet: {members.problem}")
+        if cluster != members.cluster:
+            raise MembersUnchanged(
+                "other_cluster", f"this sidecar belongs to cluster {members.cluster[:ID_SHOWN]}"
+            )
+        if not members.formed:
+            raise MembersUnchanged("no_vote_here", members.problem, "run the command on a member's host")
+        if version != members.list.version:
+            seen = f"the member list is now at version {members.list.version}, not {version}"
+            raise MembersUnchanged("list_changed", f"{seen}; nothing was changed", _LOOK)
+
+    async def _check_last(self) -> None:
+        members = self._members
+        row = await self._means.reads.handoff_row(MEMBERS)
+        if not members.used.settled or row is None or row.voter.committed < row.voter.tip.seq:
+            lacking = self._reach.all_called(members.used.lacking)
+            why = f": {lacking} have not confirmed it" if lacking else ""
+            raise MembersUnchanged(
+                "change_under_way", f"the last change of the member list is still in progress{why}", _LATER
+            )
+
+    async def _added(self, what: str) -> Voters:
+        members = self._members.list
+        link = await self._met(what)
+        voter = "" if link is None else link.voter
+        if voter in members.members or self._member(what):
+            raise MembersUnchanged("already_a_member", f"{what} is a member already")
+        if link is None or not link.connected:
+            problem = f": it {link.problem}" if link is not None else ""
+            raise MembersUnchanged("not_reached", f"{what} is unreachable{problem}", _START_IT)
+        if not voter:
+            raise MembersUnchanged("no_vote", f"{what} has no voter: it was started with --join", _START_IT)
+        if voter in members.lost:
+            lost = f"voter {voter[:ID_SHOWN]} was declared lost and cannot rejoin with its old store"
+            raise MembersUnchanged("lost", lost, "start that sidecar with an empty store, then add it")
+        return (*members.members, voter)
+
+    def _without(self, what: str) -> Voters:
+        members = self._members.list.members
+        voter = self._known(what)
+        if len(members) == 1:
+            raise MembersUnchanged("last_member", f"cannot remove {what}: it is the last member")
+        return tuple(each for each in members if each != voter)
+
+    def _check_majorities(self, wanted: Voters) -> None:
+        reached = self._reach.reached()
+        for voters in (self._members.list.members, wanted):
+            if not has_majority((voters,), [*reached]):
+                there = sum(voter in reached for voter in voters)
+                text = f"only {there} of {self._reach.all_called(voters)} are reachable, and a majority is needed"
+                raise MembersUnchanged(
+                    "no_majority", f"{text}; nothing was changed", "start the other members first"
+                )
+
+    async def _settled(self, before: int) -> Json:
+        """Waits briefly for the new list to come into force, and returns its state for the operator."""
+        members, loop = self._members, asyncio.get_running_loop()
+        end = loop.time() + SETTLED_S
+        while (members.list.version == before or not members.used.settled) and loop.time() < end:
+            members.news()
+            await asyncio.sleep(CHANGE_POLL_S)
+        return {
+            "list": members.list.version, "members": [*members.list.members], "settled": members.used.settled
+        }  # fmt: skip
+
+    # --- resolving the operator's argument --------------------------------------------------------------------
+
+    def _known(self, what: str) -> str:
+        voter = self._member(what)
+        if not voter:
+            raise MembersUnchanged("not_a_member", f"{what} is not a member", _LOOK)
+        return voter
+
+    def _member(self, what: str) -> str:
+        """Returns the id of the member that ``what`` identifies, or "" if there is none."""
+        members = self._members.list.members
+        begun = [each for each in members if len(what) >= PREFIX_LEAST and each.startswith(what)]
+        named = {link.voter for link in self._reach.others if _is(link, what)}
+        if what in (self._reach.name, self._reach.voter):
+            named.add(self._reach.voter)
+        found = {*begun, *named} & {*members}
+        if len(found) > 1:
+            raise MembersUnchanged(
+                "ambiguous", f"{what} is ambiguous: it matches {self._reach.all_called([*sorted(found)])}"
+            )
+        return found.pop() if found else ""
+
+    async def _met(self, what: str) -> PeerLink | None:
+        """Returns the link to the host that ``what`` identifies, dialling it first if ``what`` is an address."""
+        address = what.startswith(("http://", "https://"))
+        loop = asyncio.get_running_loop()
+        end = loop.time() + (DIALLED_S if address else 0)
+        if address:
+            self._guests.wanted.add(what.rstrip("/"))
+        try:
+            while True:
+                known = [*self._reach.links, *self._guests.links]
+                found = [link for link in known if _is(link, what)]
+                found.sort(key=lambda link: not link.connected)
+                if loop.time() >= end or (found and (found[0].connected or found[0].itself)):
+                    return self._one(what, found)
+                await asyncio.sleep(CHANGE_POLL_S)
+        finally:
+            self._guests.wanted.discard(what.rstrip("/"))
+
+    def _one(self, what: str, found: Sequence[PeerLink]) -> PeerLink | None:
+        if len({link.voter for link in found if link.connected}) > 1:
+            raise MembersUnchanged(
+                "ambiguous", f"{what} is ambiguous: it matches {', '.join(link.name for link in found)}"
+            )
+        return found[0] if found else None
+
+
+def _is(link: PeerLink, what: str) -> bool:
+    if link.url.rstrip("/") == what.rstrip("/"):
+        return True
+    begun = len(what) >= PREFIX_LEAST and link.voter.startswith(what)
+    return begun or (link.peer is not None and link.peer.identity.member == what)
+
+
+_LOOK = "check the current state with dhp-sidecar cluster show"
+_LATER = "the change resumes when enough members are reachable; try again then"
+_START_IT = "start it with --peers naming this cluster's members and itself, and check its log"
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Enforcement of an operator's decision that voters are lost (``bridge.forcing``).
+#
+# A sidecar whose member list declares a voter lost refuses it at the handshake and closes its open connections. A
+# sidecar that learns that its own voter is lost stops: the cluster has continued without it, so any further write
+# would fork the journals. It stops again on every start at which it meets that list, and its store is left
+# untouched.
+
+
+LOST_POLL_S = 1.0
+
+
+class LostVoters:
+    """Disconnects lost voters, and stops this sidecar if its own voter is lost.
+
+    Args:
+        me: id of this sidecar's voter.
+        lost: returns the voters that the local member list declares lost.
+    """
+
+    def __init__(self, me: str, lost: Callable[[], Voters]) -> None:
+        self._me, self._lost = me, lost
+        self._over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def stops(self, member: str) -> None:
+        """Stops this sidecar, because an authenticated member's list declares its voter lost."""
+        if not self._over.done():
+            self._over.set_exception(
+                DeclaredLost(
+                    f"the voter of this store ({self._me[:ID_SHOWN]}) was declared lost, as {member} reports, "
+                    "and the cluster has continued without it: it can no longer vote, and entries that only "
+                    "this store has are abandoned",
+                    "move this store aside (dhp-sidecar export can still read it), start with an empty one, and "
+                    "run dhp-sidecar cluster add on a member's host",
+                )
+            )
+
+    async def unless(self, work: asyncio.Task[None]) -> None:
+        """Waits for ``work``, unless this sidecar's voter is declared lost first.
+
+        Raises:
+            DeclaredLost: this sidecar's voter was declared lost.
+        """
+        await asyncio.wait((work, self._over), return_when=asyncio.FIRST_COMPLETED)
+        if self._over.done():
+            self._over.result()
+        await asyncio.shield(work)
+
+    async def part_forever(self, port: PeerPort) -> None:
+        """Closes lost voters' connections until cancelled. They learn the reason when they redial."""
+        while True:
+            port.part(self._lost())
+            await asyncio.sleep(LOST_POLL_S)

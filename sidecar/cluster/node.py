@@ -1,0 +1,419 @@
+"""Assembly, start and shutdown of a sidecar's cluster components, for voters and for non-voters."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from typing import Any
+
+from bridge.journal import Entry
+from bridge.placement import MEMBERS
+from bridge.voterset import Voters, everyone
+from sidecar.cluster.cards import GroupCards
+from sidecar.cluster.connections import Guests, Reach, role_of, url_of
+from sidecar.cluster.erasure import Erasing
+from sidecar.cluster.forwarding import Forwarding
+from sidecar.cluster.gossip import Here, Hints
+from sidecar.cluster.leases import ClusterSessions, Heard
+from sidecar.cluster.membership.members import InForce, Members, Own, Sources, repeated_s, sources_of
+from sidecar.cluster.membership.nonvoter import WHO, WORK, JoinedMembers, Listeners, Listening
+from sidecar.cluster.membership.pair import AnyMembers, Pair
+from sidecar.cluster.membership.rebalance import Around, Rehoming
+from sidecar.cluster.membership.reconfigure import Change, Changing, LostVoters, Means, no_list, of_a_pair
+from sidecar.cluster.reads.routing import Near, Others
+from sidecar.cluster.replication.catchup import Behind
+from sidecar.cluster.replication.election import Circle
+from sidecar.cluster.replication.quorum import QuorumVoter
+from sidecar.cluster.rpc.client import Line
+from sidecar.cluster.rpc.server import PeerPort
+from sidecar.cluster.rpc.stub import PeerLink, by_voter
+from sidecar.cluster.service import Hearsay, Misfits, PeerService
+from sidecar.cluster.startup import Startup
+from sidecar.cluster.status import Report
+from sidecar.cluster.store import ClusterStore, MemberReads, NonVoterReads, PairReads
+from sidecar.cluster.transport.channel import Identity
+from sidecar.cluster.transport.handshake import Lives, Peer, Side
+from sidecar.config import Config
+from sidecar.errors import PeerUnavailable
+from sidecar.ports import Clock, Observer, RemoteVoter, Store
+from sidecar.records import Session, SessionRow
+from sidecar.store.backends import backend_for
+from sidecar.store.sqlite.store import SqliteStore
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Wiring of a cluster node: the local voter, the links to peers, the peer port and the session.
+#
+# This part only connects the parts, so that they all share one view of the peers.
+
+
+Told = Callable[[str], Awaitable[None]]
+
+
+class Cluster:
+    """One sidecar's node in a cluster.
+
+    Args:
+        config: the complete configuration.
+        store: the node's store, which ``begin`` joins to the cluster.
+        observer: records metrics.
+        clock: wall and monotonic time.
+        listener: the peer port's listening socket.
+
+    Attributes:
+        session: this sidecar's session, set by ``begin``.
+        members: the member list.
+        links: one link to each configured peer.
+        reach: which peers are reachable, and why the others are not.
+        report: the cluster's status as data.
+        change: changes the member list for an operator (``Changing.carry_out``).
+        rehoming: moves handoffs to new voters; None without a vote in a member list.
+        gossip: the gossip layer; None in a pair.
+        erasing: propagates the erasure of a task to all hosts.
+    """
+
+    session: Session
+    members: AnyMembers
+    report: Report
+    change: Change
+    rehoming: Rehoming | None = None
+
+    def __init__(
+        self, config: Config, store: ClusterStore, observer: Observer, clock: Clock, listener: socket.socket
+    ) -> None:
+        self.store = store
+        self._config, self._observer, self._clock, self._listener = config, observer, clock, listener
+        lease, proof = config.lease, config.takeover.refused_is_dead
+        self._patience_ms = lease.ttl_ms + lease.margin_ms
+        self._heard = Heard(self._now_ms, lease.ttl_ms, lease.margin_ms, refused_is_dead=proof)
+        self._local = store.local.local_voter(self._heard, listed=not config.pair)
+        self._listeners = Listeners(self._heard, store)
+        self._own: dict[str, RemoteVoter] = {} if config.join else {store.voter_id: self._local}
+        self._voters = {**self._own}
+        self._peers: dict[str, PeerLink] = {}
+        self._talking: asyncio.Task[None] | None = None
+        self.gossip: Hints | None = None
+        self._behind: Behind | None = None
+        self.links = [PeerLink(url, self._side, observer, on_change=self._changed) for url in config.peer_urls]
+        self.reach = Reach("" if config.join else store.voter_id, config.name, self.links)
+        self._sessions = ClusterSessions(
+            self._heard, self._voters, self._sets, store, peer_url=self._url, missing=self.reach.missing
+        )
+        self._lives, self._forwarding, self.erasing = Lives(store), Forwarding(store), Erasing(store, self._lines)
+
+    async def begin(self, role: str) -> Session:
+        """Registers a new session and builds the parts that depend on it.
+
+        Raises:
+            StoreError: the new incarnation number could not be stored.
+        """
+        config, store = self._config, self.store
+        session = self.session = await self._sessions.register(
+            config.name, group=config.group, role=role, url=config.public_url
+        )
+        self.members = self._list()
+        await self._lives.recall()
+        await self.members.recall()  # handshakes need the cluster id
+        circle = Circle(
+            session.session, self.reach.voter, self._voters, self._sessions, self._now_ms,
+            taken_in=self._forwarding.taken_in, lost=self.members.lost, reached=self.reach.reached,
+        )  # fmt: skip
+        self._lost = LostVoters(self.reach.voter, lambda: self.members.list.lost)
+        self._quorum = QuorumVoter(circle, self.members, self._read)
+        self._sessions.on_contact(self._quorum.contact)
+        near = Near(self.links, self._members, self._keepers)
+        others = Others(near, self.members, self.links, self.reach.voter, config.name)
+        self._guests = Guests(self.links, self._living, session.session, self._dial, self._members)
+        self.reach.guests = self._guests.links
+        what = "pair" if config.pair else "cluster"
+        startup = Startup(self.members, self.reach, self._sessions, config.agent.absent_timeout_s, what)
+        policy = self._read_policy(others)
+        store.join(self._quorum, self._sessions, self.members, policy, guests=self._guests, startup=startup)
+        store.on_change(self._written)
+        self.report = Report(config.name, store, self.members, self.reach, self._sessions.known, self._patience_ms)
+        self.change = of_a_pair if config.pair else no_list
+        if isinstance(self.members, Members) and not config.join:
+            who = Around(self._living, (self.links, self._guests.links), self._patience_ms)
+            means = Means(self.members, self._quorum, self.reach, store.local.reads, who)
+            self.change = Changing(means, self._guests).carry_out
+            self.rehoming = self.report.rehoming = Rehoming(
+                self._of_list()[0], self.members, store.local.reads, who
+            )
+        if not config.pair:  # two hosts talk directly and need no gossip
+            here = Here(config, circle, self._quorum, self._sessions, store, self._observer)
+            self.gossip = self.report.gossip = Hints(here, self._lines, self._side)
+        return session
+
+    def _list(self) -> AnyMembers:
+        config, store = self._config, self.store
+        if config.pair:
+            return Pair(store.voter_id, config.peer_urls, self.reach, store, self._read, self._clock)
+        return Members(*self._of_list())
+
+    def _read_policy(self, others: Others) -> MemberReads:
+        parts = self.store.local, self._quorum, self.members, others, self.store.swept
+        return PairReads(*parts, links=self._peers) if self._config.pair else MemberReads(*parts)
+
+    def _of_list(self) -> tuple[Own, Sources, Reach, Clock, InForce]:
+        own = Own(self.reach.voter, self._config.name, self.session.session)
+        used = InForce(self._clock, int(repeated_s(self._config.journal) * 1000))
+        return own, sources_of(self.store.local, self.store), self.reach, self._clock, used
+
+    async def _read(self, task: str, after: int, limit: int) -> list[Entry]:
+        """Returns committed entries from the nearest store."""
+        return await self.store.local.reads.entries(task, after, limit)
+
+    @property
+    def problem(self) -> str:
+        """Human-readable reason why this node accepts no work, or "" if it does."""
+        return self.members.problem
+
+    async def run(self, deliver: Callable[[str, str, bytes], Awaitable[int]], learn: Told, move: Told) -> None:
+        """Runs all peer communication. It continues until ``close``, even if this call is cancelled.
+
+        Args:
+            deliver: passes an input to a handoff's local owner.
+            learn: claims a handoff to fetch its journal.
+            move: moves a handoff to new voters, claiming it first if necessary.
+
+        Raises:
+            DeclaredLost: the cluster has declared this sidecar's voter lost.
+        """
+        if isinstance(self.members, Members) and not self._config.join:  # a pair needs no catch-up
+            self._behind = Behind(
+                self.links, self.store, self.session.session, self.members.votes_for, learn,
+                lambda: self.members.list.version if self.members.formed else 0,
+            )  # fmt: skip
+        self._talking = asyncio.create_task(self._talk(deliver, move))
+        await self._lost.unless(self._talking)
+
+    async def _talk(self, deliver: Callable[[str, str, bytes], Awaitable[int]], move: Told) -> None:
+        misfits = Misfits(self.store.voter_id, lambda: self.members.cluster, self._observer)
+        hearsay = Hearsay(self._listeners.news, self.gossip.heard if self.gossip else None)
+        service = PeerService(self._local, self.store, deliver, misfits, self.erasing.orders(move), hearsay)
+        port = PeerPort(service, self._side, self._observer, on_met=self._heard_from)
+        async with asyncio.TaskGroup() as group:
+            parts = [self.store.startup.run(), *(link.run_forever() for link in self.links)]
+            parts += [port.run_forever(self._listener), self.members.run_forever(self._quorum)]
+            parts += [self._lives.run_forever(), self._forwarding.run_forever(), self.erasing.run_forever()]
+            if not self._config.pair:
+                parts += [self._guests.run_forever(), self.store.policy.tails.compare_forever()]
+                parts += [self._lost.part_forever(port)]
+            parts += [each.run_forever() for each in (self.gossip, self._behind) if each is not None]
+            if self.rehoming is not None:
+                parts.append(self.rehoming.run_forever(move))
+            if self._config.gateway:
+                parts.append(GroupCards(self._guests, self._sessions, self.store).run_forever())
+            for part in (*parts, *self._parts()):
+                group.create_task(part)
+
+    async def close(self) -> None:
+        """Stops all peer communication. Call it after releasing the session, so that peers learn of that."""
+        self._quorum.close()
+        if self._talking is not None:
+            if self.gossip is not None:
+                await self.gossip.leave()
+            self._talking.cancel()
+            await asyncio.gather(self._talking, return_exceptions=True)
+
+    def _parts(self) -> Sequence[Coroutine[Any, Any, None]]:
+        """Returns additional background tasks; a hook for subclasses."""
+        return ()
+
+    def _living(self) -> list[SessionRow]:
+        return [row for row in self._sessions.known() if row.evidence is None and row.age_ms < self._patience_ms]
+
+    def _dial(self, url: str) -> PeerLink:
+        return PeerLink(url, self._side, self._observer, on_change=self._guest_changed)
+
+    def _guest_changed(self, line: Line) -> None:
+        self._guests.take_up()
+        if line.connected:
+            self.store.left.set()  # the local inbox may hold messages for this peer
+        if line.voter:
+            self._changed(line)
+        elif not line.connected:
+            self._deserted(line)
+
+    def _lines(self) -> Sequence[PeerLink]:
+        return self._guests.lines
+
+    def _deserted(self, line: Line) -> None:
+        if line.deserted and line.peer is not None:
+            self._heard.refused(line.peer.identity.session)
+
+    def _written(self, tasks: frozenset[str] | None, _: bool) -> None:
+        if isinstance(self.members, Members) and (tasks is None or MEMBERS in tasks):
+            self.members.news()
+
+    def _heard_from(self, peer: Peer) -> None:
+        """Redials a disconnected peer at once when it dials in, since it is evidently up."""
+        for link in self.links:
+            if not link.connected and (link.peer is None or link.peer.identity.member == peer.identity.member):
+                link.hurry()
+
+    def _members(self) -> Voters:
+        return self.members.list.members
+
+    def _keepers(self, task: str) -> Voters:
+        return everyone(self.members.placed(task)) if self._members() else ()
+
+    def _side(self) -> Side:
+        config, session = self._config, self.session
+        role, voter, cluster = role_of(config) if config.join else "voter", self.reach.voter, self.members.cluster
+        who = config.name, session.session, session.boot, role, voter, cluster
+        identity = Identity(*who, self._url(), self.members.list.lost)
+        return Side(identity, config.cluster_secret.encode(), lives=self._lives, stops=self._lost.stops)
+
+    def _url(self) -> str:
+        """Returns this sidecar's peer URL: the configured one that leads back here, else the listener's."""
+        return next((link.url for link in self.links if link.itself), "") or url_of(self._listener)
+
+    def _now_ms(self) -> int:
+        return int(self._clock.monotonic() * 1000)
+
+    def _sets(self) -> tuple[Voters, ...]:
+        if self._config.pair:  # the local voter suffices, so tasks taken over survive without the other host
+            return ((self.store.voter_id,),)
+        return (self.members.list.members,) if self.members.list.members else ()
+
+    def _changed(self, line: Line) -> None:
+        """Handles a link's change of state. Voters are keyed by store id: a replaced store is a new voter."""
+        self._take_stock()
+        if line.connected:
+            self._sessions.met(line.voter)
+            self._look_behind()
+        elif line.deserted and line.peer is not None:
+            self._deserted(line)
+        else:  # the peer may be a dead owner: once its lease has expired, catch up from the other voters
+            self._look_behind(self._patience_ms / 1000)
+
+    def _take_stock(self) -> None:
+        self._peers.clear()
+        self._peers.update(by_voter(self.links))
+        self._voters.clear()
+        # Include hosts that are about to be added: their votes count once a voter set names them.
+        self._voters.update({**by_voter(self._guests.links), **self._peers, **self._own})
+
+    def _look_behind(self, in_s: float = 0.0) -> None:
+        if self._behind is not None:
+            self._behind.look(in_s)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Wiring of a non-voting cluster node: a gateway or a standby.
+#
+# It writes to the voters like a member and reads from one of them; its own store never counts towards a majority.
+# It fetches the session list only when a voter notifies it of a change, so idle non-voters cost the voters almost
+# nothing. It also runs a peer port, so that voters can deliver input for the handoffs that it owns.
+
+
+HEAR_MISSING_S, HEAR_TOLD_S = 0.1, 60.0
+"""Polling intervals for the session list: while no voter replies, and while a voter pushes changes."""
+
+
+class Joined(Cluster):
+    """A cluster node without a vote; see ``Cluster``."""
+
+    members: JoinedMembers
+    _policy: NonVoterReads
+
+    def __init__(
+        self, config: Config, store: ClusterStore, observer: Observer, clock: Clock, listener: socket.socket
+    ) -> None:
+        super().__init__(config, store, observer, clock, listener)
+        self._news = asyncio.Event()
+        self._listening = Listening(self.links, self._told)
+
+    async def begin(self, role: str) -> Session:
+        """See ``Cluster.begin``. Permanent links are kept to voters only."""
+        session = await super().begin(role)
+        self._guests.keeps = lambda row: self.gossip is not None and self.gossip.votes(row.name)
+        self._sessions.owns = lambda: bool(self._quorum.hands)
+        self._sessions.listens = self._listening.voters
+        self._policy.told_of_work(lambda: self._listening.everywhere, lambda: self._sessions.card.idle)
+        return session
+
+    def _list(self) -> JoinedMembers:
+        members = JoinedMembers(*self._of_list())
+        members.told = lambda: self._listening.everywhere
+        return members
+
+    def _read_policy(self, others: Others) -> NonVoterReads:
+        self._policy = NonVoterReads(self.store.local, self._quorum, self.members, others, self.store.swept)
+        return self._policy
+
+    async def _read(self, task: str, after: int, limit: int) -> list[Entry]:
+        return await self.store.entries(task, after, limit)
+
+    def _parts(self) -> Sequence[Coroutine[Any, Any, None]]:
+        return [self._hear_forever(), self._listening.run_forever()]
+
+    def _look_behind(self, in_s: float = 0.0) -> None:  # noqa: ARG002 - a non-voter refreshes its sessions at once
+        self._listening.look()
+        self._news.set()
+
+    def _told(self, topic: str) -> None:
+        if topic == WHO:
+            self._news.set()
+        elif topic == WORK:
+            self._policy.look_elsewhere()
+        else:
+            self.members.news()
+
+    def _url(self) -> str:
+        """Returns the peer URL; for a wildcard listener, with the local address of a connection to a voter."""
+        return url_of(self._listener, next((link.from_host for link in self.links if link.from_host), ""))
+
+    async def _hear_forever(self) -> None:
+        """Keeps the session table up to date from a voter, which receives the renewals directly."""
+        while True:
+            pause = HEAR_MISSING_S
+            self._news.clear()
+            link = self._policy.others.near.link()
+            told = False
+            if link is not None:
+                try:
+                    for card, age_ms, released, refused in await link.sessions():
+                        self._heard.told(card, age_ms, released=released)
+                        if refused:
+                            self._heard.refused(card.session)
+                    told = link.voter in self._listening.voters
+                    pause = HEAR_TOLD_S if told else self._config.lease.ttl_ms / 4000
+                except PeerUnavailable as error:
+                    log.debug("could not get the session list from %s: %s", link.name, error)
+                    self._policy.others.near.leave(link)
+            self._heard.stands(told=told)
+            if told:
+                self.store.look()  # the set of live sessions may have changed
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await self._news.wait()
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Opening of a sidecar's store and session: standalone, as a cluster member, in a pair, or as a non-voter.
+
+
+async def opened(
+    config: Config, observer: Observer, clock: Clock, listener: socket.socket | None
+) -> tuple[Store, Session, Cluster | None]:
+    """Opens the configured store and returns it with a new session and the cluster node (None if standalone).
+
+    Raises:
+        StoreError: the store cannot be opened or, in a cluster, another process is using it.
+    """
+    ttl_ms, margin_ms, role = config.lease.ttl_ms, config.lease.margin_ms, role_of(config)
+    if listener is None:
+        store = await backend_for(config.store.url).open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms)
+        session = await store.sessions.register(config.name, group=config.group, role=role, url=config.public_url)
+        return store, session, None
+    # A voter among several is always a SQLite file: the cluster replicates it.
+    own = ClusterStore(await SqliteStore.open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms, alone=False))
+    cluster = (Joined if config.join else Cluster)(config, own, observer, clock, listener)
+    return own, await cluster.begin(role), cluster

@@ -1,0 +1,162 @@
+"""Catch-up for journals that a peer has committed further than this host.
+
+A live owner keeps every voter up to date. If the owner died while this host was away, no sidecar resends the
+missed entries, and a suspended or finished task is never claimed again, so this host would serve stale state for
+ever. Therefore, whenever a connection is made or lost, this host compares its commit positions with its peers' and
+claims the handoffs on which it is behind.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Protocol
+
+from sidecar.cluster.rpc.messages import BEHIND_MAX, Stand
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.errors import PeerUnavailable, StoreError
+from sidecar.records import HandoffRow
+from sidecar.store.sqlite.queries import committed
+from sidecar.store.sqlite.store import SqliteStore
+
+log = logging.getLogger(__name__)
+
+GATHER_S = 0.5
+AGAIN_S, AGAIN_MOST_S = 1.0, 60.0
+
+
+SEEN = "seen "
+"""Prefix of the store key that records how far a peer's list of handoffs has been compared."""
+
+
+class Own(Protocol):
+    """The part of ``ClusterStore`` that catch-up uses."""
+
+    @property
+    def local(self) -> SqliteStore:
+        """This host's store."""
+        ...
+
+    async def open_handoffs(self) -> list[HandoffRow]:
+        """Returns the handoffs that have no committed terminal entry."""
+        ...
+
+    async def kept(self, name: str) -> str | None:
+        """See ``kept.kept``."""
+        ...
+
+    async def keep(self, name: str, value: str) -> None:
+        """See ``kept.keep``."""
+        ...
+
+
+class Behind:
+    """Finds and catches up the handoffs on which this host is behind its peers.
+
+    Args:
+        links: links to the peers.
+        own: the local store.
+        session: this sidecar's session; the handoffs that it owns are not compared.
+        mine: returns whether this host is a voter of a handoff that a peer has and the local store lacks.
+        learn: claims a handoff to fetch its journal, unless it has a live owner.
+        version: returns the member list's version, or 0 if this host's voter is not on it. A new version restarts
+            the scan, because this host may have become a voter of handoffs that it skipped.
+    """
+
+    def __init__(
+        self,
+        links: Sequence[PeerLink],
+        own: Own,
+        session: str,
+        mine: Callable[[PeerLink, str], Awaitable[bool]],
+        learn: Callable[[str], Awaitable[None]],
+        version: Callable[[], int],
+    ) -> None:
+        self._links, self._own, self._session = links, own, session
+        self._mine, self._learn, self._version = mine, learn, version
+        self._due = asyncio.Event()
+        self._lacking: set[str] = set()
+
+    def look(self, in_s: float = 0.0) -> None:
+        """Schedules a comparison in ``in_s`` seconds."""
+        asyncio.get_running_loop().call_later(in_s, self._due.set)
+
+    async def run_forever(self) -> None:
+        """Compares on request and repeats with backoff while any handoff is behind. Runs until cancelled."""
+        while True:
+            await self._due.wait()
+            await asyncio.sleep(GATHER_S)  # several connections are made at once, and several sessions end
+            self._due.clear()
+            pause = AGAIN_S
+            while not self._due.is_set() and await self._settle():
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, AGAIN_MOST_S)
+
+    async def _settle(self) -> bool:
+        """Runs one catch-up round and returns whether another is needed."""
+        if not self._version():
+            return False
+        try:
+            behind = await self._open_ones() | await self._unheard_of()
+        except StoreError as error:
+            log.warning("could not check for entries that this host has missed: %s", error)
+            return True
+        # Claim only what was also behind in the last round. Entries in flight are no gap, and a claim would take
+        # the handoff from its rightful owner.
+        for task in sorted(behind & self._lacking):
+            await self._learn(task)
+        self._lacking = behind
+        return bool(behind)
+
+    async def _open_ones(self) -> set[str]:
+        rows = await self._own.open_handoffs()
+        stands = [(row.task, row.voter.committed) for row in rows if row.owner != self._session]
+        found: set[str] = set()
+        for link in self._links:
+            with _answering(link):
+                for part in _parts(stands) if link.connected else ():
+                    found.update(await link.behind(part))
+        return found
+
+    async def _unheard_of(self) -> set[str]:
+        found: set[str] = set()
+        for link in self._links:
+            with _answering(link):
+                if link.connected and not link.itself:
+                    found |= await self._unheard_of_from(link)
+        return found
+
+    async def _unheard_of_from(self, link: PeerLink) -> set[str]:
+        """Returns the peer's handoffs that this host votes on but has no committed entry of.
+
+        The scan position is stored, so a handoff is not scanned again once this host has part of it; from then on
+        ``_open_ones`` covers it.
+        """
+        name, found = f"{SEEN}{link.voter} {self._version()}", set[str]()
+        at = kept = seen = int(await self._own.kept(name) or 0)
+        while begun := await link.begun(at):
+            known = await committed(self._own.local.reads, [task for _, task, _ in begun])
+            for number, task, _ in begun:
+                if not known.get(task) and await self._mine(link, task):
+                    found.add(task)
+                seen = number if not found else seen
+            at = begun[-1][0]
+            if len(found) >= BEHIND_MAX:
+                break
+        if seen != kept:
+            await self._own.keep(name, str(seen))
+        return found
+
+
+@contextmanager
+def _answering(link: PeerLink) -> Iterator[None]:
+    try:
+        yield
+    except PeerUnavailable as error:  # the peer may run an older version; a reconnect starts a new round
+        log.debug("could not ask the peer at %s for entries that this host lacks: %s", link.url, error)
+
+
+def _parts(stands: Sequence[Stand]) -> Iterator[Sequence[Stand]]:
+    return (stands[begin : begin + BEHIND_MAX] for begin in range(0, len(stands), BEHIND_MAX))

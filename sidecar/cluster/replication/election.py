@@ -1,0 +1,270 @@
+"""Elections: how a sidecar asks the voters for a handoff's next fence."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from bridge.journal import NO_FENCE, Entry, Fence, genesis
+from bridge.proposal import Began, ClaimAnswered, Event, PrefixRead, PreVoted, ReadPrefix, SendClaim, SendPreVote
+from bridge.proposer import Proposer, Stage
+from bridge.quorum import Appended, Claim, Granted, Refusal, Refused
+from bridge.tombstone import Tombstone, tombstone_in
+from bridge.voterset import Voters, everyone, has_majority
+from sidecar.cluster.replication.progress import Standing
+from sidecar.errors import PeerUnavailable
+from sidecar.ports import RemoteVoter
+
+
+class Candidate(Protocol):
+    """The part of a replicator that an election uses. ``replicator`` describes each member."""
+
+    task: str
+    fence: Fence
+    proposer: Proposer
+    standing: Standing
+    lost: Refused | None
+    only_new: bool
+
+    @property
+    def transfer_s(self) -> float:
+        """Seconds that a slow voter may need to receive the uncommitted entries."""
+
+    def tell(self, news: Event) -> None:
+        """Passes an event to the proposer."""
+
+    def heard(self, voter: str, sent_ms: int, answer: Appended | Granted | Refused) -> None:
+        """Records a voter's reply."""
+
+    def arm(self) -> None:
+        """Starts the retry timer if anything is outstanding."""
+
+    def drop(self, refused: Refused) -> None:
+        """Ends the candidacy."""
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The context shared by all of a sidecar's replicators: voters, session, clock and callbacks.
+#
+# It is a plain record, so that a replicator needs no globals and no references to other replicators.
+
+
+CANDIDACY_S = 1.5
+"""Shorter than ``front.keep_alive_s``, so that a failure reaches the client while an HTTP status can be set."""
+
+
+class Life(Protocol):
+    """This sidecar's session lease, as confirmed by its voters (``bridge.session.OwnSession``)."""
+
+    def may_write(self, sets: Sequence[Voters]) -> bool:
+        """Returns whether the lease is valid for handoffs with these voter sets."""
+        ...
+
+    async def stands(self, sets: Sequence[Voters]) -> bool:
+        """Like ``may_write``, but first tries once more to renew a lapsed lease."""
+        ...
+
+    def may_act(self, sets: Sequence[Voters], proven_ms: Mapping[str, int]) -> bool:
+        """Returns whether a handoff with these voters and ownership proofs may start effects and read fresh."""
+        ...
+
+    def wake(self) -> None:
+        """Ends the session's idle state and notifies the voters, because it is about to own a handoff."""
+        ...
+
+
+def _nothing(*_: object) -> None:
+    return None
+
+
+def _nobody(task: str) -> Voters:  # noqa: ARG001
+    return ()
+
+
+@dataclass(slots=True)
+class Circle:
+    """The shared context of one sidecar's replicators.
+
+    Attributes:
+        session: boot nonce, part of every fence.
+        own: id of this host's voter, or "" if it has none.
+        voters: known voters by id, updated as peers are met. A missing voter is unreachable.
+        life: this sidecar's session lease.
+        now_ms: the sidecar's monotonic clock.
+        candidacy_s: a candidate gives up after this long without progress.
+        reached: returns the ids of the connected voters, which are given longer to reply.
+        answer_s: after this long without a majority, the caller of an append is told that the outcome is unknown.
+            The append stays in flight.
+        linger_s: how long an ended handoff is kept for entries that may follow its end.
+        taken_in: called with the ids of local inbox rows that are committed in a journal of which this host is not
+            a voter.
+        buried: called with every tombstone that a voter returns.
+        committed: called with task, fence, journal and position when an owned journal's commit position advances.
+        lost: returns the voters that an operator has declared lost (``bridge.forcing``), for a given task.
+    """
+
+    session: str
+    own: str
+    voters: Mapping[str, RemoteVoter]
+    life: Life
+    now_ms: Callable[[], int]
+    candidacy_s: float = CANDIDACY_S
+    answer_s: float = 2.0
+    linger_s: float = 120.0
+    taken_in: Callable[[Sequence[int]], None] = _nothing
+    buried: Callable[[Tombstone], None] = _nothing
+    committed: Callable[[str, Fence, Sequence[Entry], int], None] = _nothing
+    lost: Callable[[str], Voters] = _nobody
+    reached: Callable[[], Collection[str]] = tuple
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Start, timeout and early abort of a candidacy for a handoff.
+#
+# A dispatch wants only an empty journal. If the journal turns out to exist, the candidacy ends before its claim
+# can fence the live owner.
+
+
+ADOPTED_S = 10.0
+"""Time allowed for a successful candidate to fold the journal that it adopted."""
+
+READING_S = 120.0
+"""Time allowed for one entry of unknown size to arrive. A read from a silent voter fails much sooner."""
+
+SLOW_S = 4.0
+"""Time allowed for connected voters to reply, so that a busy host is not treated as dead."""
+
+
+def begin(hand: Candidate, seen: Fence, read: Sequence[Entry] = ()) -> None:
+    """Starts a candidacy with a pre-vote, which does not disturb the current owner.
+
+    Args:
+        hand: the candidate.
+        seen: the highest fence of any entry that this sidecar has seen (``quorum.Claim``).
+        read: the verified journal prefix that this sidecar already has.
+    """
+    hand.tell(Began(seen, read))
+    hand.arm()
+
+
+def begin_anew(hand: Candidate) -> None:
+    """Starts a candidacy for a new journal. Fence 1 cannot disturb an owner, so it skips the pre-vote."""
+    hand.only_new = True
+    if hand.fence.n > 1:
+        begin(hand, NO_FENCE)
+        return
+    hand.proposer.handle(Began())
+    for voter in hand.proposer.voters:
+        hand.tell(PreVoted(voter, hand.fence, Granted(genesis(hand.task), 0)))
+    hand.arm()
+
+
+async def met_first(circle: Circle, task: str, fence: Fence, sets: Sequence[Voters]) -> Refused | None:
+    """Claims at one fixed voter before all others, to break ties when several voter sets apply.
+
+    In a pair, each host gets its own voter's grant at once. Two hosts that dispatch the same message would
+    otherwise deny each other the second grant on every attempt.
+
+    Returns:
+        The refusal if the dispatch must not proceed, otherwise None.
+
+    Raises:
+        StoreError: that voter does not reply.
+    """
+    first = circle.voters.get(min(everyone(sets)))
+    if first is None:
+        raise PeerUnavailable(
+            f"task {task}: this sidecar has not yet connected to one of the task's voters", "try again later"
+        )
+    claim = Claim(task, fence, fence.session)
+    for ask in (first.claim,) if fence.n == 1 else (first.pre_vote, first.claim):
+        answer = await ask(claim)
+        if isinstance(answer, Refused):
+            return answer
+        if answer.tip.seq:
+            return Refused(Refusal.FENCED, fence, answer.tip, answer.committed)
+    return None
+
+
+def patience_s(hand: Candidate, circle: Circle) -> float:
+    """Returns how long a candidate may go without progress before it gives up."""
+    if hand.proposer.stage is Stage.ADOPTED:
+        return ADOPTED_S + hand.transfer_s
+    there = has_majority(hand.proposer.sets, [*circle.reached()])
+    if there and hand.proposer.stage is Stage.READING:
+        return READING_S
+    return max(circle.candidacy_s, SLOW_S) if there else circle.candidacy_s
+
+
+def outvoted(hand: Candidate, circle: Circle) -> bool:
+    """Drops the candidacy if only an unreachable voter could still grant its fence; returns whether it is over.
+
+    Two candidates for a dead host's handoff may each hold one of the two remaining votes. Both would wait for the
+    dead host, whereas a retry with a higher fence can win without it.
+    """
+    sets, fenced, reached = hand.proposer.sets, hand.standing.fenced, circle.reached()
+    asks = hand.proposer.stage in (Stage.ASKING, Stage.CLAIMING)
+    left = [voter for voter in reached if voter not in fenced]
+    if asks and has_majority(sets, [*reached]) and not has_majority(sets, left):
+        hand.drop(hand.standing.refusal("fenced", max(fenced.values())))
+    return hand.lost is not None
+
+
+def in_vain(hand: Candidate) -> bool:
+    """Drops a candidacy that wanted a new journal but found an existing one; returns whether it is over."""
+    heard = hand.standing.tip
+    if hand.only_new and heard is not None and heard.tip.seq:
+        hand.drop(hand.standing.refusal("fenced", hand.fence))
+    return hand.lost is not None
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# A candidate's requests to a voter (pre-vote, claim, prefix read), with replies turned into proposer events.
+#
+# ``replicator`` handles retries. Any tombstone in a refusal is passed on to the sidecar.
+
+
+Question = SendPreVote | SendClaim | ReadPrefix
+
+
+def remote_of(circle: Circle, voter: str) -> RemoteVoter:
+    """Returns the client for a voter id.
+
+    Raises:
+        PeerUnavailable: the voter has not been met yet.
+    """
+    remote = circle.voters.get(voter)
+    if remote is None:
+        raise PeerUnavailable(f"voter {voter} is not known here yet")
+    return remote
+
+
+async def ask(circle: Circle, hand: Candidate, question: Question) -> Event:
+    """Sends a request to its voter and returns the reply as a proposer event.
+
+    Raises:
+        StoreError: the voter does not reply.
+    """
+    voter, sent_ms = question.voter, circle.now_ms()
+    remote = remote_of(circle, voter)
+    if isinstance(question, ReadPrefix):
+        entries = await remote.read_prefix(hand.task, question.tip, question.after)
+        return PrefixRead(voter, question.tip, entries, question.after)
+    if isinstance(question, SendPreVote):
+        answer = await remote.pre_vote(question.claim)
+        news: Event = PreVoted(voter, hand.fence, answer)
+    else:
+        answer = await remote.claim(question.claim)
+        news = ClaimAnswered(voter, hand.fence, answer)
+    hand.heard(voter, sent_ms, answer)
+    if isinstance(answer, Refused):
+        bury(circle, hand.task, answer)
+    return news
+
+
+def bury(circle: Circle, task: str, answer: Refused) -> None:
+    """Pass on the tombstone in a refusal, if there is one."""
+    stone = tombstone_in(task, answer)
+    if stone is not None:
+        circle.buried(stone)

@@ -1,0 +1,744 @@
+"""Replication of one handoff's journal.
+
+Sends the proposer's requests to the voters and feeds their replies back; ``bridge.proposer`` has the rules. An
+append is acknowledged only after it is committed, and one fence never has two different journals. Entries are
+opaque here, except for those that claim or give up the ownership.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import weakref
+from bisect import insort
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple, cast
+
+from bridge.errors import BridgeError, InvariantViolation
+from bridge.journal import Entry, Fence, Kind, genesis, tip_of
+from bridge.proposal import (
+    AppendAnswered,
+    Committed,
+    Effect,
+    Elapsed,
+    Event,
+    Lost,
+    Opened,
+    OpenJournal,
+    PrefixRead,
+    ReadPrefix,
+    SendAppend,
+    SendClaim,
+)
+from bridge.proposer import Proposer, Stage
+from bridge.quorum import Append, Appended, Granted, Refusal, Refused
+from bridge.voterset import Voters
+from sidecar.cluster.replication.election import (
+    Circle,
+    Question,
+    ask,
+    bury,
+    in_vain,
+    outvoted,
+    patience_s,
+    remote_of,
+)
+from sidecar.cluster.replication.progress import Baggage, Standing, Way, size_of
+from sidecar.errors import PeerUnavailable, StoreError
+from sidecar.limits import SLOWEST_BYTES_PER_S
+from sidecar.records import KeyRow, Riders, TaskView
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Deduplication of retried appends.
+#
+# A caller that got no reply offers the same entries again, possibly followed by new ones. No entry may be written
+# twice or replaced.
+
+
+def new_part(task: str, log: Sequence[Entry], append: Append) -> Sequence[Entry] | None:
+    """Returns the append's entries that the journal lacks, or None if the append does not continue it."""
+    after, entries = append.after_seq, append.entries
+    if after > len(log) or (log[after - 1].hash if after else genesis(task).hash) != append.after_hash:
+        return None
+    there = log[after : after + len(entries)]
+    if any(mine.hash != other.hash for mine, other in zip(there, entries, strict=False)):
+        return None
+    return entries[len(there) :]
+
+
+def acknowledged(append: Append) -> Appended:
+    """Returns the reply to give once the append is committed."""
+    end = append.after_seq + len(append.entries)
+    return Appended(append.fence, end, append.entries[-1].hash if append.entries else append.after_hash, end)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The queue of appends that wait to be committed, ordered by journal position.
+#
+# An append is acknowledged only when its last entry is committed. Otherwise it is refused, failed or expired.
+
+
+Answer = asyncio.Future[Appended | Refused]
+
+
+class _Wait(NamedTuple):
+    seq: int
+    order: int
+    since: float
+    appended: Appended
+    answer: Answer
+
+
+class Waits:
+    """The unanswered appends of one journal."""
+
+    def __init__(self) -> None:
+        self._waiting: list[_Wait] = []
+        self._count = 0
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def add(self, appended: Appended, answer: Answer, now: float) -> None:
+        """Resolves ``answer`` with ``appended`` once that position is committed."""
+        self._count += 1
+        wait = _Wait(appended.seq, self._count, now, appended, answer)
+        if self._waiting and self._waiting[-1].seq > wait.seq:
+            insort(self._waiting, wait, key=lambda each: each.seq)  # a retry of an earlier append
+        else:
+            self._waiting.append(wait)
+
+    def committed(self, seq: int) -> None:
+        """Acknowledges all appends that end at or before ``seq``."""
+        ready = 0
+        for wait in self._waiting:
+            if wait.seq > seq:
+                break
+            ready += 1
+            if not wait.answer.done():
+                wait.answer.set_result(wait.appended)
+        del self._waiting[:ready]
+
+    def refuse(self, refused: Refused) -> None:
+        """Resolves all waiting appends with a refusal, because the fence has ended."""
+        for wait in self._taken():
+            wait.answer.set_result(refused)
+
+    def fail(self, error: BaseException) -> None:
+        """Fails all waiting appends with ``error``. Their outcome is unknown."""
+        for wait in self._taken():
+            wait.answer.set_exception(error)
+
+    def expire(self, before: float, error: Exception) -> int:
+        """Fails the appends that have waited since before ``before``. Their entries may still be committed.
+
+        Returns:
+            The number of expired appends.
+        """
+        late = [wait for wait in self._waiting if wait.since < before]
+        self._waiting = [wait for wait in self._waiting if wait.since >= before] if late else self._waiting
+        for wait in late:
+            if not wait.answer.done():
+                wait.answer.set_exception(error)
+        return len(late)
+
+    def _taken(self) -> list[_Wait]:
+        waiting, self._waiting = self._waiting, []
+        return [wait for wait in waiting if not wait.answer.done()]
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Eviction of the replicator of a handoff that has ended, was given up, or is idle.
+#
+# The journal still names the owner; the next operation claims the handoff again, which costs a few messages. Until
+# then it uses no memory and no timer. A replicator is kept while a voter lacks entries, because no other sidecar
+# would send them.
+
+
+class Parting:
+    """Decides when to evict one replicator.
+
+    Args:
+        circle: gives the time for which an ended handoff is kept.
+        hand: the replicator to evict.
+
+    Attributes:
+        resting: the runtime has no work for the handoff.
+    """
+
+    def __init__(self, circle: Circle, hand: Hand) -> None:
+        self.resting = False
+        self._circle = circle
+        self._hand: Hand = weakref.proxy(hand)  # avoids a cycle; the hand calls ``stop`` before it goes away
+        self._timer: asyncio.TimerHandle | None = None
+
+    def rest(self) -> None:
+        """Marks the handoff as idle, so that it is evicted as soon as it is fully replicated."""
+        self.resting = True
+        if self._hand.standing.given_up:
+            self.stop()  # cancel the linger timer: nothing is written after giving a handoff up
+        self.look()
+
+    def look(self) -> None:
+        """Schedules the eviction if the handoff is finished or idle, and fully replicated."""
+        hand = self._hand
+        over = self.resting or hand.proposer.ended or hand.standing.given_up
+        if over and self._timer is None and hand.lost is None and hand.complete:
+            pause = 0.0 if self.resting else self._circle.linger_s
+            self._timer = asyncio.get_running_loop().call_later(pause, self._part, len(hand.log))
+
+    def stop(self) -> None:
+        """Cancels a scheduled eviction."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _part(self, end: int) -> None:
+        self._timer = None
+        hand = self._hand
+        if hand.lost is None and hand.complete and end == len(hand.log):
+            hand.drop(hand.standing.refusal("fenced", hand.fence))
+        else:
+            self.look()
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Sending of one handoff's requests to its voters, with pipelining, batching and retries.
+#
+# Appends are pipelined up to the window in ``progress``. A commit notice waits briefly so that it can be
+# piggybacked on the next entry. A spare voter, one that the last commit did not need, gets its entries batched
+# with that notice (decision 0037). After a failure, sending resumes from the voter's last known position.
+
+
+WORD_S = 0.005
+"""How long a commit notice may wait for an entry to piggyback on. It does not delay the owner's clients.
+
+If a voter of the usual majority stops replying, a commit waits at most twice this long for a spare voter.
+"""
+
+PUT_OFF_MAX = 4
+"""How many times in a row that wait may restart while entries keep being committed.
+
+In a dense stream, notices are thus piggybacked and the spare voter stores many entries in one write.
+"""
+
+
+def own_last(effects: Sequence[Effect], own: str) -> Sequence[Effect]:
+    """Orders the local append last, so that its writer thread does not contend for the GIL during sends."""
+    return sorted(effects, key=lambda effect: isinstance(effect, SendAppend) and effect.voter == own)
+
+
+class Sending:
+    """Sends one replicator's requests and tracks what is in flight to each voter.
+
+    Args:
+        circle: the sidecar's voters, session and clock.
+        hand: receives the replies. Held weakly, since a cycle would keep its journal in memory until the next
+            garbage collection.
+    """
+
+    def __init__(self, circle: Circle, hand: Hand) -> None:
+        self._circle, self._held = circle, weakref.ref(hand)
+        self._loop = asyncio.get_running_loop()
+        self._ways: dict[str, Way] = {}
+        self._asking: set[asyncio.Task[None]] = set()
+        self._words: asyncio.TimerHandle | None = None
+
+    @property
+    def _hand(self) -> Hand:
+        return cast("Hand", self._held())  # after ``stop`` only ``_appended`` is still called
+
+    def send(self, effect: Question | SendAppend, *, pipelined: bool) -> None:
+        """Sends one of the proposer's requests, or defers it.
+
+        Args:
+            effect: the request.
+            pipelined: the request follows appends that the proposer believes to be in flight.
+        """
+        way = self._way(effect.voter)
+        if isinstance(effect, SendClaim | ReadPrefix) and in_vain(self._hand):
+            pass  # safe to abandon: so far only a pre-vote or a repeat of an existing promise was granted
+        elif not isinstance(effect, SendAppend):
+            self._ask(way, effect)
+        elif not effect.append.entries:
+            way.word = effect.append
+            self._speak_soon()
+        elif pipelined and way.full:
+            way.stale = True
+        elif pipelined and way.spare:
+            if not way.has_room_for(effect.append):
+                self._send_kept(effect.voter, way)
+            way.keep(effect.append)
+            self._speak_later()
+        else:
+            way.stale = False  # the proposer's view of what is in flight is accurate again
+            self._append(effect.voter, way, effect.append)
+
+    def contact(self, voter: str) -> None:
+        """Sends a voter that has confirmed the lease again its missing entries, or a proof of ownership."""
+        way = self._way(voter)
+        way.hasten()
+        way.proving = self._hand.owner
+        self._look(voter, way)
+
+    def again(self, *, everybody: bool = False, hasten: bool = False) -> None:
+        """Retries each voter that may lack something and has no request in flight.
+
+        Args:
+            everybody: also retry voters that refused, since during a candidacy they may now grant.
+            hasten: ignore the backoff.
+        """
+        now = self._loop.time()
+        for voter in self._hand.proposer.voters:
+            way = self._way(voter)
+            if (hasten or now >= way.again_at) and (way.wants or (everybody and way.idle)):
+                self._renew(voter, way)
+
+    def due_in(self, settled: bool) -> float | None:
+        """Returns the seconds until a background retry is due, or None. ``contact`` handles absent voters."""
+        now, life = self._loop.time(), self._circle.life
+        due = [
+            max(way.again_at - now, WORD_S)
+            for voter, way in self._ways.items()
+            if way.wants and (not settled or life.may_write(((voter,),)))
+        ]
+        return min(due, default=None)
+
+    def stop(self) -> None:
+        """Cancels the commit notice timer and all pending candidate requests."""
+        if self._words is not None:
+            self._words.cancel()
+        for task in self._asking:
+            task.cancel()
+
+    def _way(self, voter: str) -> Way:
+        way = self._ways.get(voter)
+        if way is None:
+            way = self._ways[voter] = Way()
+        return way
+
+    # --- appends ----------------------------------------------------------------------------------------------
+
+    def _append(self, voter: str, way: Way, append: Append) -> None:
+        self._send_kept(voter, way)
+        way.word = None
+        try:
+            remote = remote_of(self._circle, voter)
+        except PeerUnavailable:
+            self._failed(way)
+            return
+        riders = self._hand.baggage.to(voter, append)
+        size = size_of(append)
+        way.appends += 1
+        way.size += size
+        sent_ms = self._circle.now_ms()
+        future = remote.append_soon(append, riders)
+        future.add_done_callback(partial(self._appended, voter, way, size, sent_ms, riders))
+
+    def _send_kept(self, voter: str, way: Way) -> None:
+        kept, way.kept = way.kept, None
+        if kept is not None:
+            self._append(voter, way, replace(kept, committed=self._hand.committed))
+
+    def _appended(
+        self,
+        voter: str,
+        way: Way,
+        size: int,
+        sent_ms: int,
+        riders: Riders,
+        future: asyncio.Future[Appended | Refused],
+    ) -> None:
+        way.appends -= 1
+        way.size -= size
+        hand = self._held()
+        error = PeerUnavailable("canceled") if future.cancelled() else future.exception()
+        if hand is None or hand.lost is not None:
+            return
+        if error is not None:
+            hand.baggage.lost(voter)
+            self._failed(way, error)
+        else:
+            way.answered()
+            self._heard(voter, way, sent_ms, riders, future.result())
+        if way.idle and hand.lost is None:
+            self._look(voter, way)
+
+    def _heard(self, voter: str, way: Way, sent_ms: int, riders: Riders, answer: Appended | Refused) -> None:
+        hand = self._hand
+        if isinstance(answer, Appended) and answer.seq > hand.standing.acked(voter):
+            way.spare = answer.seq <= hand.committed and voter != self._circle.own
+        hand.heard(voter, sent_ms, answer)
+        if isinstance(answer, Appended):
+            way.proving = False
+            hand.baggage.arrived(riders)
+        elif answer.reason is Refusal.GAP:
+            hand.baggage.lost(voter)  # the metadata was refused along with its entries
+            way.gap = answer
+            return
+        else:
+            bury(self._circle, hand.task, answer)
+        hand.tell(AppendAnswered(voter, hand.fence, answer))
+
+    def _look(self, voter: str, way: Way) -> None:
+        """Resumes sending from the voter's known position, once nothing is in flight to it."""
+        if not way.idle:
+            return
+        if way.gap is not None:
+            gap, way.gap, way.stale = way.gap, None, False
+            self._hand.tell(AppendAnswered(voter, self._hand.fence, gap))
+        elif way.wants and self._loop.time() >= way.again_at:
+            self._renew(voter, way)
+        elif way.wants:
+            self._hand.arm()
+
+    def _renew(self, voter: str, way: Way) -> None:
+        way.stale = way.failing = False
+        self._hand.tell(Elapsed((voter,)))
+        if way.proving and way.idle:
+            self._prove(voter, way)
+
+    def _prove(self, voter: str, way: Way) -> None:
+        """Proves the ownership to a voter with an empty append, which it accepts only from the owner."""
+        hand = self._hand
+        if hand.lost is None and hand.owner:
+            at = tip_of(hand.task, hand.log[hand.committed - 1 : hand.committed])
+            self._append(voter, way, Append(hand.task, hand.fence, at.seq, at.hash, (), hand.committed))
+
+    def _speak_soon(self) -> None:
+        if self._hand.lost is not None:
+            return
+        over = self._hand.proposer.ended or self._hand.standing.given_up
+        if not over:
+            self._speak_later()
+            return
+        if self._words is not None:  # no entry will follow to piggyback on, so send the notice now
+            self._words.cancel()
+        self._words = self._loop.call_later(0, self._speak)
+
+    def _speak_later(self, put_off: int = 0) -> None:
+        if self._words is None:
+            hand = self._hand
+            self._words = self._loop.call_later(WORD_S, self._waited, len(hand.log), hand.committed, put_off)
+
+    def _waited(self, written: int, committed: int, put_off: int) -> None:
+        self._words, hand = None, self._hand
+        if put_off < PUT_OFF_MAX and len(hand.log) > written and hand.committed > committed:
+            self._speak_later(put_off + 1)
+        else:
+            self._speak()
+
+    def _speak(self) -> None:
+        self._words = None
+        for voter, way in self._ways.items():
+            self._send_kept(voter, way)
+            if way.word is not None:
+                self._append(voter, way, way.word)
+
+    def _failed(self, way: Way, error: BaseException | None = None) -> None:
+        if error is not None and not isinstance(error, StoreError):
+            hand = self._hand
+            told = "task %s: could not process a voter's reply"
+            log.error(told, hand.task, exc_info=error, extra={"task": hand.task, "fence": hand.fence.n})
+        way.failed(self._loop.time(), needed=not self._hand.settled)
+        self._hand.arm()
+
+    # --- candidate requests -----------------------------------------------------------------------------------
+
+    def _ask(self, way: Way, question: Question) -> None:
+        way.asked += 1
+        asking = self._loop.create_task(self._asked(way, question))
+        self._asking.add(asking)
+        asking.add_done_callback(self._asking.discard)
+
+    async def _asked(self, way: Way, question: Question) -> None:
+        hand = self._hand  # strong reference: the reply may drop the hand
+        news: Event | None = None
+        try:
+            news = await ask(self._circle, hand, question)
+            way.answered()
+        except StoreError as error:
+            self._failed(way, error)
+            if isinstance(question, ReadPrefix):
+                # Another voter may have granted the same journal; if not, the proposer gives up the fence.
+                news = PrefixRead(question.voter, question.tip, None, question.after)
+        finally:
+            way.asked -= 1
+        if news is not None:
+            hand.tell(news)
+        if way.gap is not None and hand.lost is None:  # a gap refusal was deferred until this reply
+            self._look(question.voter, way)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Replication of one handoff's journal.
+
+
+PATIENCE_S = 0.1
+
+_GIVEN_UP = (Kind.ORPHANED, Kind.RESOLVED)
+_CANDIDATE = (Stage.IDLE, Stage.ASKING, Stage.CLAIMING, Stage.READING, Stage.ADOPTED)
+_WRITING = (Stage.ADOPTED, Stage.OPENING, Stage.OWNING)
+
+
+class Hand:
+    """The replicator of one handoff under one fence: first a candidate, then possibly the owner.
+
+    Args:
+        circle: the sidecar's voters, session and clock.
+        task: the handoff's task id.
+        fence: the fence to claim.
+        sets: the voter sets whose majorities are needed, as far as known without the journal.
+        dropped: called once when this replicator ends.
+
+    Attributes:
+        proposer: the protocol's state machine.
+        standing: each voter's progress under this fence.
+        baggage: metadata sent along with the entries.
+        adopted: resolves to the grant once the journal is adopted, or to the refusal.
+        only_new: the claim is wanted only if the journal is empty.
+        parting: decides when to evict this replicator.
+        lost: the refusal that ended this fence; None while it is active.
+    """
+
+    def __init__(
+        self, circle: Circle, task: str, fence: Fence, sets: Sequence[Voters], dropped: Callable[[Hand], None]
+    ) -> None:
+        self.task, self.fence = task, fence
+        self.proposer = Proposer(task, fence, sets, lost=circle.lost(task))
+        self.standing = Standing(task, circle.now_ms())
+        self.baggage = Baggage(circle.own)
+        self.lost: Refused | None = None
+        self.only_new = False
+        self._circle, self._dropped = circle, dropped
+        self._loop = asyncio.get_running_loop()
+        self.adopted: asyncio.Future[Granted | Refused] = self._loop.create_future()
+        self._waits = Waits()
+        self._sending = Sending(circle, self)
+        self.parting = Parting(circle, self)
+        self._timer: asyncio.TimerHandle | None = None
+        self._moved_at = self._loop.time()
+        self._known = self._adopted_to = 0
+
+    # --- state ------------------------------------------------------------------------------------------------
+
+    @property
+    def log(self) -> list[Entry]:
+        """The journal as this sidecar holds it, committed or not."""
+        return self.proposer.log
+
+    @property
+    def committed(self) -> int:
+        """The commit position; entries up to it may be shown to clients."""
+        return self.proposer.committed
+
+    @property
+    def owner(self) -> bool:
+        """Whether the claim is committed, which makes this sidecar the owner."""
+        return self.proposer.stage is Stage.OWNING
+
+    @property
+    def settled(self) -> bool:
+        """Whether this sidecar is the owner and all its entries are committed."""
+        return self.owner and self.committed == len(self.log)
+
+    @property
+    def complete(self) -> bool:
+        """Whether every voter has the whole journal and nothing remains to be sent."""
+        settled = self.settled and not self._waits
+        return settled and self.standing.complete(self.proposer.voters, len(self.log))
+
+    @property
+    def readable(self) -> int:
+        """The position up to which this sidecar may read: the adopted tip, or once owner the commit position."""
+        return self.committed if self.owner else self._adopted_to
+
+    @property
+    def transfer_s(self) -> float:
+        """Seconds that a slow voter may need to receive the uncommitted entries."""
+        return sum(len(entry.body or b"") for entry in self.log[self.committed :]) / SLOWEST_BYTES_PER_S
+
+    def fresh(self) -> bool:
+        """Returns whether the owner may start effects and its reads are fresh."""
+        if not self.owner or self.lost is not None or self.standing.given_up:
+            return False
+        return self._circle.life.may_act(self.proposer.sets, self.standing.proven_ms)
+
+    def hopeless(self) -> bool:
+        """Returns whether the handoff should be claimed again with a higher fence (``Standing.hopeless``)."""
+        proposer, life = self.proposer, self._circle.life
+        fresh = life.may_act(proposer.sets, self.standing.proven_ms) or not life.may_write(proposer.sets)
+        well = fresh and self.settled and not self.standing.behind(proposer.voters, len(proposer.log))
+        return self.owner and self.standing.hopeless(self._circle.now_ms(), well=well)
+
+    # --- requests ---------------------------------------------------------------------------------------------
+
+    def offer(
+        self, append: Append, view: TaskView | None, keys: Sequence[KeyRow] = (), inbox: Sequence[int] = ()
+    ) -> Answer:
+        """Appends to the journal. Entries that are already present are not written twice.
+
+        Returns:
+            A future that resolves when a majority has the entries or the append is refused.
+        """
+        answer: Answer = self._loop.create_future()
+        if self.lost is not None:
+            answer.set_result(self.lost)
+            return answer
+        ready = new_part(self.task, self.log, append) if self.proposer.stage in _WRITING else None
+        if ready is None:
+            answer.set_result(Refused(Refusal.GAP, self.fence, tip_of(self.task, self.log), self.committed))
+            return answer
+        self._waits.add(acknowledged(append), answer, self._loop.time())
+        self.parting.resting = False
+        if ready:
+            self._write(ready, answer, view, keys, inbox)
+        elif self.committed < len(self.log):
+            self._sending.again(hasten=True)  # the caller is retrying, so skip the backoff
+        self._waits.committed(self.committed)
+        self.arm()
+        return answer
+
+    def _write(
+        self,
+        ready: Sequence[Entry],
+        answer: Answer,
+        view: TaskView | None,
+        keys: Sequence[KeyRow],
+        inbox: Sequence[int],
+    ) -> None:
+        first = self.proposer.stage is Stage.ADOPTED
+        try:
+            effects = self.proposer.handle(Opened(0, ready=ready))
+        except (InvariantViolation, BridgeError) as error:
+            answer.set_exception(error)  # nothing was appended
+            return
+        for entry in ready:
+            if entry.kind is Kind.CLAIMED:
+                self.standing.opened, self.standing.given_up = entry.seq, False
+            elif entry.kind in _GIVEN_UP and not self.proposer.ended:
+                self.standing.given_up = True
+        self.baggage.take(ready[-1].seq, view, keys, inbox)
+        self._carry_out(own_last(effects, self._circle.own), pipelined=not first)
+
+    def contact(self, voter: str) -> None:
+        """Resumes replication to a voter that has confirmed the session's lease again."""
+        if self.lost is None and voter in self.proposer.voters:
+            self._sending.contact(voter)
+            self.arm()
+
+    # --- events -----------------------------------------------------------------------------------------------
+
+    def tell(self, news: Event) -> None:
+        """Passes an event to the proposer and carries out the resulting effects in order."""
+        if self.lost is not None:
+            return
+        if isinstance(news, PrefixRead) and news.entries:
+            self._moved_at = self._loop.time()
+        try:
+            effects = self.proposer.handle(news)
+        except InvariantViolation as violation:
+            log.critical(
+                "task %s: a reply to fence %d violates an invariant: %s", self.task, self.fence.n, violation,
+                extra={"task": self.task, "fence": self.fence.n},
+            )  # fmt: skip
+            self._waits.fail(violation)
+            self.drop(self.standing.refusal("fenced", self.fence))
+            raise
+        self._carry_out(effects)
+
+    def heard(self, voter: str, sent_ms: int, answer: Appended | Granted | Refused) -> None:
+        """Records a voter's reply to a request that was sent at ``sent_ms``."""
+        self.standing.answered(voter, sent_ms, answer)
+        if isinstance(answer, Granted):
+            self._known = max(self._known, answer.committed)
+            self._moved_at = self._loop.time()
+        if self.baggage.keys_left:
+            self.baggage.everybody_has(min(self.standing.acked(each) for each in self.proposer.voters))
+        self.parting.look()
+
+    def _carry_out(self, effects: Sequence[Effect], *, pipelined: bool = False) -> None:
+        for effect in effects:
+            if self.lost is not None:
+                return
+            match effect:
+                case Committed():
+                    self._moved(effect.seq)
+                case OpenJournal():
+                    self._adopted_to = len(effect.entries)
+                    self._moved_at = self._loop.time()
+                    known = min(self._known, self._adopted_to)
+                    if not self.adopted.done():
+                        self.adopted.set_result(Granted(tip_of(self.task, effect.entries), known))
+                case Lost():
+                    self.drop(self.standing.refusal(effect.reason, effect.promised))
+                case _:
+                    self._sending.send(effect, pipelined=pipelined)
+
+    def _moved(self, seq: int) -> None:
+        self._moved_at = self._loop.time()
+        self.baggage.committed(seq)
+        self._circle.committed(self.task, self.fence, self.log, seq)
+        if self._circle.own not in self.proposer.voters and (taken := self.baggage.left()):
+            self._circle.taken_in(taken)
+        self._waits.committed(seq)
+
+    # --- timers -----------------------------------------------------------------------------------------------
+
+    def arm(self) -> None:
+        """Starts the retry timer if anything is outstanding. An idle replicator has no timer."""
+        if self._timer is None and self.lost is None:
+            pause = self._due_in()
+            if pause is not None:
+                self._timer = self._loop.call_later(pause, self._tick)
+
+    def _due_in(self) -> float | None:
+        if self.proposer.stage in _CANDIDATE or self._waits:
+            return PATIENCE_S
+        return self._sending.due_in(self.settled)
+
+    def _tick(self) -> None:
+        self._timer = None
+        now, stage = self._loop.time(), self.proposer.stage
+        if stage in _CANDIDATE and outvoted(self, self._circle):
+            return
+        if stage in _CANDIDATE and now - self._moved_at > patience_s(self, self._circle):
+            if self.standing.held:
+                self.drop(self.standing.refusal("held", self.fence))
+            else:
+                self.give_up(PeerUnavailable(f"task {self.task}: no majority of its voters answers", "ask again"))
+            return
+        late_s = now - self._moved_at - self._circle.answer_s
+        if late_s > 0 and late_s > self.transfer_s:
+            unknown = PeerUnavailable(
+                f"task {self.task}: no majority of its voters has acknowledged an append yet"
+            )
+            self._waits.expire(now - self._circle.answer_s, unknown)
+        self._sending.again(everybody=stage in _CANDIDATE)
+        self.arm()
+
+    def give_up(self, error: StoreError) -> None:
+        """Fails all waiters with ``error`` and ends this replicator. Their outcome is unknown."""
+        self._waits.fail(error)
+        if not self.adopted.done():
+            self.adopted.set_exception(error)
+        self.drop(self.standing.refusal("fenced", self.fence))
+
+    def drop(self, refused: Refused) -> None:
+        """Ends this replicator. Nothing more is written under its fence."""
+        if self.lost is not None:
+            return
+        self.lost = refused
+        if self._timer is not None:
+            self._timer.cancel()
+        self.parting.stop()
+        self._sending.stop()
+        if not self.adopted.done():
+            self.adopted.set_result(refused)
+        self._waits.refuse(refused)
+        self._dropped(self)

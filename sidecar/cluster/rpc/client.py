@@ -1,0 +1,698 @@
+"""The RPC client for one peer: dialling, calls in flight and the logging of outages."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import random
+import ssl
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeVar
+
+import aiohttp
+
+from sidecar.cluster.rpc.methods import Kind
+from sidecar.cluster.transport import framing
+from sidecar.cluster.transport.channel import (
+    CLOSE_WITHIN_S,
+    SOCKET_BYTES_MAX,
+    Broken,
+    Channel,
+    Rejected,
+    Rejection,
+    brisk,
+    refuse,
+)
+from sidecar.cluster.transport.framing import (
+    MESSAGE_BYTES_MAX,
+    PART_BYTES,
+    PIECES_AHEAD,
+    Answer,
+    Failed,
+    Malformed,
+    Message,
+    Pushed,
+)
+from sidecar.cluster.transport.handshake import WITHIN_S, Peer, Side, dialled, host_of
+from sidecar.errors import PeerUnavailable
+from sidecar.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
+from sidecar.net.dns import RememberingResolver
+from sidecar.ports import Observer
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Client side of RPC on one connection: tracks each request until its reply, timeout or disconnect.
+#
+# Requests are never retried here, because only the caller knows whether a retry is safe. Pending requests are
+# bounded in number and size. A timeout starts when the request's last byte is handed to the connection, so a large
+# journal on a slow link is not mistaken for a silent peer.
+
+
+A = TypeVar("A")
+B = TypeVar("B")
+
+TIMEOUT_S = 2.0
+UNANSWERED_MAX = 16384
+UNANSWERED_BYTES_MAX = 48 << 20
+"""Limit on the bytes of pending requests; half the server's limit, so that *busy* replies are rare.
+
+The last request admitted may exceed it. Otherwise a very large request could never be sent on a busy link.
+"""
+
+BULKY_GROWTH_MAX, BULKY_GROWTH_S = 8, 30.0
+"""Each timeout of a bulky request doubles the timeout of such requests, up to this factor and for this long.
+
+A peer reads a large entry completely before it sends the first byte.
+"""
+
+LOOK_S = 0.1
+
+
+@dataclass(slots=True)
+class _Pending:
+    kind: Kind[Any, Any]
+    future: asyncio.Future[Any]
+    size: int
+    timeout_s: float
+    due: float = float("inf")
+
+
+class _Subscription:
+    """State of one subscription: the pushed items not yet consumed, and how it ended."""
+
+    def __init__(self) -> None:
+        self.pieces: deque[Any] = deque()
+        self.ended = False
+        self.error: PeerUnavailable | None = None
+        self.news = asyncio.Event()
+
+    def end(self, error: PeerUnavailable | None) -> None:
+        self.ended, self.error = True, error
+        self.news.set()
+
+
+class Calls:
+    """The pending requests and subscriptions of one connection.
+
+    Args:
+        channel: the connection.
+        who: the peer's name, for error messages.
+        malformed: called with the error code of a reply that cannot be decoded.
+    """
+
+    def __init__(self, channel: Channel, who: str, malformed: Callable[[str], None]) -> None:
+        self._channel, self._who, self._malformed = channel, who, malformed
+        self._loop = asyncio.get_running_loop()
+        self._pending: dict[int, _Pending] = {}
+        self._subscriptions: dict[int, tuple[Kind[Any, Any], _Subscription]] = {}
+        self._bytes = 0
+        self._last_id = 0
+        self._part_bytes = 0
+        self._storing_until = 0.0
+        self._grown = 1, 0.0
+        self._looking: asyncio.TimerHandle | None = None
+        self._over = ""
+
+    @property
+    def part_bytes(self) -> int:
+        """See ``Channel.part_bytes``."""
+        return self._channel.part_bytes
+
+    def ask(self, kind: Kind[A, B], asked: A, timeout_s: float = TIMEOUT_S) -> asyncio.Future[B]:
+        """Queues a request and returns a future for the reply, which can fail only with ``PeerUnavailable``."""
+        if self._over:
+            return failed(PeerUnavailable(self._over))
+        try:
+            data = framing.ask(self._last_id + 1, kind.name, kind.asked.pack(asked))
+        except (ValueError, OverflowError) as error:  # a lone surrogate, or an integer out of range
+            return failed(PeerUnavailable(f"{self._who}: {kind.name} cannot be sent: {error}"))
+        size = len(data)
+        if size > MESSAGE_BYTES_MAX:
+            return failed(PeerUnavailable(f"{self._who}: {kind.name} of {size} bytes cannot be sent"))
+        if len(self._pending) >= UNANSWERED_MAX or self._bytes >= UNANSWERED_BYTES_MAX:
+            return failed(PeerUnavailable(f"{self._who} has too many unanswered requests"))
+        self._last_id += 1
+        if kind.bulky:
+            timeout_s *= self._growth()
+        pending = _Pending(kind, self._loop.create_future(), min(size, QUEUE_CHARGE_MAX), timeout_s)
+        self._pending[self._last_id] = pending
+        self._bytes += pending.size
+        self._channel.send(data, urgent=kind.urgent, sent=lambda: self._sent(pending, size))
+        if self._looking is None:
+            self._part_bytes = self._channel.part_bytes
+            self._looking = self._loop.call_later(LOOK_S, self._look)
+        return pending.future
+
+    async def subscribe(self, kind: Kind[A, B], asked: A) -> AsyncIterator[B]:
+        """Yields the items that the peer pushes, until the peer ends the subscription.
+
+        Raises:
+            PeerUnavailable: the connection broke, or the peer cannot serve the subscription.
+        """
+        if self._over:
+            raise PeerUnavailable(self._over)
+        self._last_id += 1
+        ask_id, subscription = self._last_id, _Subscription()
+        self._subscriptions[ask_id] = kind, subscription
+        self._channel.send(framing.ask(ask_id, kind.name, kind.asked.pack(asked)), urgent=kind.urgent)
+        try:
+            while True:
+                while subscription.pieces:
+                    piece = subscription.pieces.popleft()
+                    self._channel.send(framing.credit(ask_id), urgent=True)
+                    yield piece
+                if subscription.ended:
+                    break
+                subscription.news.clear()
+                await subscription.news.wait()
+            if subscription.error is not None:
+                # Raise a copy: the stored error would reference this frame, creating a reference cycle.
+                raise PeerUnavailable(subscription.error.message, subscription.error.hint)
+        finally:
+            if self._subscriptions.pop(ask_id, None) is not None and not self._over:
+                self._channel.send(framing.stop(ask_id), urgent=True)
+
+    def take(self, messages: list[Message]) -> None:
+        """Dispatches received messages to their requests and subscriptions.
+
+        Raises:
+            Rejected: a message is not one that a server may send.
+        """
+        for message in messages:
+            match message:
+                case Answer() | Failed() if message.id in self._pending:
+                    self._answered(message)
+                case Answer() | Failed():
+                    self._ended(message)
+                case Pushed():
+                    self._pushed(message)
+                case _:
+                    raise Rejected(Rejection.MALFORMED, f"unexpected {type(message).__name__} from the server")
+
+    def end(self, why: str) -> None:
+        """Fails all pending requests and subscriptions after a disconnect. Their outcome is unknown."""
+        self._over = f"{self._who}: {why}"
+        if self._looking is not None:
+            self._looking.cancel()
+        for pending in self._pending.values():
+            # One exception each: a shared one would keep the frames of all its raisers alive.
+            fail(pending.future, PeerUnavailable(self._over))
+        for _, subscription in self._subscriptions.values():
+            subscription.end(PeerUnavailable(self._over))
+        self._pending.clear()
+        self._subscriptions.clear()
+
+    def _growth(self) -> int:
+        factor, until = self._grown
+        return factor if self._loop.time() < until else 1
+
+    def _sent(self, pending: _Pending, size: int) -> None:
+        start = self._loop.time()
+        if size > PART_BYTES:
+            start = self._storing_until = max(start, self._storing_until) + size / SLOWEST_BYTES_PER_S
+        elif not pending.kind.urgent:  # the peer stores these in order, behind any large one
+            start = max(start, self._storing_until)
+        pending.due = start + pending.timeout_s
+
+    def _answered(self, message: Answer | Failed) -> None:
+        pending = self._pending.pop(message.id)
+        self._bytes -= pending.size
+        if isinstance(message, Failed):
+            fail(pending.future, self._told(message))
+            return
+        try:
+            answer = pending.kind.answered.read(message.body)
+        except Malformed as error:
+            self._malformed(error.code)
+            fail(pending.future, PeerUnavailable(f"{self._who}: invalid reply to {pending.kind.name}: {error}"))
+            return
+        if not pending.future.done():
+            pending.future.set_result(answer)
+
+    def _ended(self, message: Answer | Failed) -> None:
+        known = self._subscriptions.pop(message.id, None)  # None if the subscriber has already stopped
+        if known is not None:
+            known[1].end(self._told(message) if isinstance(message, Failed) else None)
+
+    def _pushed(self, message: Pushed) -> None:
+        known = self._subscriptions.get(message.id)
+        if known is None:
+            return
+        kind, subscription = known
+        if len(subscription.pieces) >= PIECES_AHEAD:
+            raise Rejected(Rejection.MALFORMED, "the peer sent more stream items than were requested")
+        try:
+            subscription.pieces.append(kind.answered.read(message.body))
+        except Malformed as error:
+            self._malformed(error.code)
+            self._subscriptions.pop(message.id)
+            self._channel.send(framing.stop(message.id), urgent=True)
+            subscription.end(PeerUnavailable(f"{self._who}: invalid stream item of {kind.name}: {error}"))
+        subscription.news.set()
+
+    def _told(self, message: Failed) -> PeerUnavailable:
+        return PeerUnavailable(f"{self._who}: {message.code}: {message.text}")
+
+    def _look(self) -> None:
+        self._looking = None
+        now = self._loop.time()
+        if received := self._channel.part_bytes - self._part_bytes:
+            self._part_bytes += received
+            for pending in self._pending.values():
+                if pending.kind.bulky:  # its answer may be the large one, or queued behind it
+                    pending.due += received / SLOWEST_BYTES_PER_S
+        for ask_id, pending in [each for each in self._pending.items() if each[1].due < now]:
+            del self._pending[ask_id]
+            self._bytes -= pending.size
+            if pending.kind.bulky:
+                self._grown = min(2 * self._growth(), BULKY_GROWTH_MAX), now + BULKY_GROWTH_S
+            told = f"{self._who} does not answer {pending.kind.name} within {pending.timeout_s:g} s"
+            fail(pending.future, PeerUnavailable(told))
+        if self._pending:
+            self._looking = self._loop.call_later(LOOK_S, self._look)
+
+
+def failed(error: PeerUnavailable) -> asyncio.Future[Any]:
+    """Returns a future that has already failed with ``error``."""
+    future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    fail(future, error)
+    return future
+
+
+def fail(future: asyncio.Future[Any], error: PeerUnavailable) -> None:
+    """Fails a future with a copy of ``error``, unless it is already done."""
+    if not future.done():
+        # Use a copy: an exception that is raised in several places accumulates all their frames.
+        future.set_exception(PeerUnavailable(error.message, error.hint))
+        future.exception()  # suppresses asyncio's "exception was never retrieved" log line
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Logging of one link's state changes, each reported once.
+#
+# An immediate reconnect produces one log line. So does a peer's death, combining how the connection was lost with
+# why redialling fails. A peer that has never been met gets a grace period, because the whole cluster may be
+# starting. Each warning names the peer and what to do.
+
+
+GRACE_S = 5.0
+"""Grace period before logging that a peer that was never met is unreachable."""
+
+
+class Fault(NamedTuple):
+    """The reason why a link is down.
+
+    Attributes:
+        kind: machine-readable category; consecutive faults of one kind are logged once.
+        problem: a phrase that starts with a verb and follows the peer's name.
+        todo: the operator's remedy, or "" if none is needed.
+    """
+
+    kind: str
+    problem: str
+    todo: str = ""
+
+
+SILENT, AWAY = "silent", "unreachable"
+_DIALLED = "redialling until it answers"
+
+# (reason, remedy) for each code. The reason is worded to fit both the refusing and the refused side.
+_WORDS = {
+    Rejection.SECRET: (
+        "the two sidecars have different cluster secrets",
+        (
+            "give every sidecar of the cluster the same --cluster-secret-file, and restart the one whose secret "
+            "differed"
+        ),
+    ),
+    Rejection.VERSION: (
+        "the two sidecars have no common version of the peer protocol",
+        "run the same or consecutive releases on all hosts",
+    ),
+    Rejection.CLUSTER: (
+        "the two sidecars belong to different clusters",
+        "remove each sidecar's address from the other's --peers",
+    ),
+    Rejection.LOOPBACK_ONLY: (
+        "without a cluster secret only sidecars on the same host can connect",
+        "give every sidecar of the cluster the same --cluster-secret-file",
+    ),
+    Rejection.LOST: (
+        "a voter was declared lost, and its cluster has continued without it",
+        "move that store aside, start its sidecar with an empty one, and add it as a member (cluster add)",
+    ),
+    Rejection.OLD_COPY: (
+        "a store was rolled back to an older copy and has lost the promises that it made since",
+        (
+            "restore its newest file; if that is lost, replace the file with a copy of itself (cp and mv), which "
+            "makes it a new voter"
+        ),
+    ),
+    Rejection.CROWDED: (
+        "the peer port has too many open connections",
+        "check what else connects to that peer port",
+    ),
+    Rejection.LATE: ("the handshake took too long", "check whether either host is short of CPU"),
+}
+
+_DETAILED = (Rejection.VERSION, Rejection.CLUSTER, Rejection.LOOPBACK_ONLY, Rejection.OLD_COPY, Rejection.LOST)
+
+
+def reason(why: Rejected) -> str:
+    """Returns a human-readable reason for a refusal, with details that only one side may know."""
+    words, _ = _WORDS.get(why.code, ("", ""))
+    if not words:
+        return str(why)
+    detail = why.detail if why.code in _DETAILED else ""
+    if detail and why.told:
+        detail = f"the peer reports: {detail}"
+    return f"{words} ({why.code}{': ' if detail else ''}{detail})"
+
+
+def remedy(why: Rejected) -> str:
+    """Returns the operator's remedy for a refusal, or "" if none is known."""
+    return _WORDS.get(why.code, ("", ""))[1]
+
+
+class Outage:
+    """Logs the outages of one link.
+
+    Args:
+        url: the peer's URL, as configured.
+        now: the current time in seconds, on the clock that all later calls use.
+    """
+
+    def __init__(self, url: str, now: float) -> None:
+        self._url = url
+        self._since = now
+        self._met = False
+        self._lost = ""
+        self._told = ""
+
+    def up(self, name: str, now: float, *, anew: bool) -> None:
+        """Logs a connection. ``anew`` means that the peer has restarted since the last one."""
+        life = ": it has restarted" if anew else ""
+        if self._told:
+            again = "again " if self._met else ""
+            self._say(logging.INFO, "up", f"connected to {name} {again}after {now - self._since:.1f} s{life}")
+        elif self._lost:
+            self._say(logging.INFO, "up", f"{name} {self._lost}, and reconnected at once{life}")
+        else:
+            self._say(logging.INFO, "up", f"connected to {name}")
+        self._met, self._lost, self._told = True, "", ""
+
+    def lost(self, name: str, fault: Fault, now: float) -> None:
+        """Records a disconnect. Silence is logged now; other causes are logged with the next dial's result."""
+        self._since = now
+        if fault.kind == SILENT:
+            self._told = SILENT
+            self._say(logging.WARNING, SILENT, f"{name} {fault.problem}; {_DIALLED}")
+        else:
+            self._lost = fault.problem
+
+    def down(self, name: str, fault: Fault, now: float, *, refused: bool = False) -> None:
+        """Logs a failed dial unless it repeats the last one. A refusal gets no grace period."""
+        if fault.kind == self._told or (self._told == SILENT and fault.kind == AWAY):
+            return
+        if not refused and not self._met and now - self._since < GRACE_S:
+            return
+        before = f"{self._lost}, and " if self._lost else ""
+        self._told, self._lost = fault.kind, ""
+        self._say(logging.WARNING, fault.kind, f"{name} {before}{fault.problem}; {fault.todo or _DIALLED}")
+
+    def itself(self, now: float) -> None:
+        """Logs once that the URL leads to this sidecar itself, which is not an error."""
+        if self._told != Rejection.ITSELF:
+            self._say(logging.INFO, str(Rejection.ITSELF), f"{self._url} in --peers is this sidecar itself")
+        self._told, self._since = str(Rejection.ITSELF), now
+
+    def _say(self, level: int, why: str, text: str) -> None:
+        log.log(level, "%s", text, extra={"peer": self._url, "why": why})
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# A persistent client connection to one peer, redialled with backoff for ever.
+#
+# While the peer is down, requests are not queued: they fail at once with ``PeerUnavailable``, and each caller
+# retries by its own rules.
+
+
+PATH = "/dhp/peer"
+DIAL_AGAIN_S = (0.05, 2.0)
+"""Initial and maximum redial backoff. Each pause is jittered to 50-100 %, so that hosts do not dial in step."""
+
+WANTED_AGAIN_S = 0.25
+"""Maximum redial backoff while requests are being made, so that a recovered peer is not reported as down."""
+
+ITSELF_AGAIN_S = 60.0
+"""Redial interval for an address that leads to this sidecar itself; it may lead to another host later."""
+
+CONNECT_WITHIN_S = 2.0
+LASTED_S = 1.0
+
+
+class Line:
+    """A connection to one peer that reconnects automatically.
+
+    Args:
+        url: URL of the peer's port.
+        side: returns this sidecar's handshake inputs; called for each connection.
+        observer: records metrics.
+        timeout_s: reply timeout, counted from when the request was sent.
+        ssl_context: TLS settings for an https URL.
+        on_change: called on connect, on disconnect, and when the peer's host starts refusing connections.
+
+    Attributes:
+        url: as given.
+        peer: the peer of the last successful handshake; None before the first.
+        problem: why the link is down; "" while it is connected.
+        itself: the URL leads to this sidecar.
+        deserted: the last dial got "connection refused".
+        refused: the last dial ended in a rejection by either side.
+        from_host: this machine's address on the last connection; "" before the first.
+        asked_at: monotonic time of the last request; 0 before the first.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        side: Callable[[], Side],
+        observer: Observer,
+        *,
+        timeout_s: float = TIMEOUT_S,
+        ssl_context: ssl.SSLContext | None = None,
+        on_change: Callable[[Line], None] | None = None,
+    ) -> None:
+        self.url = url
+        self.peer: Peer | None = None
+        self.problem, self.from_host = "has not been dialled yet", ""
+        self.itself = self.deserted = self.refused = False
+        self._side, self._observer, self._ssl, self._on_change = side, observer, ssl_context, on_change
+        self._timeout_s, self.asked_at = timeout_s, 0.0
+        self._voter = ""
+        self._calls: Calls | None = None
+        self._hurry = asyncio.Event()
+        self._pausing_since = math.inf
+        self._outage = Outage(url, time.monotonic())
+
+    @property
+    def connected(self) -> bool:
+        """Whether requests can be sent now."""
+        return self._calls is not None
+
+    @property
+    def part_bytes(self) -> int:
+        """Bytes of large messages received on this connection. It grows while such a message is arriving."""
+        return self._calls.part_bytes if self._calls is not None else 0
+
+    @property
+    def voter(self) -> str:
+        """Id of the voter that requests are addressed to: the one set explicitly, or else the peer's."""
+        return self._voter or (self.peer.identity.voter if self.peer is not None else "")
+
+    @voter.setter
+    def voter(self, voter: str) -> None:
+        self._voter = voter
+
+    @property
+    def name(self) -> str:
+        """The peer's name and URL, for messages."""
+        return (
+            f"peer {self.peer.identity.member} at {self.url}" if self.peer is not None else f"peer at {self.url}"
+        )
+
+    def hurry(self) -> None:
+        """Skips the current backoff and redials now."""
+        self._hurry.set()
+
+    def needed(self) -> None:
+        """Cuts a long backoff short because a caller is waiting for this peer."""
+        if time.monotonic() - self._pausing_since > WANTED_AGAIN_S and not (self.refused or self.itself):
+            self.hurry()
+
+    async def run_forever(self) -> None:
+        """Keeps the connection up, redialling as needed, until cancelled."""
+        failures = brief = 0
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_WITHIN_S)
+        connector = aiohttp.TCPConnector(ttl_dns_cache=1, resolver=RememberingResolver())
+        async with aiohttp.ClientSession(connector=connector, timeout=timeout, trust_env=False) as session:
+            while True:
+                self._hurry.clear()  # before the attempt, so that a hurry() during it triggers a redial
+                lasted_s = await self._attempt(session)
+                # A stable connection resets the backoff: takeover may be waiting for a refused connection as
+                # evidence. A flapping peer is dialled less and less often.
+                brief = 0 if lasted_s is None or lasted_s > LASTED_S else brief + 1
+                failures = failures + 1 if lasted_s is None else brief
+                self._pausing_since = time.monotonic()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(ITSELF_AGAIN_S if self.itself else pause(failures)):
+                        await self._hurry.wait()
+                self._pausing_since = math.inf
+
+    def ask(self, kind: Kind[A, B], asked: A, timeout_s: float | None = None) -> asyncio.Future[B]:
+        """Queues a request before returning.
+
+        Args:
+            kind: the RPC method.
+            asked: the request.
+            timeout_s: overrides the link's timeout.
+
+        Returns:
+            A future for the reply. If it fails with ``PeerUnavailable``, the request's outcome is unknown.
+        """
+        if self._calls is None:
+            self.needed()
+            return failed(PeerUnavailable(f"{self.name} {self.problem}"))
+        self.asked_at = time.monotonic()
+        return self._calls.ask(kind, asked, self._timeout_s if timeout_s is None else timeout_s)
+
+    def subscribe(self, kind: Kind[A, B], asked: A) -> AsyncIterator[B]:
+        """Returns an iterator over the items that the peer pushes, until the peer ends the subscription.
+
+        Raises:
+            PeerUnavailable: there is no connection.
+        """
+        if self._calls is None:
+            raise PeerUnavailable(f"{self.name} {self.problem}")
+        return self._calls.subscribe(kind, asked)
+
+    async def _attempt(self, session: aiohttp.ClientSession) -> float | None:
+        """Runs one connection and returns how long it lasted, or None if it failed or was rejected."""
+        loop = asyncio.get_running_loop()
+        begun = loop.time()
+        try:
+            await self._connection(session)
+        except Rejected as why:
+            self._refused(why)
+            return None
+        except Broken as why:
+            self._down(Fault(SILENT if why.silent else AWAY, f"cannot be reached: {why}"))
+            return None
+        return loop.time() - begun
+
+    async def _connection(self, session: aiohttp.ClientSession) -> None:
+        ws = await self._dialled(session)
+        calls: Calls | None = None
+        try:
+            brisk(ws.get_extra_info("socket"))
+            self.from_host = host_of(ws.get_extra_info("sockname"))
+            before = self.peer
+            self.peer, channel = await dialled(ws, self._side())
+            calls = self._calls = Calls(channel, self.name, self._malformed)
+            self._up(anew=before is not None and before.identity.session != self.peer.identity.session)
+            await channel.run(calls.take, self._observer)
+        except Rejected as why:
+            await refuse(ws, why)
+            raise
+        except Broken as why:
+            if calls is None:
+                raise
+            fault = Fault(SILENT if why.silent else "lost", f"was lost: {why}")
+            self.problem = fault.problem
+            self._outage.lost(self.name, fault, time.monotonic())
+        finally:
+            self._calls = None
+            if calls is not None:
+                calls.end("the connection was lost")
+                self._changed()
+            await ws.close()
+
+    async def _dialled(self, session: aiohttp.ClientSession) -> aiohttp.ClientWebSocketResponse:
+        try:
+            async with asyncio.timeout(WITHIN_S):
+                return await session.ws_connect(
+                    self.url.rstrip("/") + PATH,
+                    max_msg_size=SOCKET_BYTES_MAX,
+                    autoping=False,
+                    timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_WITHIN_S),
+                    ssl=self._ssl or True,
+                )
+        except aiohttp.WSServerHandshakeError as error:
+            if error.status == 503:
+                raise Rejected(Rejection.CROWDED, told=True) from None
+            raise Broken(
+                f"it answers with HTTP status {error.status}, so this is not a sidecar's peer port"
+            ) from None
+        except aiohttp.ClientConnectorError as error:
+            deserted, self.deserted = self.deserted, isinstance(error.os_error, ConnectionRefusedError)
+            if self.deserted and not deserted:
+                self._changed()
+            raise Broken(_unconnected(error)) from None
+        except TimeoutError:
+            raise Broken("it does not answer in time", silent=True) from None
+        except (aiohttp.ServerDisconnectedError, ConnectionError):
+            raise Broken("it closed the connection at once") from None
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            raise Broken(str(error) or type(error).__name__) from None
+
+    def _up(self, *, anew: bool) -> None:
+        self.problem, self.itself, self.deserted, self.refused = "", False, False, False
+        self._observer.count("peers.connected")
+        self._outage.up(self.name, time.monotonic(), anew=anew)
+        self._changed()
+
+    def _refused(self, why: Rejected) -> None:
+        self.itself = why.code is Rejection.ITSELF
+        if self.itself:
+            self.problem = "is this sidecar itself"
+            self._outage.itself(time.monotonic())
+            return
+        self._observer.count("peers.refused", side="dialling", code=str(why.code))
+        by = "refuses this sidecar" if why.told else "is refused"
+        self._down(Fault(str(why.code), f"{by}: {reason(why)}", remedy(why)), refused=True)
+
+    def _down(self, fault: Fault, *, refused: bool = False) -> None:
+        self.problem, self.refused = fault.problem, refused
+        self._outage.down(self.name, fault, time.monotonic(), refused=refused)
+
+    def _changed(self) -> None:
+        if self._on_change is not None:
+            self._on_change(self)
+
+    def _malformed(self, code: str) -> None:
+        self._observer.count("peers.malformed", code=code)
+
+
+def _unconnected(error: aiohttp.ClientConnectorError) -> str:
+    """Describes a failed connection attempt without the library's internal details."""
+    if isinstance(error, aiohttp.ClientConnectorDNSError):
+        return f"the host name {error.host} cannot be resolved"
+    if isinstance(error.os_error, ConnectionRefusedError):
+        return f"connection refused, nothing listens on port {error.port} there"
+    number = error.os_error.errno
+    return os.strerror(number) if number else str(error.os_error)
+
+
+def pause(failures: int) -> float:
+    """Returns the jittered backoff, in seconds, after this many consecutive failed dials."""
+    first, longest = DIAL_AGAIN_S
+    longest = min(longest, first * (1 << min(failures, 10)))
+    return longest * random.uniform(0.5, 1)  # noqa: S311 - jitter, not cryptography

@@ -1,0 +1,638 @@
+"""The messages of the peer protocol and their wire encoding."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, field
+
+from bridge.journal import NO_FENCE, Entry, Fence, Kind, Tip
+from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
+from bridge.session import Renewal
+from sidecar.cluster.transport.framing import Codec, Digest, Packed, Plain, Text, Whole, as_it_is
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, SessionRow, TaskView
+
+# -----------------------------------------------------------------------------------------------------------------
+# Wire formats of the journal protocol: fences, entries, claims, appends and their replies.
+#
+# Structs are encoded as arrays, so a later version may append fields with defaults and stay compatible in both
+# directions. Hashes are sent as 32 raw bytes. Field types and bounds are validated on decoding.
+
+
+class FencePacked(Packed):
+    """Wire format of a ``Fence``."""
+
+    n: Whole
+    session: Plain
+
+    def record(self) -> Fence:
+        """Converts to a ``Fence``."""
+        return Fence(self.n, self.session)
+
+
+class TipPacked(Packed):
+    """Wire format of a ``Tip``."""
+
+    fence: FencePacked
+    seq: Whole
+    hash: Digest
+
+    def record(self) -> Tip:
+        """Converts to a ``Tip``."""
+        return Tip(self.fence.record(), self.seq, self.hash.hex())
+
+
+class EntryPacked(Packed):
+    """Wire format of an ``Entry``: header and body."""
+
+    seq: Whole
+    n: Whole
+    session: Plain
+    kind: Kind
+    at: Whole
+    body_hash: Digest
+    prev: Digest
+    hash: Digest
+    body: bytes | None
+
+    def record(self) -> Entry:
+        """Converts to an ``Entry``."""
+        return Entry(
+            self.seq,
+            Fence(self.n, self.session),
+            self.kind,
+            self.at,
+            self.body_hash.hex(),
+            self.prev.hex(),
+            self.hash.hex(),
+            self.body,
+        )
+
+
+class ClaimPacked(Packed):
+    """Wire format of a ``Claim``."""
+
+    task: Plain
+    fence: FencePacked
+    candidate: Plain
+    seen: FencePacked = field(default_factory=lambda: FencePacked(*NO_FENCE))
+
+
+class AppendPacked(Packed):
+    """Wire format of an ``Append``."""
+
+    task: Plain
+    fence: FencePacked
+    after_seq: Whole
+    after_hash: Digest
+    entries: list[EntryPacked]
+    committed: Whole
+
+
+class RenewalPacked(Packed):
+    """Wire format of a lease ``Renewal``."""
+
+    member: Text
+    incarnation: Whole
+    session: Plain
+
+
+class GrantedPacked(Packed, tag=1):
+    """Wire format of ``Granted``, the reply to a successful claim."""
+
+    tip: TipPacked
+    committed: Whole
+
+
+class AppendedPacked(Packed, tag=2):
+    """Wire format of ``Appended``, the reply to a successful append."""
+
+    fence: FencePacked
+    seq: Whole
+    hash: Digest
+    committed: Whole
+
+
+class RefusedPacked(Packed, tag=3):
+    """Wire format of ``Refused``, the reply to a rejected claim or append."""
+
+    reason: Refusal
+    promised: FencePacked
+    tip: TipPacked
+    committed: Whole
+
+
+def entry_packed(entry: Entry) -> object:
+    """Packs an entry for encoding."""
+    seq, (n, session), kind, at, body_hash, prev, digest, body = entry
+    return (seq, n, session, kind, at, _raw(body_hash), _raw(prev), _raw(digest), body)
+
+
+def tip_packed(tip: Tip) -> object:
+    """Packs a tip for encoding."""
+    return (tip.fence, tip.seq, _raw(tip.hash))
+
+
+def entries_packed(entries: Sequence[Entry]) -> object:
+    """Packs entries for encoding."""
+    return [entry_packed(entry) for entry in entries]
+
+
+def claim_packed(claim: Claim) -> object:
+    """Packs a claim for encoding."""
+    return (claim.task, claim.fence, claim.candidate, claim.seen)
+
+
+def claim_of(packed: ClaimPacked) -> Claim:
+    """Converts a decoded claim to a ``Claim``."""
+    return Claim(packed.task, packed.fence.record(), packed.candidate, packed.seen.record())
+
+
+def append_packed(append: Append) -> object:
+    """Packs an append for encoding."""
+    after_hash, entries = _raw(append.after_hash), entries_packed(append.entries)
+    return (append.task, append.fence, append.after_seq, after_hash, entries, append.committed)
+
+
+def append_of(packed: AppendPacked) -> Append:
+    """Converts a decoded append to an ``Append``. The voter verifies the hash chain before storing it."""
+    entries, after_hash = [each.record() for each in packed.entries], packed.after_hash.hex()
+    return Append(packed.task, packed.fence.record(), packed.after_seq, after_hash, entries, packed.committed)
+
+
+def renewal_packed(renewal: Renewal) -> object:
+    """Packs a renewal for encoding."""
+    return tuple(renewal)
+
+
+def renewal_of(packed: RenewalPacked) -> Renewal:
+    """Converts a decoded renewal to a ``Renewal``."""
+    return Renewal(packed.member, packed.incarnation, packed.session)
+
+
+def _answer_packed(answer: Granted | Appended | Refused) -> object:
+    match answer:
+        case Granted():
+            return (1, tip_packed(answer.tip), answer.committed)
+        case Appended():
+            return (2, answer.fence, answer.seq, _raw(answer.hash), answer.committed)
+        case Refused():
+            return (3, answer.reason, answer.promised, tip_packed(answer.tip), answer.committed)
+
+
+def _refused(packed: RefusedPacked) -> Refused:
+    return Refused(packed.reason, packed.promised.record(), packed.tip.record(), packed.committed)
+
+
+def _claim_answer(packed: GrantedPacked | RefusedPacked) -> Granted | Refused:
+    if isinstance(packed, RefusedPacked):
+        return _refused(packed)
+    return Granted(packed.tip.record(), packed.committed)
+
+
+def _append_answer(packed: AppendedPacked | RefusedPacked) -> Appended | Refused:
+    if isinstance(packed, RefusedPacked):
+        return _refused(packed)
+    return Appended(packed.fence.record(), packed.seq, packed.hash.hex(), packed.committed)
+
+
+def _prefix(packed: list[EntryPacked] | None) -> tuple[Entry, ...] | None:
+    return None if packed is None else tuple([each.record() for each in packed])
+
+
+def _raw(digest: str) -> bytes:
+    return bytes.fromhex(digest)
+
+
+CLAIM_ANSWER: Codec[Granted | Refused] = Codec(GrantedPacked | RefusedPacked, _answer_packed, _claim_answer)
+APPEND_ANSWER: Codec[Appended | Refused] = Codec(AppendedPacked | RefusedPacked, _answer_packed, _append_answer)
+PREFIX: Codec[tuple[Entry, ...] | None] = Codec(
+    list[EntryPacked] | None, lambda entries: None if entries is None else entries_packed(entries), _prefix
+)
+ENTRIES: Codec[list[Entry]] = Codec(
+    list[EntryPacked], entries_packed, lambda packed: [each.record() for each in packed]
+)
+YES: Codec[bool] = Codec(bool, as_it_is, as_it_is)
+NOTHING: Codec[None] = Codec(None, as_it_is, as_it_is)
+OPAQUE: Codec[bytes] = Codec(bytes, as_it_is, as_it_is)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Wire formats for data other than journals: task views, message keys, session cards and listings.
+#
+# As in the first part of this part, fields are validated on decoding, so that a peer cannot send a row that the
+# local store or front cannot handle.
+
+
+Moment = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
+"""Milliseconds since 1970 as reported by an agent; may be negative."""
+
+
+ROWS_MAX = 1000
+"""Maximum number of handoff rows in one reply. The rest needs another request."""
+
+
+class KeyPacked(Packed):
+    """Wire format of a ``KeyRow``."""
+
+    key_hash: Plain
+    generation: Whole
+    task_id: Plain
+    intent: Text
+    answered: bool
+
+    def record(self) -> KeyRow:
+        """Converts to a ``KeyRow``."""
+        return KeyRow(self.key_hash, self.generation, self.task_id, self.intent, self.answered)
+
+
+class ViewPacked(Packed):
+    """Wire format of a ``TaskView``."""
+
+    task_id: Plain
+    tenant: str
+    principal: str
+    context_id: str
+    state: Plain
+    task_state: Text
+    status_at: Moment
+    listed: bool
+    finished: bytes | None
+
+    def record(self) -> TaskView:
+        """Converts to a ``TaskView``."""
+        return TaskView(
+            self.task_id,
+            self.tenant,
+            self.principal,
+            self.context_id,
+            self.state,
+            self.task_state,
+            self.status_at,
+            self.listed,
+            self.finished,
+        )
+
+
+class RidersPacked(Packed):
+    """Wire format of an append's metadata. Inbox ids are omitted, because they are local to the sender."""
+
+    view: ViewPacked | None
+    view_seq: Whole
+    keys: list[KeyPacked]
+
+
+class CardPacked(Packed):
+    """Wire format of a ``SessionCard``."""
+
+    name: Text
+    session: Plain
+    incarnation: Whole
+    group: Text
+    role: Plain
+    url: Text
+    peer_url: Text
+    ready: bool
+    draining: bool
+    capacity: Moment
+    idle: bool = False
+
+
+class VoterViewPacked(Packed):
+    """Wire format of a ``VoterView``: a voter's state for one handoff."""
+
+    promised: FencePacked
+    tip: TipPacked
+    committed: Whole
+    granted: FencePacked | None
+    granted_until_ms: Whole
+    purged: bool
+
+
+class HandoffPacked(Packed):
+    """Wire format of a ``HandoffRow``: a handoff's state without its journal."""
+
+    task: Plain
+    voter: VoterViewPacked
+    owner: Plain
+    released: bool
+    terminal: bool
+    state: Plain
+    task_state: Text
+    status_at: Moment
+
+    def record(self) -> HandoffRow:
+        """Converts to a ``HandoffRow``. The grant is dropped, because its expiry uses the peer's clock."""
+        seen = self.voter
+        tip, promised = seen.tip.record(), seen.promised.record()
+        voter = VoterView(promised, tip, seen.committed, purged=seen.purged)
+        return HandoffRow(
+            self.task, voter, self.owner, self.released, self.terminal, self.state, self.task_state, self.status_at
+        )
+
+
+class CursorPacked(Packed):
+    """Wire format of a pagination cursor."""
+
+    status_at: Moment
+    task: Plain
+
+
+class QueryPacked(Packed):
+    """Wire format of a listing query and its caller."""
+
+    tenant: str
+    principal: str
+    context_id: str | None
+    task_state: Text | None
+    status_after_ms: Moment | None
+    page_size: Whole
+    page_after: CursorPacked | None
+    body_max: Whole | None
+
+
+class PagePacked(Packed):
+    """Wire format of one page of a listing."""
+
+    views: list[ViewPacked]
+    total: Whole
+    next_after: CursorPacked | None
+
+
+class TaskQuery(NamedTuple):
+    """The arguments of ``Reads.list_tasks``."""
+
+    query: ListQuery
+    caller: Caller
+    body_max: int | None = None
+
+
+Page = tuple[list[TaskView], int, tuple[int, str] | None]
+"""The result of ``Reads.list_tasks``: views, total count and the next page's cursor."""
+
+
+def riders_packed(riders: Riders) -> object:
+    """Packs an append's metadata for encoding."""
+    view = None if riders.view is None else view_packed(riders.view)
+    return (view, riders.view_seq, [key_packed(key) for key in riders.keys])
+
+
+def riders_of(packed: RidersPacked) -> Riders:
+    """Converts decoded metadata to ``Riders``."""
+    view = None if packed.view is None else packed.view.record()
+    return Riders(view, packed.view_seq, tuple([key.record() for key in packed.keys]))
+
+
+def key_packed(key: KeyRow) -> object:
+    """Packs a message key's row for encoding."""
+    return (key.key_hash, key.generation, key.task_id, key.intent, key.answered)
+
+
+def view_packed(view: TaskView) -> object:
+    """Packs a task view for encoding."""
+    return (
+        view.task_id,
+        view.tenant,
+        view.principal,
+        view.context_id,
+        view.state,
+        view.task_state,
+        view.status_at,
+        view.listed,
+        view.finished,
+    )
+
+
+def card_packed(card: SessionCard) -> object:
+    """Packs a session card for encoding."""
+    return (
+        card.name,
+        card.session,
+        card.incarnation,
+        card.group,
+        card.role,
+        card.url,
+        card.peer_url,
+        card.ready,
+        card.draining,
+        card.capacity,
+        card.idle,
+    )
+
+
+def card_of(packed: CardPacked) -> SessionCard:
+    """Converts a decoded card to a ``SessionCard``."""
+    return SessionCard(
+        packed.name,
+        packed.session,
+        packed.incarnation,
+        packed.group,
+        packed.role,
+        packed.url,
+        packed.peer_url,
+        packed.ready,
+        packed.draining,
+        packed.capacity,
+        packed.idle,
+    )
+
+
+def _row_packed(row: HandoffRow | None) -> object:
+    if row is None:
+        return None
+    seen = row.voter
+    voter = (seen.promised, tip_packed(seen.tip), seen.committed, None, 0, seen.purged)
+    return (row.task, voter, row.owner, row.released, row.terminal, row.state, row.task_state, row.status_at)
+
+
+def _query_packed(asked: TaskQuery) -> object:
+    query, caller, body_max = asked
+    return (
+        caller.tenant,
+        caller.principal,
+        query.context_id,
+        query.task_state,
+        query.status_after_ms,
+        query.page_size,
+        query.page_after,
+        body_max,
+    )
+
+
+def _query(packed: QueryPacked) -> TaskQuery:
+    query = ListQuery(
+        packed.context_id,
+        packed.task_state,
+        packed.status_after_ms,
+        max(1, min(packed.page_size, 100)),
+        _cursor(packed.page_after),
+    )
+    return TaskQuery(query, Caller(packed.tenant, packed.principal), packed.body_max)
+
+
+def _page(packed: PagePacked) -> Page:
+    return [view.record() for view in packed.views], packed.total, _cursor(packed.next_after)
+
+
+def _cursor(packed: CursorPacked | None) -> tuple[int, str] | None:
+    return None if packed is None else (packed.status_at, packed.task)
+
+
+ROW: Codec[HandoffRow | None] = Codec(
+    HandoffPacked | None, _row_packed, lambda packed: None if packed is None else packed.record()
+)
+ROWS: Codec[list[HandoffRow]] = Codec(
+    Annotated[list[HandoffPacked], Meta(max_length=ROWS_MAX)],
+    lambda rows: [_row_packed(row) for row in rows],
+    lambda packed: [row.record() for row in packed],
+)
+VIEW: Codec[TaskView | None] = Codec(
+    ViewPacked | None,
+    lambda view: None if view is None else view_packed(view),
+    lambda packed: None if packed is None else packed.record(),
+)
+KEYS: Codec[list[KeyRow]] = Codec(
+    list[KeyPacked],
+    lambda keys: [key_packed(key) for key in keys],
+    lambda packed: [key.record() for key in packed],
+)
+QUERY: Codec[TaskQuery] = Codec(QueryPacked, _query_packed, _query)
+PAGE: Codec[Page] = Codec(
+    PagePacked, lambda page: ([view_packed(view) for view in page[0]], page[1], page[2]), _page
+)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Wire format of the session list that voters send to non-voters.
+
+
+SESSIONS_MAX = 10_000
+SILENT_MS = 60_000
+"""Sessions that have been silent for this long are left out of the list."""
+
+
+class Told(NamedTuple):
+    """A session as reported by another host.
+
+    Attributes:
+        card: the session's card.
+        age_ms: time since that host last heard from it.
+        released: it has released its lease.
+        refused: its address refuses connections, and that counts as proof of its end. Older versions omit this
+            field.
+    """
+
+    card: SessionCard
+    age_ms: int
+    released: bool
+    refused: bool = False
+
+
+class _Told(Packed):
+    card: CardPacked
+    age_ms: Whole
+    released: bool
+    refused: bool = False
+
+
+def told(rows: Sequence[SessionRow]) -> list[Told]:
+    """Returns the list to send: at most ``SESSIONS_MAX`` sessions that were heard from recently."""
+    heard = [row for row in rows if row.age_ms < SILENT_MS][:SESSIONS_MAX]
+    return [Told(_card(row), row.age_ms, row.released, row.refused) for row in heard]
+
+
+def _card(row: SessionRow) -> SessionCard:
+    return SessionCard(
+        row.name, row.session, row.boot, row.group, row.role, row.url, row.address, row.ready, row.draining,
+        row.capacity,
+    )  # fmt: skip
+
+
+TOLD: Codec[list[Told]] = Codec(
+    Annotated[list[_Told], Meta(max_length=SESSIONS_MAX)],
+    lambda every: [(card_packed(each.card), each.age_ms, each.released, each.refused) for each in every],
+    lambda packed: [Told(card_of(each.card), each.age_ms, each.released, each.refused) for each in packed],
+)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Wire formats with which two hosts compare their handoffs' commit positions, in bounded batches.
+
+
+Stand = tuple[str, int]
+"""A task id and its known commit position."""
+
+
+Begun = tuple[int, str, int]
+"""A handoff's sequence number in one store, its task id and its commit position."""
+
+
+BEHIND_MAX = 1000
+"""Maximum number of handoffs in one request or reply."""
+
+
+class _Begun(Packed):
+    number: Whole
+    task: Plain
+    committed: Whole
+
+
+class _Stand(Packed):
+    task: Plain
+    committed: Whole
+
+
+_Stands = Annotated[list[_Stand], Meta(max_length=BEHIND_MAX)]
+_Tasks = Annotated[list[Plain], Meta(max_length=BEHIND_MAX)]
+
+
+STANDS: Codec[Sequence[Stand]] = Codec(
+    _Stands, as_it_is, lambda packed: [(each.task, each.committed) for each in packed]
+)
+BEGUN_ANSWER: Codec[Sequence[Begun]] = Codec(
+    Annotated[list[_Begun], Meta(max_length=BEHIND_MAX)],
+    as_it_is,
+    lambda packed: [(each.number, each.task, each.committed) for each in packed],
+)
+BEHIND_ANSWER: Codec[list[str]] = Codec(_Tasks, as_it_is, as_it_is)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Distributed count of the tasks in a listing that spans several stores, and the request's wire format.
+#
+# Each task is counted by exactly one of its voters.
+
+
+class TaskCount(NamedTuple):
+    """A request to count those of a caller's tasks for which the receiver is the first participating voter.
+
+    Attributes:
+        query: the filters.
+        caller: the caller whose tasks are counted.
+        members: ids of all voters on the requester's member list.
+        at: ids of the voters that take part in the count.
+    """
+
+    query: ListQuery
+    caller: Caller
+    members: Sequence[str]
+    at: Sequence[str]
+
+
+class _Count(Packed):
+    query: QueryPacked
+    members: list[Plain]
+    at: list[Plain]
+
+
+def _packed(asked: TaskCount) -> object:
+    return (QUERY.pack(TaskQuery(asked.query, asked.caller)), asked.members, asked.at)
+
+
+def _unpacked(packed: _Count) -> TaskCount:
+    query, caller, _ = QUERY.unpack(packed.query)
+    return TaskCount(query, caller, packed.members, packed.at)
+
+
+COUNT: Codec[TaskCount] = Codec(_Count, _packed, _unpacked)

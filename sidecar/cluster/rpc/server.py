@@ -1,0 +1,592 @@
+"""The RPC server: the peer port, the dispatch of requests and the handler interface."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import aclosing
+from functools import partial
+from typing import Any, Final, Protocol, cast
+
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.web_protocol import RequestHandler
+
+from bridge.catchup import Bounds, chunk
+from bridge.errors import BridgeError
+from bridge.journal import Entry, Tip
+from bridge.quorum import Append, Appended, Claim, Granted, Refused
+from bridge.session import Renewal
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.rpc.client import PATH, reason, remedy
+from sidecar.cluster.rpc.messages import Begun, Page, Stand, TaskCount, Told
+from sidecar.cluster.rpc.methods import Kind
+from sidecar.cluster.transport import framing
+from sidecar.cluster.transport.channel import (
+    CLOSE_WITHIN_S,
+    SOCKET_BYTES_MAX,
+    Broken,
+    Channel,
+    Rejected,
+    Rejection,
+    brisk,
+    refuse,
+)
+from sidecar.cluster.transport.framing import PIECES_AHEAD, Ask, Credit, Malformed, Message, Stop
+from sidecar.cluster.transport.handshake import WITHIN_S, Peer, Side, accepted, host_of
+from sidecar.errors import SidecarError
+from sidecar.limits import QUEUE_CHARGE_MAX
+from sidecar.ports import Observer
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The interface through which the peer port serves requests from other sidecars.
+#
+# Requests on one connection start in arrival order, so a handler must do any order-sensitive work before its first
+# ``await``. ``append_soon`` never awaits, so that the appends of one frame reach the writer together and share a
+# disk write. A ``SidecarError`` is returned to the peer by its code and means that the outcome is unknown.
+
+
+class Handler(Protocol):
+    """The operations that a sidecar offers its peers. ``to`` is the target voter's id (``bridge.voterid``)."""
+
+    async def pre_vote(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
+        """Returns the reply that this claim would get, without changing any state."""
+        ...
+
+    async def claim(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
+        """Grants or refuses a claim."""
+        ...
+
+    async def read_prefix(self, peer: Peer, to: str, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
+        """Returns the next chunk of the journal prefix that ends exactly at ``tip``, or None if it is gone."""
+        ...
+
+    def append_soon(
+        self, peer: Peer, to: str, append: Append, riders: Riders
+    ) -> asyncio.Future[Appended | Refused]:
+        """Queues an append before returning, and returns a future for the result."""
+        ...
+
+    async def renew(self, peer: Peer, to: str, renewal: Renewal, card: SessionCard) -> bool:
+        """Renews a session's lease and returns whether the voter accepted the renewal."""
+        ...
+
+    async def release(self, peer: Peer, to: str, renewal: Renewal) -> None:
+        """Releases a session's lease, and with it all its handoffs."""
+        ...
+
+    async def deliver(self, peer: Peer, task: str, kind: str, body: bytes) -> bytes:
+        """Delivers input to a handoff's owner, which the peer believes to be this sidecar."""
+        ...
+
+    async def row(self, peer: Peer, task: str) -> HandoffRow | None:
+        """Returns the store's row for a handoff."""
+        ...
+
+    async def view(self, peer: Peer, task: str) -> TaskView | None:
+        """Returns a task's view."""
+        ...
+
+    async def keys(self, peer: Peer, key_hash: str) -> list[KeyRow]:
+        """Returns the dispatches recorded under a message key."""
+        ...
+
+    async def entries(self, peer: Peer, task: str, after: int, limit: int, bytes_max: int) -> Sequence[Entry]:
+        """Returns committed entries after a position; at least one if any exists."""
+        ...
+
+    async def list_tasks(self, peer: Peer, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
+        """Returns one page of a caller's tasks."""
+        ...
+
+    async def count(self, peer: Peer, asked: TaskCount) -> int:
+        """Returns this voter's share of the count of a caller's tasks."""
+        ...
+
+    async def card(self, peer: Peer, group: str, digest: bytes) -> bytes | None:
+        """Returns a group's agent card: None if it matches ``digest``, b"" if none is known here."""
+        ...
+
+    async def behind(self, peer: Peer, stands: Sequence[Stand]) -> list[str]:
+        """Returns those of the given tasks that this host has committed further."""
+        ...
+
+    async def begun(self, peer: Peer, after: int) -> Sequence[Begun]:
+        """Returns the handoffs whose local sequence number is above ``after``, oldest first."""
+        ...
+
+    async def sessions(self, peer: Peer) -> Sequence[Told]:
+        """Returns the sessions that this host knows, including its own."""
+        ...
+
+    async def at_work(self, peer: Peer, but_of: Sequence[str], promised: str, after: str) -> Sequence[HandoffRow]:
+        """Returns active, committed handoffs with ids above ``after``, except those that ``but_of`` own."""
+        ...
+
+    def tail(self, peer: Peer, task: str, after: int) -> AsyncIterator[Sequence[Entry]]:
+        """Streams committed entries after a position, existing and future, until the stream is closed."""
+        ...
+
+    def news(self, peer: Peer) -> AsyncIterator[str]:
+        """Streams change notifications to a non-voter, starting with every topic (``nonvoter.TOPICS``)."""
+        ...
+
+    async def gossip(self, peer: Peer, payload: bytes) -> bytes:
+        """Handles a gossip message and returns the response."""
+        ...
+
+    async def other(self, peer: Peer, kind: str, payload: bytes) -> bytes:
+        """Handles an extension request, identified by ``kind``."""
+        ...
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Server side of RPC on one connection: dispatches requests to the handler and sends the replies.
+#
+# Adjacent appends in a frame are handed over together. Every other request runs in its own task, started in
+# arrival order, so an append never overtakes its claim. Pending requests are bounded; above the limit a request
+# fails as
+# *busy* and has no effect. A slow disk therefore neither grows memory nor stops the connection from being read.
+
+
+UNANSWERED_MAX = 32768
+UNANSWERED_BYTES_MAX = 96 << 20
+"""Limit on the bytes of pending requests. The last request admitted may exceed it."""
+
+TASKS_MAX = 4096
+"""Limit on pending requests other than appends, including subscriptions. Each costs a task."""
+
+BULKY_MAX = 16
+"""Limit on large replies being built concurrently for one connection."""
+
+PIECE = Bounds(512, 256 << 10)
+
+Call = Callable[[Handler, Peer, Any], Awaitable[Any]]
+
+CALLS: Final[Mapping[str, tuple[Kind[Any, Any], Call]]] = {
+    kind.name: (kind, call)
+    for kind, call in cast(
+        "list[tuple[Kind[Any, Any], Call]]",
+        [
+            (methods.PRE_VOTE, lambda to, peer, ask: to.pre_vote(peer, *ask)),
+            (methods.CLAIM, lambda to, peer, ask: to.claim(peer, *ask)),
+            (methods.READ_PREFIX, lambda to, peer, ask: to.read_prefix(peer, *ask)),
+            (methods.RENEW, lambda to, peer, ask: to.renew(peer, *ask)),
+            (methods.RELEASE, lambda to, peer, ask: to.release(peer, *ask)),
+            (methods.DELIVER, lambda to, peer, ask: to.deliver(peer, *ask)),
+            (methods.ROW_OF, lambda to, peer, ask: to.row(peer, ask)),
+            (methods.VIEW_OF, lambda to, peer, ask: to.view(peer, ask)),
+            (methods.KEYS_OF, lambda to, peer, ask: to.keys(peer, ask)),
+            (methods.ENTRIES_OF, lambda to, peer, ask: to.entries(peer, *ask)),
+            (methods.LIST, lambda to, peer, ask: to.list_tasks(peer, *ask)),
+            (methods.COUNT_OF, lambda to, peer, ask: to.count(peer, ask)),
+            (methods.CARD, lambda to, peer, ask: to.card(peer, *ask)),
+            (methods.BEHIND, lambda to, peer, ask: to.behind(peer, ask)),
+            (methods.BEGUN, lambda to, peer, ask: to.begun(peer, ask)),
+            (methods.SESSIONS, lambda to, peer, _: to.sessions(peer)),
+            (methods.AT_WORK, lambda to, peer, ask: to.at_work(peer, *ask)),
+            (methods.GOSSIP, lambda to, peer, ask: to.gossip(peer, ask)),
+            (methods.OTHER, lambda to, peer, ask: to.other(peer, *ask)),
+        ],
+    )
+}
+
+
+SUBSCRIPTIONS: Final[Mapping[str, Kind[Any, Any]]] = {kind.name: kind for kind in (methods.TAIL, methods.NEWS)}
+
+
+class Serving:
+    """Serves the requests of one connection.
+
+    Args:
+        channel: the connection.
+        peer: the authenticated client.
+        handler: serves the requests.
+        observer: records metrics.
+        fatal: called with an error that must stop the process.
+        news: returns whether to log a refusal with this code; its state outlives the connection.
+    """
+
+    def __init__(
+        self,
+        channel: Channel,
+        peer: Peer,
+        handler: Handler,
+        observer: Observer,
+        fatal: Callable[[BaseException], None],
+        news: Callable[[str], bool],
+    ) -> None:
+        self._channel, self._peer, self._handler = channel, peer, handler
+        self._observer, self._fatal, self._news = observer, fatal, news
+        self._loop = asyncio.get_running_loop()
+        self._sizes: dict[int, int] = {}
+        self._bytes = 0
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._credits: dict[int, asyncio.Semaphore] = {}
+        self._bulky = asyncio.Semaphore(BULKY_MAX)
+        self._closed = False
+
+    def take(self, messages: list[Message]) -> None:
+        """Starts the requests in one frame.
+
+        Raises:
+            Rejected: a message is not one that a client may send.
+        """
+        appends: list[tuple[int, methods.AppendAsk]] = []
+        for message in messages:
+            match message:
+                case Ask(id=ask_id) if ask_id in self._sizes:
+                    raise Rejected(Rejection.MALFORMED, f"request id {ask_id} is already in use")
+                case Ask(kind=methods.APPEND.name):
+                    ask = self._admitted(message, methods.APPEND)
+                    if ask is not None:
+                        appends.append((message.id, ask))
+                case Ask():
+                    self._hand_over_soon(appends)
+                    appends = []
+                    self._begin(message)
+                case Credit() if (allowed := self._credits.get(message.id)) is not None:
+                    allowed.release()
+                case Stop() if (task := self._tasks.get(message.id)) is not None:
+                    task.cancel()
+                case Credit() | Stop():
+                    pass  # its request has just finished
+                case _:
+                    raise Rejected(Rejection.MALFORMED, f"unexpected {type(message).__name__} from the client")
+        self._hand_over_soon(appends)
+
+    async def close(self) -> None:
+        """Cancels the running requests. Appends that were already handed over still complete."""
+        self._closed = True
+        tasks = list(self._tasks.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _admitted(self, ask: Ask, kind: Kind[Any, Any]) -> Any:
+        size = min(memoryview(ask.body).nbytes, QUEUE_CHARGE_MAX)
+        crowded = len(self._sizes) >= UNANSWERED_MAX or len(self._tasks) >= TASKS_MAX
+        if crowded or self._bytes >= UNANSWERED_BYTES_MAX:
+            self._observer.count("peers.busy")
+            self._fail(ask.id, "busy", "too many requests are pending on this peer")
+            return None
+        try:
+            asked = kind.asked.read(ask.body)
+        except Malformed as error:
+            self._malformed(ask.id, error.code, f"{ask.kind}: {error.detail}")
+            return None
+        self._sizes[ask.id] = size
+        self._bytes += size
+        return asked
+
+    def _hand_over_soon(self, appends: list[tuple[int, methods.AppendAsk]]) -> None:
+        if appends and len(self._tasks) > len(self._credits):  # let earlier requests run their first step
+            self._loop.call_soon(self._hand_over, appends)
+        else:
+            self._hand_over(appends)
+
+    def _hand_over(self, appends: list[tuple[int, methods.AppendAsk]]) -> None:
+        for ask_id, (to, append, riders) in appends:
+            try:
+                answered = self._handler.append_soon(self._peer, to, append, riders)
+            except BaseException as error:  # noqa: BLE001 - ``_failed`` classifies it
+                self._failed(ask_id, error)
+            else:
+                answered.add_done_callback(partial(self._appended, ask_id))
+
+    def _appended(self, ask_id: int, answered: asyncio.Future[Any]) -> None:
+        if answered.cancelled():
+            self._failed(ask_id, asyncio.CancelledError())
+        elif (error := answered.exception()) is not None:
+            self._failed(ask_id, error)
+        else:
+            self._answer(ask_id, methods.APPEND.answered.pack(answered.result()))
+
+    def _begin(self, ask: Ask) -> None:
+        subscribed = SUBSCRIPTIONS.get(ask.kind)
+        if subscribed is not None:
+            asked = self._admitted(ask, subscribed)
+            if ask.id in self._sizes:
+                self._credits[ask.id] = asyncio.Semaphore(PIECES_AHEAD)
+                pieces = self._tail(asked) if subscribed is methods.TAIL else self._handler.news(self._peer)
+                self._tasks[ask.id] = self._loop.create_task(
+                    self._run(ask.id, self._push(ask.id, subscribed, pieces))
+                )
+            return
+        known = CALLS.get(ask.kind)
+        if known is None:
+            self._fail(ask.id, "unsupported", f"unknown method {ask.kind}")
+            return
+        kind, call = known
+        asked = self._admitted(ask, kind)
+        if ask.id in self._sizes:
+            answering = self._called(ask.id, kind, call, asked)
+            self._tasks[ask.id] = self._loop.create_task(self._run(ask.id, answering))
+
+    async def _called(self, ask_id: int, kind: Kind[Any, Any], call: Call, asked: Any) -> None:
+        if not kind.bulky:
+            self._answer(ask_id, kind.answered.pack(await call(self._handler, self._peer, asked)))
+            return
+        async with self._bulky:  # backpressure against a peer that does not read its replies
+            await self._channel.room()
+            self._answer(ask_id, kind.answered.pack(await call(self._handler, self._peer, asked)))
+
+    async def _push(self, ask_id: int, kind: Kind[Any, Any], pieces: AsyncIterator[Any]) -> None:
+        allowed = self._credits[ask_id]
+        async with aclosing(cast("Any", pieces)):
+            async for piece in pieces:
+                await allowed.acquire()
+                await self._channel.room()
+                left = asyncio.Event()
+                self._channel.send(framing.pushed(ask_id, kind.answered.pack(piece)), urgent=True, sent=left.set)
+                await left.wait()  # a long item uses the ordered lane, so the next could overtake it
+        self._answer(ask_id, None)
+
+    async def _tail(self, asked: methods.TailAsk) -> AsyncIterator[Sequence[Entry]]:
+        """Streams a tail in bounded chunks, so that other traffic can interleave."""
+        async with aclosing(cast("Any", self._handler.tail(self._peer, *asked))) as tail:
+            async for entries in tail:
+                at = 0
+                while at < len(entries):
+                    piece = chunk(entries, at, PIECE)
+                    at += len(piece)
+                    yield list(piece)
+
+    async def _run(self, ask_id: int, answering: Awaitable[None]) -> None:
+        try:
+            await answering
+        except BaseException as error:  # noqa: BLE001 - ``_failed`` classifies it
+            self._failed(ask_id, error)
+        finally:
+            self._tasks.pop(ask_id, None)
+            self._credits.pop(ask_id, None)
+
+    def _failed(self, ask_id: int, error: BaseException) -> None:
+        if isinstance(error, SidecarError):
+            self._fail(ask_id, error.code, str(error))
+        elif isinstance(error, BridgeError):  # the request held an invalid journal or invalid JSON
+            self._malformed(ask_id, error.code, str(error))
+        elif isinstance(error, asyncio.CancelledError):
+            self._fail(ask_id, "stopped", "the request was canceled")
+        elif isinstance(error, Exception):
+            log.error("a request from peer %s failed", self._peer.identity.member, exc_info=error)
+            self._fail(ask_id, "internal", type(error).__name__)
+        else:
+            self._fatal(error)
+
+    def _answer(self, ask_id: int, body: object) -> None:
+        self._done(ask_id)
+        if not self._closed:
+            self._channel.send(framing.answer(ask_id, body), urgent=True)
+
+    def _fail(self, ask_id: int, code: str, text: str) -> None:
+        self._done(ask_id)
+        if not self._closed:
+            self._channel.send(framing.failed(ask_id, code, text), urgent=True)
+
+    def _done(self, ask_id: int) -> None:
+        self._bytes -= self._sizes.pop(ask_id, 0)
+
+    def _malformed(self, ask_id: int, code: str, detail: str) -> None:
+        self._observer.count("peers.malformed", code=code)
+        if self._news(code):
+            who = self._peer.identity.member
+            log.warning("refused a request from peer %s at %s: %s: %s", who, self._peer.address, code, detail)
+        self._fail(ask_id, code, detail)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The peer port: accepts connections from other sidecars, authenticates them and serves their requests.
+#
+# Unauthenticated clients are limited in connections, bytes and time. Requests from browsers (with an ``Origin``
+# header) are refused. Refusals are counted every time and logged once per address and reason.
+
+
+_of_http = logging.getLogger(f"{__name__}.http")
+"""Logger for aiohttp's server, filtered to drop errors about input that is not valid HTTP."""
+
+_of_http.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
+
+CONNECTIONS_MAX = 512
+"""Limit on peer connections: one for each other sidecar, plus broken ones that are not yet detected."""
+
+STRANGERS_MAX = 64
+TOLD_MAX = 1024
+CLOSE_ALL_WITHIN_S = 2.0
+
+
+class PeerPort:
+    """The server for connections from other sidecars.
+
+    Args:
+        handler: serves the requests.
+        side: returns this sidecar's handshake inputs; called for each connection.
+        observer: records metrics.
+        ssl_context: TLS settings.
+        on_met: called with each authenticated peer.
+    """
+
+    def __init__(
+        self,
+        handler: Handler,
+        side: Callable[[], Side],
+        observer: Observer,
+        *,
+        ssl_context: ssl.SSLContext | None = None,
+        on_met: Callable[[Peer], None] | None = None,
+    ) -> None:
+        self._handler, self._side, self._observer = handler, side, observer
+        self._ssl, self._on_met = ssl_context, on_met
+        self._http = web.Server(
+            self._answer, handler_cancellation=False, access_log=None, lingering_time=0, logger=_of_http
+        )
+        self._strangers = 0
+        self._told: set[tuple[str, str]] = set()
+        self._fatal: asyncio.Future[None] | None = None
+        self._sockets: dict[web.WebSocketResponse, Peer | None] = {}
+        self._upgraded: set[object] = set()
+        self._parting: set[asyncio.Task[None]] = set()
+
+    @property
+    def peers(self) -> list[Peer]:
+        """The connected peers, one entry per connection."""
+        return [peer for peer in self._sockets.values() if peer is not None]
+
+    def part(self, voters: Collection[str]) -> None:
+        """Close the connections of sidecars with these voters."""
+        for ws in [ws for ws, peer in self._sockets.items() if peer and peer.identity.voter in voters]:
+            self._parting.add(parting := asyncio.get_running_loop().create_task(self._say_goodbye(ws)))
+            parting.add_done_callback(self._parting.discard)
+
+    async def run_forever(self, listener: socket.socket) -> None:
+        """Accepts connections until cancelled.
+
+        Raises:
+            InvariantViolation: a peer's request revealed a violation that must stop this process.
+        """
+        loop = asyncio.get_running_loop()
+        self._fatal = loop.create_future()
+        server = await loop.create_server(self._protocol, sock=listener, ssl=self._ssl)
+        try:
+            await self._fatal
+        finally:
+            server.close()
+            await asyncio.gather(*(self._say_goodbye(ws) for ws in list(self._sockets)))
+            await self._http.shutdown(CLOSE_ALL_WITHIN_S)
+
+    def _protocol(self) -> asyncio.Protocol:
+        if len(self._http.connections) >= CONNECTIONS_MAX + STRANGERS_MAX:
+            self._observer.count("peers.refused", side="dialled", code=str(Rejection.CROWDED))
+            return _TurnedAway()
+        handler = self._http()
+        asyncio.get_running_loop().call_later(WITHIN_S, self._late, handler)
+        return handler
+
+    def _late(self, handler: RequestHandler) -> None:
+        if handler not in self._upgraded:  # a real peer would have upgraded by now
+            handler.force_close()
+
+    async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
+        if request.path != PATH:
+            return web.Response(status=404)
+        if "Origin" in request.headers:
+            return web.Response(status=403)
+        ws = web.WebSocketResponse(
+            timeout=CLOSE_WITHIN_S, autoping=False, max_msg_size=SOCKET_BYTES_MAX, compress=False
+        )
+        try:
+            wanted = ws.can_prepare(request).ok
+        except UnicodeEncodeError:  # aiohttp fails to quote a header that is not valid text
+            wanted = False
+        if not wanted:
+            return web.Response(status=400)
+        if self._strangers >= STRANGERS_MAX or len(self._sockets) >= CONNECTIONS_MAX:
+            self._observer.count("peers.refused", side="dialled", code=str(Rejection.CROWDED))
+            return web.Response(status=503)
+        try:
+            await ws.prepare(request)
+        except (OSError, RuntimeError):  # the client disconnected before the upgrade
+            return web.Response(status=400)
+        self._sockets[ws] = None
+        self._upgraded.add(request.protocol)
+        try:
+            await self._meet(ws, request)
+        finally:
+            self._upgraded.discard(request.protocol)
+            del self._sockets[ws]
+        return ws
+
+    async def _meet(self, ws: web.WebSocketResponse, request: web.BaseRequest) -> None:
+        transport = request.transport
+        address = host_of(transport.get_extra_info("peername")) if transport is not None else ""
+        serving: Serving | None = None
+        try:
+            self._strangers += 1
+            try:
+                peer, channel = await accepted(ws, self._side(), address)
+            finally:
+                self._strangers -= 1
+            brisk(ws.get_extra_info("socket"))
+            self._sockets[ws] = peer
+            news = partial(self._news, f"requests from {address}")
+            serving = Serving(channel, peer, self._handler, self._observer, self._stop, news)
+            if self._on_met is not None:
+                self._on_met(peer)
+            await channel.run(serving.take, self._observer)
+        except Rejected as why:
+            self._refused(why, address)
+            await refuse(ws, why)
+        except Broken as why:
+            log.debug("the connection from %s ended: %s", address, why)
+        finally:
+            if serving is not None:
+                await serving.close()
+            await ws.close()
+
+    def _news(self, address: str, code: str) -> bool:
+        """Returns True once per address and code, so that a peer that keeps redialling cannot flood the log."""
+        if (address, code) in self._told:
+            return False
+        if len(self._told) >= TOLD_MAX:
+            self._told.clear()
+        self._told.add((address, code))
+        return True
+
+    def _refused(self, why: Rejected, address: str) -> None:
+        if why.code is Rejection.ITSELF:
+            return
+        self._observer.count("peers.refused", side="dialled", code=str(why.code))
+        if not self._news(address, why.code):
+            return
+        who = f", which calls itself {why.member}," if why.member else ""
+        by = "refuses this sidecar" if why.told else "is refused at the peer port"
+        todo = f"; {remedy(why)}" if remedy(why) else ""
+        log.warning(
+            "%s%s %s: %s%s", address, who, by, reason(why), todo, extra={"why": str(why.code), "address": address}
+        )
+
+    def _stop(self, error: BaseException) -> None:
+        if self._fatal is not None and not self._fatal.done():
+            self._fatal.set_exception(error)
+
+    @staticmethod
+    async def _say_goodbye(ws: web.WebSocketResponse) -> None:
+        try:
+            async with asyncio.timeout(CLOSE_WITHIN_S):
+                await ws.close(code=1001)
+        except (OSError, RuntimeError, TimeoutError):
+            pass
+
+
+class _TurnedAway(asyncio.Protocol):
+    """A protocol that closes the connection at once; used above the connection limit."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()

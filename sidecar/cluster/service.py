@@ -1,0 +1,270 @@
+"""The handler of peers' requests: it votes, serves reads from the local store and delivers input to owners.
+
+Peers can read only what the store's normal reads expose, and can write to journals only through the local voter.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from hashlib import sha256
+from typing import NamedTuple, TypeVar
+
+from bridge.journal import Entry, Tip
+from bridge.placement import MEMBERS
+from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused
+from bridge.session import Renewal
+from sidecar.cluster.connections import CLUSTER_ID, ID_SHOWN
+from sidecar.cluster.erasure import Orders
+from sidecar.cluster.reads.routing import count
+from sidecar.cluster.rpc.messages import BEHIND_MAX, ROWS_MAX, Begun, Page, Stand, TaskCount, Told, told
+from sidecar.cluster.store import ClusterStore
+from sidecar.cluster.transport.handshake import Peer
+from sidecar.errors import PeerUnavailable
+from sidecar.ports import Observer
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
+from sidecar.runtime.cards import of_group
+from sidecar.store.sqlite.queries import begun_after, committed
+from sidecar.store.sqlite.voter import LocalVoter
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Reporting of requests from misconfigured peers: counted every time, logged once per peer session.
+#
+# The voter itself refuses requests meant for another voter or placed by another list version. Another cluster's
+# member list is rejected here, before it reaches the voter: it conflicts with committed entries and would force
+# the voter to stop.
+
+
+T = TypeVar("T")
+
+TOLD_MAX = 256
+_WORDS = {
+    Refusal.UNKNOWN_VOTER: (
+        "addressed a voter other than this one, {mine}: the store file at this address was replaced"
+    ),
+    Refusal.MISPLACED: "places tasks by a different version of the member list than this sidecar has",
+}
+
+
+class Misfits:
+    """Detects, counts and logs requests from misconfigured peers.
+
+    Args:
+        voter: id of this sidecar's voter.
+        cluster: returns the cluster id, or "" while it is unknown.
+        observer: records metrics.
+    """
+
+    def __init__(self, voter: str, cluster: Callable[[], str], observer: Observer) -> None:
+        self._voter, self._cluster, self._observer = voter, cluster, observer
+        self._told: set[tuple[str, str]] = set()
+
+    def foreign(self, peer: Peer, append: Append) -> asyncio.Future[Appended | Refused] | None:
+        """Returns a failed future if the append starts another cluster's member list, otherwise None."""
+        first = append.entries[0] if append.entries and append.task == MEMBERS else None
+        mine = self._cluster()
+        if first is None or first.seq != 1 or not mine or first.hash[:CLUSTER_ID] == mine:
+            return None
+        theirs = first.hash[:ID_SHOWN]
+        self._tell(
+            peer, "cluster", f"sent the member list of cluster {theirs}, but this is cluster {mine[:ID_SHOWN]}"
+        )
+        answer: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
+        answer.set_exception(PeerUnavailable("it belongs to another cluster"))
+        return answer
+
+    def answered(self, peer: Peer, done: asyncio.Future[Appended | Refused]) -> None:
+        """Inspects the voter's reply to a finished append."""
+        if not done.cancelled() and done.exception() is None:
+            self.seen(peer, done.result())
+
+    def seen(self, peer: Peer, answer: T) -> T:
+        """Reports the voter's reply if it indicates a misconfigured peer, and returns it unchanged."""
+        if isinstance(answer, Refused) and answer.reason in _WORDS:
+            self._tell(peer, str(answer.reason), _WORDS[answer.reason].format(mine=self._voter[:ID_SHOWN]))
+        return answer
+
+    def _tell(self, peer: Peer, code: str, words: str) -> None:
+        self._observer.count("peers.unfit", code=code)
+        told = peer.identity.session, code
+        if told in self._told:
+            return
+        if len(self._told) >= TOLD_MAX:
+            self._told.clear()
+        self._told.add(told)
+        log.warning(
+            "peer %s at %s %s; it is refused", peer.identity.member, peer.address, words, extra={"why": code}
+        )
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The handler of peers' requests: it votes, serves reads from the local store and delivers input to owners.
+
+
+TAIL_ENTRIES = 500
+TAIL_BYTES = 1 << 20
+
+Deliver = Callable[[str, str, bytes], Awaitable[int]]
+Gossips = Callable[[str, bytes], bytes]
+
+
+class Hearsay(NamedTuple):
+    """The sources of data that peers get from outside the store.
+
+    Attributes:
+        news: streams change notifications for a session (``Listeners.news``).
+        gossip: handles a member's gossip message and returns the response; None if gossip is off.
+    """
+
+    news: Callable[[str], AsyncIterator[str]]
+    gossip: Gossips | None = None
+
+
+class PeerService:
+    """The implementation of ``Handler``.
+
+    Args:
+        voter: the local voter.
+        store: the node's store. Only its local part is read; requests are never passed on to other peers.
+        deliver: passes input to a local owner (``Mail.brought``).
+        misfits: reports requests from misconfigured peers.
+        orders: handlers for peers' orders, by kind (``Erasing.orders``).
+        hearsay: notifications and gossip.
+    """
+
+    def __init__(
+        self, voter: LocalVoter, store: ClusterStore, deliver: Deliver, misfits: Misfits, orders: Orders,
+        hearsay: Hearsay,
+    ) -> None:  # fmt: skip
+        self._hearsay = hearsay
+        self._voter, self._deliver, self._misfits, self._orders = voter, deliver, misfits, orders
+        self._store, self._sessions = store.local, store.sessions
+        self._waiting: dict[str, list[asyncio.Event]] = {}
+        store.on_change(self._changed)
+
+    async def pre_vote(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
+        """See ``LocalVoter``."""
+        return self._misfits.seen(peer, await self._voter.pre_vote(claim, asked=to))
+
+    async def claim(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
+        """See ``LocalVoter``."""
+        return self._misfits.seen(peer, await self._voter.claim(claim, asked=to))
+
+    async def read_prefix(self, peer: Peer, to: str, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
+        """See ``LocalVoter``."""
+        return await self._voter.read_prefix(task, tip, after, asked=to)
+
+    def append_soon(
+        self, peer: Peer, to: str, append: Append, riders: Riders
+    ) -> asyncio.Future[Appended | Refused]:
+        """See ``LocalVoter``. Another cluster's member list is rejected before it reaches the voter."""
+        if (foreign := self._misfits.foreign(peer, append)) is not None:
+            return foreign
+        answer = self._voter.append_soon(append, riders, asked=to)
+        answer.add_done_callback(lambda done: self._misfits.answered(peer, done))
+        return answer
+
+    async def renew(self, peer: Peer, to: str, renewal: Renewal, card: SessionCard) -> bool:
+        """See ``LocalVoter``. A peer may renew only its own session."""
+        if not renewal.session == card.session == peer.identity.session:
+            return False
+        return await self._voter.renew(renewal, card, asked=to)
+
+    async def release(self, peer: Peer, to: str, renewal: Renewal) -> None:
+        """See ``LocalVoter``."""
+        if renewal.session == peer.identity.session:
+            await self._voter.release(renewal)
+
+    async def deliver(self, peer: Peer, task: str, kind: str, body: bytes) -> bytes:
+        """Delivers input to the local owner and returns the resulting journal position in decimal digits."""
+        return b"%d" % await self._deliver(task, kind, body)
+
+    async def row(self, peer: Peer, task: str) -> HandoffRow | None:
+        """See ``Reads.handoff_row``."""
+        return await self._store.reads.handoff_row(task)
+
+    async def view(self, peer: Peer, task: str) -> TaskView | None:
+        """See ``Reads.view``."""
+        return await self._store.reads.view(task)
+
+    async def keys(self, peer: Peer, key_hash: str) -> list[KeyRow]:
+        """See ``Reads.keys``."""
+        return await self._store.reads.keys(key_hash)
+
+    async def entries(self, peer: Peer, task: str, after: int, limit: int, bytes_max: int) -> Sequence[Entry]:
+        """See ``Reads.entries``."""
+        return await self._store.reads.entries(task, after, limit, bytes_max)
+
+    async def list_tasks(self, peer: Peer, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
+        """See ``Reads.list_tasks``."""
+        return await self._store.reads.list_tasks(query, caller, body_max)
+
+    async def count(self, peer: Peer, asked: TaskCount) -> int:
+        """Returns this voter's share of the count, from the local store."""
+        return await count(self._store.reads, asked, self._store.voter_id)
+
+    async def card(self, peer: Peer, group: str, digest: bytes) -> bytes | None:
+        """Returns the last stored card (``Cards.keep``), or None if it matches ``digest``."""
+        card = (await self._store.kept(of_group(group)) or "").encode()
+        return card if not card or sha256(card).digest() != digest else None
+
+    async def behind(self, peer: Peer, stands: Sequence[Stand]) -> list[str]:
+        """Returns those of the given tasks that the local store has committed further."""
+        known = await committed(self._store.reads, [task for task, _ in stands])
+        return [task for task, seq in stands if known.get(task, 0) > seq]
+
+    async def begun(self, peer: Peer, after: int) -> Sequence[Begun]:
+        """Returns one page of the local store's handoffs with a sequence number above ``after``."""
+        return await begun_after(self._store.reads, after, BEHIND_MAX)
+
+    async def sessions(self, peer: Peer) -> Sequence[Told]:
+        """Returns the sessions of ``ClusterSessions.list``, except those that have long been silent."""
+        return told(await self._sessions.list())
+
+    async def at_work(self, peer: Peer, but_of: Sequence[str], promised: str, after: str) -> Sequence[HandoffRow]:
+        """Returns one page of active local handoffs, leaving out those with nothing committed here."""
+        rows = await self._store.reads.handoffs_at_work(but_of, promised)
+        return [row for row in rows if row.voter.committed and row.task > after][:ROWS_MAX]
+
+    async def tail(self, peer: Peer, task: str, after: int) -> AsyncIterator[Sequence[Entry]]:
+        """Streams committed entries after a position, existing and future."""
+        changed = asyncio.Event()
+        waiting = self._waiting.setdefault(task, [])
+        waiting.append(changed)
+        try:
+            while True:
+                changed.clear()
+                while more := await self._store.latest(task, after, TAIL_ENTRIES, TAIL_BYTES):
+                    after = more[-1].seq
+                    yield more
+                await changed.wait()
+        finally:
+            waiting.remove(changed)
+            if not waiting:
+                self._waiting.pop(task, None)
+
+    def news(self, peer: Peer) -> AsyncIterator[str]:
+        """See ``Listeners``."""
+        return self._hearsay.news(peer.identity.session)
+
+    def _changed(self, tasks: frozenset[str] | None, _: bool) -> None:
+        for task in list(self._waiting) if tasks is None else tasks:
+            for changed in self._waiting.get(task, ()):
+                changed.set()
+
+    async def gossip(self, peer: Peer, payload: bytes) -> bytes:
+        """See ``Gossiping.heard``."""
+        if self._hearsay.gossip is None:
+            raise PeerUnavailable("this sidecar does not gossip")
+        return self._hearsay.gossip(peer.identity.member, payload)
+
+    async def other(self, peer: Peer, kind: str, payload: bytes) -> bytes:
+        """Runs the handler for a peer's order."""
+        if kind not in self._orders:
+            raise PeerUnavailable(f"this sidecar does not support {kind}")
+        await self._orders[kind](payload)
+        return b""

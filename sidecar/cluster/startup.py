@@ -1,0 +1,103 @@
+"""Holds clients' requests while a sidecar that has just started does not reach its cluster yet.
+
+Hosts that start together serve their cards before they have met. Start-up ends once and for all when a majority
+is reached: a later outage is reported at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from bridge.placement import VOTERS_PER_HANDOFF
+from bridge.voterset import has_majority
+from sidecar.cluster.connections import Reach
+from sidecar.cluster.leases import ClusterSessions
+from sidecar.cluster.membership.pair import AnyMembers
+from sidecar.errors import StoreUnavailable
+
+T = TypeVar("T")
+
+LOOK_S = 0.05
+
+
+class Startup:
+    """The time between a sidecar's start and its first contact with a majority.
+
+    Args:
+        members: which voters there are.
+        reach: which of them are connected.
+        sessions: this sidecar's session at the voters.
+        timeout_s: how long one request waits.
+        what: "cluster" or "pair", for messages.
+    """
+
+    def __init__(
+        self, members: AnyMembers, reach: Reach, sessions: ClusterSessions, timeout_s: float, what: str
+    ) -> None:
+        self._members, self._reach, self._sessions = members, reach, sessions
+        self._timeout_s, self._what = timeout_s, what
+        self._majority = False
+        self._over = asyncio.Event()
+
+    async def run(self) -> None:
+        """Watch the cluster come up; returns when start-up is over."""
+        while not await self._has_majority():  # noqa: ASYNC110 - connections, list and session have no common event
+            await asyncio.sleep(LOOK_S)
+        self._majority = True
+        # With more members than voters of a task, a majority of the members may be a minority of a task's voters.
+        members = self._members.list.members
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._timeout_s):
+                while len(members) > VOTERS_PER_HANDOFF and not self._reach.reached().issuperset(members):  # noqa: ASYNC110
+                    await asyncio.sleep(LOOK_S)
+        self._over.set()
+
+    async def wait(self) -> None:
+        """Wait until start-up is over.
+
+        Raises:
+            StoreUnavailable: no majority was reached in time.
+        """
+        if not self._over.is_set():
+            await self._wait_until(self._deadline())
+
+    async def retrying(self, operation: Callable[[], Awaitable[T]]) -> T:
+        """Run an idempotent operation; if it finds too few voters during start-up, run it again afterwards.
+
+        It is tried first because a host can answer much from its own store, even if the others never come back.
+
+        Raises:
+            StoreUnavailable: no majority was reached in time, or the operation failed for another reason.
+        """
+        if not self._over.is_set():
+            deadline = self._deadline()
+            with suppress(StoreUnavailable):
+                return await operation()
+            await self._wait_until(deadline)
+        return await operation()
+
+    def _deadline(self) -> float:
+        return asyncio.get_running_loop().time() + self._timeout_s
+
+    async def _wait_until(self, deadline: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline):
+                while not self._over.is_set():
+                    for link in self._reach.others:
+                        if not link.connected:
+                            link.needed()
+                    await asyncio.sleep(LOOK_S)
+        if not self._majority:
+            # Clients read this, so it names no hosts.
+            known = bool(self._members.list.members)
+            why = "no majority of its voters is reachable" if known else "its hosts have not connected"
+            text = f"This {self._what} takes no work yet: it has not formed within {self._timeout_s:g} s ({why})"
+            raise StoreUnavailable(text, "ask again in a moment; /readyz names the missing hosts")
+
+    async def _has_majority(self) -> bool:
+        members = self._members.list.members
+        reached = bool(members) and has_majority([members], [*self._reach.reached()])
+        return reached and await self._sessions.stands([members])

@@ -1,0 +1,249 @@
+"""One sidecar's cluster status as data, for ``dhp-sidecar cluster show``, the control port and metrics.
+
+The report is read-only and built on request. Ownership comes from the local store. Connected peers are asked for
+their member lists concurrently, with a short timeout.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from typing import Protocol
+
+from bridge.gist import WORKING
+from sidecar.cluster.connections import ID_SHOWN, Held, Reach
+from sidecar.cluster.membership.pair import AnyMembers, Pair
+from sidecar.cluster.membership.rebalance import Rehoming
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.store import ClusterStore
+from sidecar.ports import Gauge
+from sidecar.records import Json, SessionRow
+
+_STATES = frozenset(map(str, WORKING))
+
+
+class Heard(Protocol):
+    """The part of the gossip layer that the report uses (``gossip.Hints``)."""
+
+    def shown(self) -> Json:
+        """Returns the gossip state for the report."""
+        ...
+
+    def gauges(self) -> Sequence[Gauge]:
+        """Returns the gossip gauges."""
+        ...
+
+
+class Report:
+    """Builds one sidecar's cluster status report.
+
+    Args:
+        name: this sidecar's name.
+        store: the local store, joined to the cluster.
+        members: the local copy of the member list.
+        reach: which peers are reachable.
+        sessions: returns all known sessions, including this sidecar's.
+        patience_ms: a session that has been silent for this long counts as dead.
+
+    Attributes:
+        gossip: the gossip layer, if this sidecar has one.
+        rehoming: the migration of handoffs to new voters, if this sidecar runs it.
+    """
+
+    rehoming: Rehoming | None = None
+
+    def __init__(
+        self,
+        name: str,
+        store: ClusterStore,
+        members: AnyMembers,
+        reach: Reach,
+        sessions: Callable[[], list[SessionRow]],
+        patience_ms: int,
+    ) -> None:
+        self._name, self._store, self._members, self._reach = name, store, members, reach
+        self._sessions, self._patience_ms = sessions, patience_ms
+        self.gossip: Heard | None = None
+
+    async def made(self) -> Json:
+        """Returns the full report.
+
+        Raises:
+            StoreError: the local store cannot be read.
+        """
+        held, rows = await self._reach.lists(), self._sessions()
+        itself = [self._itself()] if self._reach.voter else []
+        members = [*itself, *(self._peer(link, said) for link, said in held)]
+        named = {each["voter"] for each in members}
+        strangers = [self._unknown(voter) for voter in self._members.list.members if voter not in named]
+        wrong = self._wrong(held)
+        return {
+            "at": f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}",
+            "sidecar": self._name,
+            "well": not wrong,
+            "wrong": wrong,
+            "joined": not self._reach.voter,
+            "formed": self._members.formed,
+            "cluster": self._members.cluster,
+            "list": self._members.list.version,
+            "lost": [*self._members.list.lost],
+            "forced": self._forced(),
+            "change": self._change(),
+            "members": [*members, *strangers],
+            "sessions": [self._session(row) for row in sorted(rows, key=lambda row: (row.name, -row.boot))],
+            "owners": await self._owners(rows),
+            "gossip": self.gossip.shown() if self.gossip is not None else None,
+        }
+
+    def _change(self) -> Json:
+        """Returns the progress of the latest member list change."""
+        left = self.rehoming.left if self.rehoming is not None else 0
+        if isinstance(self._members, Pair):
+            return {"settled": True, "lacking": [], "left": 0, "asked": []}
+        used = self._members.used
+        return {"settled": used.settled, "lacking": [*used.lacking], "left": left, "asked": [*used.repeated]}
+
+    def _forced(self) -> list[Json]:
+        """Returns the forced changes of the member list, oldest first."""
+        lists = [] if isinstance(self._members, Pair) else self._members.used.lists
+        return [{"list": each.version, "by": each.forced, "lost": [*each.lost]} for each in lists if each.forced]
+
+    def gauges(self) -> list[Gauge]:
+        """Returns the cluster gauges. Reading them sends no requests to peers."""
+        members, reach = self._members, self._reach
+        rows = (
+            ("joined", "1 if this sidecar has no vote in its cluster (--join)", lambda: not reach.voter),
+            (
+                "formed",
+                "1 if this sidecar's voter is on the member list; with --join, 1 if a member list is known",
+                lambda: members.formed,
+            ),
+            ("list_version", "version of this sidecar's member list, 0 if none", lambda: members.list.version),
+            ("members", "voters on this sidecar's member list", lambda: len(members.list.members)),
+            ("members_reached", "reachable members, this sidecar included", self._members_reached),
+            (
+                "peers",
+                "sidecars named by --peers, this one included, or by --join",
+                lambda: bool(reach.voter) + len(reach.configured),
+            ),
+            ("peers_reached", "configured sidecars that are reachable", self._peers_reached),
+            ("strangers", "reachable voters that are not on the member list", self._strangers_reached),
+            (
+                "handoffs_to_move",
+                "handoffs in this host's store that have too few voters, or a voter that is no longer a member",
+                lambda: self.rehoming.left if self.rehoming is not None else 0,
+            ),
+            ("sessions", "live sidecar sessions, this one included", self._living),
+        )
+        heard = self.gossip.gauges() if self.gossip is not None else ()
+        return [*(Gauge(f"cluster_{name}", text, value) for name, text, value in rows), *heard]
+
+    def _members_reached(self) -> int:
+        return sum(voter in self._members.list.members for voter in self._voters_reached())
+
+    def _strangers_reached(self) -> int:
+        members = self._members.list.members
+        return sum(voter not in members for voter in self._voters_reached()) if members else 0
+
+    def _peers_reached(self) -> int:
+        return bool(self._reach.voter) + sum(link.connected for link in self._reach.configured)
+
+    def _living(self) -> int:
+        return sum(self._lives(row) for row in self._sessions())
+
+    def _voters_reached(self) -> set[str]:
+        return self._reach.reached()
+
+    def _lives(self, row: SessionRow) -> bool:
+        return row.evidence is None and row.age_ms < self._patience_ms
+
+    def _itself(self) -> Json:
+        voter = self._reach.voter
+        return {
+            "name": self._name, "voter": voter, "address": "", "itself": True, "reached": True, "why": "",
+            "member": voter in self._members.list.members, "list": self._members.list.version,
+        }  # fmt: skip
+
+    def _peer(self, link: PeerLink, held: Held) -> Json:
+        return {
+            "name": link.peer.identity.member if link.peer is not None else "", "voter": link.voter,
+            "address": link.url, "itself": False, "reached": not held.why, "why": held.why,
+            "member": link.voter in self._members.list.members,
+            "list": None if held.list is None else held.list.version,
+        }  # fmt: skip
+
+    def _unknown(self, voter: str) -> Json:
+        return {
+            "name": "", "voter": voter, "address": "", "itself": False, "reached": False, "member": True,
+            "why": "is a member, but no address in --peers leads to it" if self._reach.met() is not None else
+            "is a member, but has not been contacted yet", "list": None,
+        }  # fmt: skip
+
+    def _session(self, row: SessionRow) -> Json:
+        return {
+            "name": row.name, "session": row.session, "incarnation": row.boot, "lives": self._lives(row),
+            "age_ms": row.age_ms, "ready": row.ready, "draining": row.draining,
+            "over": str(row.evidence) if row.evidence is not None else "",
+            "role": row.role, "group": row.group, "url": row.url, "peer_url": row.address,
+        }  # fmt: skip
+
+    async def _owners(self, rows: list[SessionRow]) -> list[Json]:
+        """Counts the open handoffs of each owner in the local store, which on a non-voter has none."""
+        work: Counter[str] = Counter()
+        waiting: Counter[str] = Counter()
+        for row in await self._store.open_handoffs():
+            (work if row.state in _STATES else waiting)["" if row.released else row.owner] += 1
+        sessions = {row.session: row for row in rows}
+        found = []
+        for session in {*work, *waiting}:
+            owner = sessions.get(session)
+            found.append({
+                "name": owner.name if owner is not None else "", "session": session,
+                "lives": owner is not None and self._lives(owner),
+                "at_work": work[session], "waiting": waiting[session],
+            })  # fmt: skip
+        return sorted(found, key=lambda each: (each["name"], each["session"]))
+
+    def _expected(self, link: PeerLink) -> bool:
+        """Returns whether a peer should be reachable. Removed members and unconfigured non-members need not be."""
+        members = self._members
+        if link.voter in members.list.members or isinstance(members, Pair):
+            return True
+        if not link.voter:  # if all members are reachable, a dead address belongs to a removed host
+            whole = members.formed and self._members_reached() == len(members.list.members)
+            return link.refused or not whole
+        left = any(link.voter in each.members for each in members.used.lists)
+        return link in self._reach.configured and not left
+
+    def _wrong(self, held: list[tuple[PeerLink, Held]]) -> list[str]:
+        members = self._members
+        wrong = [each for each in (members.problem, members.doubt) if each]
+        expected = [(link, said) for link, said in held if self._expected(link)]
+        wrong += [f"{link.name} {said.why}" for link, said in expected if said.why]
+        version = members.list.version
+        here = version, members.cluster if version else ""
+        for link, said in expected:
+            there = (said.list.version, said.cluster) if said.list is not None else here
+            if there != here and not members.problem:
+                wrong.append(f"{link.name} holds {_named(*there)}, this sidecar {_named(*here)}")
+        change = self._change()
+        if not change["settled"]:
+            who = self._reach.all_called(change["lacking"])
+            wrong.append(f"the last change of the member list is still in progress: {who} have not confirmed it")
+        if change["left"]:
+            wrong.append(
+                f"{change['left']} tasks have a voter that is no longer a member, and are being moved to other "
+                "voters"
+            )
+        reached, needed = self._members_reached(), len(members.list.members) // 2 + 1
+        if members.list.members and reached < needed:
+            wrong.append(
+                f"{reached} of {len(members.list.members)} members are reachable and {needed} are needed: this "
+                "sidecar accepts no new task and delivers no new event"
+            )
+        return wrong
+
+
+def _named(version: int, cluster: str) -> str:
+    return f"version {version} of cluster {cluster[:ID_SHOWN]}'s member list" if version else "no member list"

@@ -1,0 +1,705 @@
+"""The store of a sidecar with peers: a local store, replicated writes, and reads routed to other hosts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
+from typing import Any, TypeVar
+
+from bridge.journal import Entry, Fence
+from bridge.placement import MEMBERS
+from bridge.tombstone import Tombstone
+from sidecar.cluster.connections import Guests
+from sidecar.cluster.membership.pair import AnyMembers
+from sidecar.cluster.membership.rebalance import named_anew
+from sidecar.cluster.reads.routing import Others, WorkElsewhere, newer, settled
+from sidecar.cluster.reads.subscriptions import Tails, VoterTails
+from sidecar.cluster.replication.quorum import QuorumVoter
+from sidecar.cluster.replication.replicator import Hand
+from sidecar.cluster.rpc.messages import Page
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.startup import Startup
+from sidecar.errors import PeerUnavailable, StoreUnavailable
+from sidecar.ports import Leases, OnChange
+from sidecar.records import Caller, HandoffRow, IdleTask, InboxRow, Json, KeyRow, ListQuery, TaskView
+from sidecar.store.changes import cut
+from sidecar.store.sqlite import operations
+from sidecar.store.sqlite.queries import committed
+from sidecar.store.sqlite.store import SqliteStore
+
+# -----------------------------------------------------------------------------------------------------------------
+# The ``Store`` of a cluster node, and the read policy of a voting member.
+#
+# Writes go to a majority (``quorum``). Reads use the local store, and peers are queried only for what it lacks, so
+# a task that a majority holds is never reported as *not found*. Input for a handoff that another host owns is
+# forwarded there; if that host does not reply, the input waits durably in the local inbox until the handoff has a
+# reachable owner.
+
+
+T = TypeVar("T")
+
+Swept = Callable[[Collection[str], Sequence[HandoffRow]], None]
+
+PIECE_BYTES = 1 << 20
+HERE_KEPT = 20_000
+TOLD_S, TOLD_LOOKS = 0.02, 25
+
+
+class MemberReads:
+    """The read policy of a voting member, and the base of the other policies.
+
+    Args:
+        local: this host's store.
+        quorum: holds the journals that this session owns.
+        members: the member list.
+        others: reads from the peers.
+        swept: see ``ClusterStore.swept``.
+
+    Attributes:
+        tails: subscriptions at voters, for tasks that the local store lacks.
+    """
+
+    def __init__(
+        self, local: SqliteStore, quorum: QuorumVoter, members: AnyMembers, others: Others, swept: Swept
+    ) -> None:
+        self._local, self._reads = local, local.reads
+        self._quorum, self._members, self._swept = quorum, members, swept
+        self.others, self.tails = others, VoterTails(others.near, self._news)
+        self._work = WorkElsewhere(others.near, self._due)
+        self._here: dict[str, None] = {}
+
+    def close(self) -> None:
+        """Ends the subscriptions and queries at peers."""
+        self.tails.close()
+        self._work.close()
+
+    async def entries(
+        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
+    ) -> list[Entry]:
+        """Returns committed entries, from the local store if it knows the task."""
+        found = await self._reads.entries(task, after, limit, bytes_max)
+        hand = self._quorum.owned(task)
+        if hand is not None and hand.committed > after + len(found):  # the local store lags the commit slightly
+            return max(found, cut(hand.log[after : min(hand.committed, after + limit)], bytes_max), key=len)
+        if found or (not self.others.has_shown(task, after) and await self._heard_of(task)):
+            return found
+        return await self._piece(task, after, limit, bytes_max or PIECE_BYTES)
+
+    async def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
+        """Returns committed entries for a task's subscribers, from memory where possible."""
+        here = task in self._here
+        known = self._local.recent.since(task, after, limit) if here else self.tails.since(task, after, limit)
+        if known is None or (not known and self._has_more(task, after)):
+            return await self.entries(task, after, limit, bytes_max)
+        if not here:
+            self.others.shown(task, known)
+        return cut(known, bytes_max)
+
+    def _has_more(self, task: str, after: int) -> bool:
+        hand = self._quorum.owned(task)
+        return hand is not None and hand.committed > after
+
+    def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
+        """Watches a task locally if the local store has it, otherwise through a subscription at a voter."""
+        return self._local.watch(task, after) if task in self._here else self.tails.waiting(task, after)
+
+    async def view(self, task: str) -> TaskView | None:
+        """Returns the task's view, or None if the task is unknown or purged.
+
+        Raises:
+            StoreUnavailable: the task has entries, but no reachable voter knows them to be committed.
+        """
+        found: TaskView | None = None
+        for _ in range(TOLD_LOOKS):  # a voter learns of a commit slightly after the owner's client does
+            found = await self._own_view(task)
+            if found is None or not settled(found):
+                found = newer(found, await self._seen(task))
+            if found is not None and settled(found):
+                return found
+            if found is None and ((row := await self.handoff_row(task)) is None or row.voter.purged):
+                return None
+            await asyncio.sleep(TOLD_S)
+        if found is not None:
+            return found
+        text = f"task {task}: its last owner does not answer, so whether the task was accepted is not known yet"
+        raise StoreUnavailable(text, "ask again in a few seconds")
+
+    async def handoff_row(self, task: str) -> HandoffRow | None:
+        """Returns a handoff's row from the local voter, or else from a peer."""
+        return await self._reads.handoff_row(task) or await self.others.find(
+            task, f"task {task}", lambda peer: peer.row(task)
+        )
+
+    async def keys(self, key_hash: str) -> list[KeyRow]:
+        """Returns the dispatches recorded under a message key."""
+        known = await self._reads.keys(key_hash)
+        if known and not self.others.scattered:
+            return known
+        return await self.others.keys(key_hash, known)
+
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
+        """Returns one page of a caller's tasks, from the local store if it holds all tasks."""
+        if not self.others.scattered:
+            return await self._reads.list_tasks(query, caller, body_max)
+        return await self.others.list_tasks(query, caller, body_max, self._reads)
+
+    async def open_handoffs(self) -> list[HandoffRow]:
+        """Returns all unfinished handoffs, excluding the member list's journal."""
+        return [row for row in await self._reads.open_handoffs() if row.task != MEMBERS]
+
+    async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
+        """Returns the handoffs to sweep, including other members': their voters may be unable to run them."""
+        rows = [row for row in await self._reads.handoffs_at_work(but_of, promised) if row.task != MEMBERS]
+        if self._members.list.members and not self._members.formed:
+            rows = []  # a removed member receives no updates, so its rows are stale
+        self._swept({*but_of, promised}, rows)
+        if not self.others.scattered:
+            return rows
+        there = self._work.rows(but_of, promised)
+        known = await committed(self._reads, [row.task for row in there])
+        return [*rows, *(row for row in there if row.task not in known)]
+
+    def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:
+        """See ``Placement.keepers``."""
+        return self.others.keepers(task) if all_too or self.others.scattered else ()
+
+    async def check_reachable(self, task: str) -> None:
+        """Raises StoreUnavailable if the policy needs a host that does not reply. A member needs none."""
+
+    async def _piece(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
+        what = f"task {task}"
+        return await self.others.entries(task, what, after, lambda at: at.entries(task, after, limit, bytes_max))
+
+    async def _own_view(self, task: str) -> TaskView | None:
+        return await self._reads.view(task)
+
+    async def _seen(self, task: str) -> TaskView | None:
+        """Returns the first settled view from a peer, else the local owner's view, else any unsettled one."""
+        what, hand = f"task {task}", self._quorum.owned(task)
+        best: list[TaskView] = []
+
+        async def ask(peer: PeerLink) -> TaskView | None:
+            found = await peer.view(task)
+            if found is None or settled(found):
+                return found
+            best.append(found)
+            return None
+
+        found = await self.others.find(task, what, ask)
+        # The voters learn of this owner's commits with a short delay.
+        of_hand = hand.baggage.view if hand is not None else None
+        return found or of_hand or next(iter(best), None)
+
+    async def _heard_of(self, task: str) -> bool:
+        """Returns whether the local voter has a row for the task."""
+        if task in self._here:
+            return True
+        row = await self._reads.handoff_row(task)
+        if row is not None and row.voter.committed:
+            self._keeps(task)
+        return row is not None
+
+    def _keeps(self, task: str) -> None:
+        if len(self._here) >= HERE_KEPT:
+            self._here.clear()
+        self._here[task] = None
+
+    def _news(self, task: str) -> None:
+        self._local.wake.told(frozenset((task,)))
+
+    def _due(self, tasks: frozenset[str]) -> None:
+        self._local.wake.told(tasks, urgent=True)
+
+    def look(self) -> None:
+        """Triggers a sweep now."""
+        self._due(frozenset())
+
+    def let_go_elsewhere(self, task: str) -> None:
+        """Queries a handoff's voters at once, because gossip says that its owner has released it."""
+        if self.others.scattered:
+            self._work.let_go(task)
+
+
+class ClusterStore:
+    """The ``ports.Store`` of a cluster node: a local store, a majority to write to, and a read policy.
+
+    Until ``join``, only the methods that use the local store alone may be called.
+
+    Attributes:
+        local: this host's store, opened as one voter among several.
+        policy: decides where reads go: ``MemberReads``, ``PairReads`` or ``NonVoterReads``.
+        guests: finds the link to any possible owner, including non-voters.
+        said_owner: returns the name of a handoff's owner according to gossip, or "". It is tried first.
+        swept: called after each sweep with the live sessions and the active handoffs found in the local store.
+        left: set whenever the local inbox holds input for a remote owner.
+        startup: holds clients' requests until the cluster is reached for the first time.
+    """
+
+    voter: QuorumVoter
+    sessions: Leases
+    members: AnyMembers
+    policy: MemberReads
+    guests: Guests
+    swept: Swept
+    startup: Startup
+
+    def __init__(self, local: SqliteStore) -> None:
+        self.local, self.voter_id = local, local.voter_id
+        self.said_owner: Callable[[str], str] = _nobody
+        self.left = asyncio.Event()
+
+    def join(
+        self, voter: QuorumVoter, sessions: Leases, members: AnyMembers, policy: MemberReads,
+        *, guests: Guests, startup: Startup,
+    ) -> None:  # fmt: skip
+        """Attaches the store to the cluster.
+
+        Args:
+            voter: writes to a majority.
+            sessions: the cluster's sessions.
+            members: the member list.
+            policy: decides where reads go.
+            guests: finds the link to any possible owner.
+            startup: holds requests until the cluster is first reached.
+        """
+        self.voter, self.sessions, self.members, self.policy = voter, sessions, members, policy
+        self.guests, self.startup = guests, startup
+
+    async def close(self) -> None:
+        """See ``Maintenance.close``."""
+        self.policy.close()
+        await self.local.close()
+        await self.sessions.close()
+
+    # --- placement --------------------------------------------------------------------------------------------
+
+    def names(self, task: str) -> Json:
+        """See ``Members.names``."""
+        return self.members.names(task)
+
+    def holds(self, task: str) -> bool:
+        """Returns whether this session still owns the task."""
+        return self.voter.owned(task) is not None
+
+    def outdone(self, row: HandoffRow, fence: Fence) -> bool:
+        """See ``Placement.outdone``. A higher promise by the local voter alone does not end the ownership."""
+        hand = self.voter.owned(row.task)
+        return hand is None or hand.fence != fence
+
+    def step_back(self) -> Sequence[str]:
+        """See ``QuorumVoter.step_back``."""
+        return [task for task in self.voter.step_back() if task != MEMBERS]
+
+    def moving(self, task: str) -> Json | None:
+        """See ``Placement.moving``."""
+        return named_anew(self.voter.owned(task), self.members)
+
+    def let_go(self, task: str) -> None:
+        """See ``QuorumVoter.let_go``."""
+        self.voter.let_go(task)
+
+    # --- reads, by policy; these return the policy's coroutine, so they add no await --------------------------
+
+    def entries(
+        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
+    ) -> Coroutine[Any, Any, list[Entry]]:
+        """See ``TaskReader.entries``."""
+        return self.policy.entries(task, after, limit, bytes_max)
+
+    def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> Coroutine[Any, Any, list[Entry]]:
+        """See ``TaskReader.tailed``."""
+        return self.policy.tailed(task, after, limit, bytes_max)
+
+    def view(self, task: str) -> Coroutine[Any, Any, TaskView | None]:
+        """See ``TaskReader.view``."""
+        return self.policy.view(task)
+
+    def handoff_row(self, task: str) -> Coroutine[Any, Any, HandoffRow | None]:
+        """See ``TaskReader.handoff_row``."""
+        return self.policy.handoff_row(task)
+
+    def keys(self, key_hash: str) -> Coroutine[Any, Any, list[KeyRow]]:
+        """See ``TaskReader.keys``."""
+        return self.policy.keys(key_hash)
+
+    def list_tasks(
+        self, query: ListQuery, caller: Caller, body_max: int | None = None
+    ) -> Coroutine[Any, Any, Page]:
+        """See ``TaskReader.list_tasks``."""
+        return self.policy.list_tasks(query, caller, body_max)
+
+    def open_handoffs(self) -> Coroutine[Any, Any, list[HandoffRow]]:
+        """See ``TaskReader.open_handoffs``."""
+        return self.policy.open_handoffs()
+
+    def handoffs_at_work(
+        self, but_of: Collection[str] = (), promised: str = ""
+    ) -> Coroutine[Any, Any, list[HandoffRow]]:
+        """See ``TaskReader.handoffs_at_work``."""
+        return self.policy.handoffs_at_work(but_of, promised)
+
+    def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
+        """See ``ChangeFeed.watch``."""
+        return self.policy.watch(task, after)
+
+    def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:
+        """See ``Placement.keepers``."""
+        return self.policy.keepers(task, all_too=all_too)
+
+    def look(self) -> None:
+        """See ``MemberReads.look``."""
+        self.policy.look()
+
+    def let_go_elsewhere(self, task: str) -> None:
+        """See ``MemberReads.let_go_elsewhere``."""
+        self.policy.let_go_elsewhere(task)
+
+    # --- the local store alone --------------------------------------------------------------------------------
+
+    @property
+    def commits(self) -> int:
+        """See ``Maintenance.commits``."""
+        return self.local.commits
+
+    def on_change(self, listener: OnChange) -> None:
+        """See ``ChangeFeed.on_change``."""
+        self.local.on_change(listener)
+
+    def inbox_take(self, task: str) -> Coroutine[Any, Any, list[InboxRow]]:
+        """See ``Inbox.inbox_take``."""
+        return self.local.inbox_take(task)
+
+    def inbox_waiting(self) -> Coroutine[Any, Any, list[str]]:
+        """See ``Inbox.inbox_waiting``."""
+        return self.local.inbox_waiting()
+
+    def keep(self, name: str, value: str) -> Coroutine[Any, Any, None]:
+        """See ``KeyValue.keep``."""
+        return self.local.keep(name, value)
+
+    def kept(self, name: str) -> Coroutine[Any, Any, str | None]:
+        """See ``KeyValue.kept``."""
+        return self.local.kept(name)
+
+    def kept_names(self, prefix: str) -> Coroutine[Any, Any, set[str]]:
+        """See ``KeyValue.kept_names``."""
+        return self.local.kept_names(prefix)
+
+    def attempt(self) -> Coroutine[Any, Any, None]:
+        """See ``Maintenance.attempt``."""
+        return self.local.attempt()
+
+    def over(self, before_ms: int, limit: int) -> Coroutine[Any, Any, list[str]]:
+        """See ``Maintenance.over``."""
+        return self.local.over(before_ms, limit)
+
+    def purge(self, task: str) -> Coroutine[Any, Any, bool]:
+        """See ``Maintenance.purge``."""
+        return self.local.purge(task)
+
+    def erase(self, stone: Tombstone) -> Coroutine[Any, Any, Sequence[str]]:
+        """Erases a task on this host. ``Erasing`` carries the order to the others."""
+        return self.local.erase(stone)
+
+    def idling(self, before_ms: int, limit: int) -> Coroutine[Any, Any, tuple[int, list[IdleTask]]]:
+        """See ``Maintenance.idling``."""
+        return self.local.idling(before_ms, limit)
+
+    def report_idle(self, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, list[IdleTask]]:
+        """See ``Maintenance.report_idle``."""
+        return self.local.report_idle(tasks)
+
+    # --- handoffs owned elsewhere -----------------------------------------------------------------------------
+
+    def inbox_put(self, task: str, kind: str, body: bytes) -> Coroutine[Any, Any, int]:
+        """Forwards input to a handoff's owner, or keeps it in the local inbox until an owner is reachable."""
+        return self._carry(task, kind, body)
+
+    async def _carry(self, task: str, kind: str, body: bytes) -> int:
+        said = self.said_owner(task)
+        first = next((each for each in self.guests.lines if said and each.member == said), None)
+        if first is not None:
+            with suppress(PeerUnavailable):  # the hint may be wrong; the voters know the owner
+                return int(await first.deliver(task, kind, body))
+        peer = self.guests.leading_to(await self.owner_of(task))
+        if peer is not None and peer is not first:
+            with suppress(PeerUnavailable):  # it may have arrived; the next owner detects the duplicate
+                return int(await peer.deliver(task, kind, body))
+        position = await self.local.inbox_put(task, kind, body)
+        self.left.set()
+        return position
+
+    async def started(self) -> None:
+        """See ``Startup.wait``."""
+        await self.startup.wait()
+
+    def once_started(self, operation: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        """See ``Startup.retrying``."""
+        return self.startup.retrying(operation)
+
+    async def in_reach(self, task: str) -> None:
+        """See ``Placement.in_reach``. Either a majority of the task's voters or its owner must be reachable."""
+        try:
+            await self.voter.in_reach(task)
+        except StoreUnavailable:
+            if self.guests.leading_to(await self.owner_of(task)) is None:
+                raise
+        await self.policy.check_reachable(task)
+
+    async def owner_of(self, task: str) -> str:
+        """Returns the session that last owned a handoff, or "" if there is none or it released the handoff."""
+        row = await self.handoff_row(task)
+        return "" if row is None or row.released else row.owner
+
+
+def _nobody(task: str) -> str:  # noqa: ARG001 - default until gossip is wired in
+    return ""
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The read policy of a non-voter, whose local store holds no journals.
+#
+# The local store holds only the incarnation number, the inbox and the group's cards. Tasks are read from a voter
+# and written to a majority. One voter's ignorance of a task is not enough to report it as *not found*.
+
+
+class NonVoterReads(MemberReads):
+    """The read policy of a node without a vote, which reads from the voters."""
+
+    async def entries(
+        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
+    ) -> list[Entry]:
+        """Returns committed entries: from memory for a handoff owned here, otherwise from a voter."""
+        hand = self._quorum.owned(task)
+        if hand is not None and hand.committed > after:
+            return cut(hand.log[after : min(hand.committed, after + limit)], bytes_max)
+        found = await self._piece(task, after, limit, bytes_max or PIECE_BYTES)
+        while bytes_max is None and found and len(found) < limit:
+            more = await self._piece(task, found[-1].seq, limit - len(found), PIECE_BYTES)
+            if not more:
+                break
+            found += more
+        return found
+
+    def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
+        """Subscribes at a voter to a task's entries after a position."""
+        return self.tails.waiting(task, after)
+
+    async def handoff_row(self, task: str) -> HandoffRow | None:
+        """Returns a handoff's row from a voter."""
+        return await self.others.find(task, f"task {task}", lambda peer: peer.row(task))
+
+    async def keys(self, key_hash: str) -> list[KeyRow]:
+        """Returns the dispatches recorded under a message key."""
+        return await self.others.keys(key_hash, ())
+
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
+        """Returns one page of a caller's tasks: from one voter, or merged from all if none has every task."""
+        if self.others.scattered:
+            return await self.others.list_tasks(query, caller, body_max, None)
+        return await self.others.near.ask("the list", lambda peer: peer.list_tasks(query, caller, body_max))
+
+    async def open_handoffs(self) -> list[HandoffRow]:
+        """Returns an empty list, because only voters store handoffs."""
+        return []
+
+    async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
+        """Returns the handoffs to sweep, as the voters report them. Suspended tasks are not fetched.
+
+        Raises:
+            StoreUnavailable: no voter replies.
+        """
+        if self.others.scattered:
+            return self._work.rows(but_of, promised)
+        return await self._work.at_one(but_of, promised)
+
+    def look_elsewhere(self) -> None:
+        """Triggers a sweep that queries the voters, after one of them has reported unowned work."""
+        self._work.due()
+        self.look()
+
+    def told_of_work(self, told: Callable[[], bool], idle: Callable[[], bool]) -> None:
+        """Sets the ``told`` and ``idle`` callbacks of ``WorkElsewhere``."""
+        self._work.told, self._work.idle = told, idle
+
+    async def _own_view(self, task: str) -> TaskView | None:  # noqa: ARG002 - the local store holds no views
+        return None
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The read policy of one host of a pair.
+#
+# Each host stores the complete journals of the tasks that the other host dispatched, and serves those locally. Of
+# the tasks that it dispatched itself it stores only the first entries, which prevent a duplicate dispatch and are
+# never served. Those tasks are read from the owning session's memory or from the other host.
+
+
+ASKED_S = 0.3
+"""How long a sweep for orphans waits for the other host; far shorter than a lease."""
+
+
+class PairReads(MemberReads):
+    """The read policy of one host of a pair.
+
+    It takes the arguments of ``MemberReads`` and ``links``: the link to the other host, by voter id, once met.
+    """
+
+    def __init__(
+        self, local: SqliteStore, quorum: QuorumVoter, members: AnyMembers, others: Others, swept: Swept,
+        *, links: Mapping[str, PeerLink],
+    ) -> None:  # fmt: skip
+        super().__init__(local, quorum, members, others, swept)
+        self._links, self._tails = links, Tails(links, self._news)
+
+    def close(self) -> None:
+        """See ``MemberReads.close``."""
+        self._tails.close()
+        super().close()
+
+    def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
+        """Watches a task locally if this host stores it, otherwise through a subscription at the other host."""
+        return super().watch(task, after) if task in self._here else self._tails.watch(task, after)
+
+    def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:  # noqa: ARG002
+        """Returns no names: in a pair, only one host stores a task's complete journal."""
+        return ()
+
+    # --- one handoff ------------------------------------------------------------------------------------------
+
+    async def entries(
+        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
+    ) -> list[Entry]:
+        """Returns committed entries from the local owner's memory, the local store or the other host."""
+        hand = self._driven(task)
+        if hand is not None:
+            return cut(hand.log[after : min(hand.committed, after + limit)], bytes_max)
+        if await self._kept_here(task):
+            return await self._reads.entries(task, after, limit, bytes_max)
+        size = bytes_max or PIECE_BYTES
+        return await self._there(f"task {task}", lambda peer: peer.entries(task, after, limit, size)) or []
+
+    async def view(self, task: str) -> TaskView | None:
+        """Returns the task's view from the local owner's memory, the local store or the other host."""
+        hand = self._driven(task)
+        if hand is not None and hand.baggage.view is not None:
+            return hand.baggage.view
+        if await self._kept_here(task):
+            return await self._reads.view(task)
+        found = await self._there(f"task {task}", lambda peer: peer.view(task))
+        if found is None and (row := await self.handoff_row(task)) is not None and not row.voter.purged:
+            text = (
+                f"task {task}: the host that stores it does not have it yet, or restarted with a different store "
+                "file"
+            )
+            raise StoreUnavailable(text, "ask again in a few seconds")
+        return found
+
+    async def handoff_row(self, task: str) -> HandoffRow | None:
+        """Returns the row from the task's only voter or, if that has none, the local row of its dispatch."""
+        own = await self._reads.handoff_row(task)
+        if own is not None and own.voter.committed:
+            return own
+        return await self._there(f"task {task}", lambda peer: peer.row(task)) or own
+
+    async def check_reachable(self, task: str) -> None:
+        """Raises StoreUnavailable if the other host is the task's only voter and does not reply."""
+        await self.handoff_row(task)
+
+    async def keys(self, key_hash: str) -> list[KeyRow]:
+        """Returns the dispatches under a message key. Both hosts record each; only its voter marks it answered."""
+        rows: dict[int, KeyRow] = {}
+        own = await self._reads.keys(key_hash)
+        try:
+            there = await self._there("the outcome of this message", lambda peer: peer.keys(key_hash)) or []
+        except StoreUnavailable:
+            if not own:
+                raise
+            there = []
+        for row in (*own, *there):
+            if row.generation not in rows or row.answered:
+                rows[row.generation] = row
+        return [rows[generation] for generation in sorted(rows)]
+
+    def _driven(self, task: str) -> Hand | None:
+        """Returns the local owner's replicator, or None once it has given the task up and may be out of date."""
+        hand = self._quorum.owned(task)
+        return None if hand is None or hand.standing.given_up else hand
+
+    async def _kept_here(self, task: str) -> bool:
+        """Returns whether this host is the task's voter. Only the voter's store has committed entries."""
+        if task in self._here:
+            return True
+        row = await self._reads.handoff_row(task)
+        if row is None or not row.voter.committed:
+            return False
+        self._keeps(task)
+        return True
+
+    # --- many handoffs ----------------------------------------------------------------------------------------
+
+    async def open_handoffs(self) -> list[HandoffRow]:
+        """Returns the unfinished handoffs of which this host is the voter."""
+        return [row for row in await super().open_handoffs() if row.voter.committed]
+
+    async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
+        """Returns the handoffs to sweep, from the local store and, if it replies in time, the other host's.
+
+        A task that was dispatched here and is stored there is marked, so that later sweeps skip its local row. A
+        stalled host is not waited for: the tasks that it owned are in the local store, and the sweep exists to
+        find them.
+        """
+        found: list[HandoffRow] = []
+        begun: list[HandoffRow] = []
+        for row in await super().handoffs_at_work(but_of, promised):
+            (found if row.voter.committed else begun).append(row)
+        peer = next(iter(self._links.values()), None)
+        if peer is None or not peer.connected:
+            return found
+        try:
+            async with asyncio.timeout(ASKED_S):
+                there = await asyncio.gather(*(self._taken_there(peer, row) for row in begun))
+                found += await peer.at_work(sorted(but_of), promised)
+        except (PeerUnavailable, TimeoutError):
+            return found
+        kept = [row.task for row, taken in zip(begun, there, strict=True) if taken]
+        if kept:
+            await operations.mark(self._local.writer, kept)
+        return [*found, *(row for row, taken in zip(begun, there, strict=True) if not taken)]
+
+    async def _taken_there(self, peer: PeerLink, row: HandoffRow) -> bool:
+        hand = self._quorum.owned(row.task)
+        return (hand is not None and hand.committed > 0) or await peer.row(row.task) is not None
+
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
+        """Returns one page of tasks, merged from both stores.
+
+        Raises:
+            StoreUnavailable: the other host, which stores the tasks dispatched here, does not reply.
+        """
+        views, total, more = await self._reads.list_tasks(query, caller, body_max)
+        there = await self._there(
+            "the list of tasks started on this host", lambda peer: peer.list_tasks(query, caller, body_max)
+        )
+        if there is None:
+            return views, total, more
+        both = sorted((*views, *there[0]), key=lambda view: (view.status_at, view.task_id), reverse=True)
+        page = both[: query.page_size]
+        rest = len(both) > len(page) or more is not None or there[2] is not None
+        return page, total + there[1], (page[-1].status_at, page[-1].task_id) if rest and page else None
+
+    async def _there(self, what: str, ask: Callable[[PeerLink], Awaitable[T]]) -> T | None:
+        """Returns the other host's reply to a request.
+
+        Raises:
+            StoreUnavailable: the other host does not reply.
+        """
+        try:
+            for peer in list(self._links.values()):
+                return await ask(peer)
+        except PeerUnavailable as error:
+            raise StoreUnavailable(f"{what} is stored on the other host, which does not answer", _LATER) from error
+        raise StoreUnavailable(f"{what} is stored on the other host, which has not been contacted yet", _LATER)
+
+
+_LATER = "ask again later"

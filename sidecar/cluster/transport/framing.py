@@ -1,0 +1,327 @@
+"""Framing of peer messages: requests, replies and subscription items, several to a frame.
+
+Messages are sent in two lanes, *urgent* and *ordered*. Long messages always use the ordered lane and are split
+into parts, so a journal entry of many megabytes cannot delay a lease renewal.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Annotated, Any, Generic, NamedTuple, TypeVar
+
+from msgspec import Meta, MsgspecError, Raw, Struct
+from msgspec.msgpack import Decoder, Encoder
+
+from sidecar.limits import ANSWER_BYTES_CEILING
+
+# -----------------------------------------------------------------------------------------------------------------
+# MessagePack codecs with typed, bounded fields: the basis of all peer wire formats.
+#
+# Input that does not match its schema raises ``Malformed`` at decoding, so an oversized number or an unsafe name
+# never reaches a store or an entry header.
+
+
+Whole = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+"""A count or position that fits a store's 64-bit integer."""
+
+Plain = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9._:-]*\Z", max_length=256)]
+"""A name that is safe in an entry header or a fence without escaping."""
+
+Text = Annotated[str, Meta(max_length=8192)]
+Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
+
+T = TypeVar("T")
+Shape = TypeVar("Shape")
+
+_encode = Encoder().encode
+
+
+class Malformed(Exception):
+    """Input that does not match its schema. It had no effect.
+
+    Args:
+        code: stable error code, used as a metric label.
+        detail: human-readable description.
+    """
+
+    def __init__(self, code: str, detail: str) -> None:
+        super().__init__(f"{code}: {detail}")
+        self.code, self.detail = code, detail
+
+
+class Codec(Generic[T]):
+    """Encoder and decoder for one type.
+
+    Args:
+        shape: the wire schema, with field types and bounds.
+        pack: converts a record to a value of that schema.
+        unpack: converts a decoded value to a record; may raise ``Malformed`` for checks that span fields.
+    """
+
+    def __init__(self, shape: Any, pack: Callable[[T], object], unpack: Callable[[Any], T]) -> None:
+        self.pack, self.unpack = pack, unpack
+        self._decoder: Decoder[Any] = Decoder(shape)
+
+    def write(self, record: T) -> bytes:
+        """Encodes a record."""
+        return _encode(self.pack(record))
+
+    def read(self, data: bytes | Raw) -> T:
+        """Decodes a record.
+
+        Raises:
+            Malformed: the data does not match the schema.
+        """
+        return self.unpack(decoded(self._decoder, data))
+
+
+def decoded(decoder: Decoder[Shape], data: bytes | Raw) -> Shape:
+    """Decodes data, translating every decoder error to ``Malformed``.
+
+    Raises:
+        Malformed: the data does not match the schema.
+    """
+    try:
+        return decoder.decode(data)
+    except (MsgspecError, RecursionError, ValueError) as error:
+        raise Malformed("malformed", str(error)) from None
+
+
+def as_it_is(record: T) -> T:
+    """Returns its argument; for types that need no packing or unpacking."""
+    return record
+
+
+class Packed(Struct, array_like=True, gc=False):
+    """Base class of the wire structs, which are encoded as arrays."""
+
+
+NAME: Codec[str] = Codec(Text, as_it_is, as_it_is)
+"""A task id, or another name."""
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Framing of peer messages: requests, replies and subscription items, several to a frame.
+
+
+PART_BYTES = 64 << 10
+"""Messages above this size are split. A smaller value delays other traffic less but adds overhead."""
+
+FRAME_BYTES_MAX = 4 * PART_BYTES + (4 << 10)
+"""Maximum frame size: under two parts per lane, plus encoding overhead."""
+
+MESSAGES_MAX = 16384
+"""Maximum number of messages in one frame."""
+
+MESSAGE_BYTES_MAX = 2 * ANSWER_BYTES_CEILING + (96 << 20)
+"""Maximum message size.
+
+The largest message starts the journal of an adopted task: it holds the first message, the whole Task and the task
+view.
+"""
+
+PIECES_AHEAD = 4
+"""Flow-control window of a subscription: items that may be sent before the subscriber consumes any."""
+
+Kind = Annotated[str, Meta(pattern=r"\A[a-z_]+\Z", max_length=32)]
+
+
+class Ask(Packed, tag=1):
+    """A request. ``kind`` determines the format of ``body``."""
+
+    id: Whole
+    kind: Kind
+    body: Raw
+
+
+class Answer(Packed, tag=2):
+    """A successful reply, which also marks the end of a subscription."""
+
+    id: Whole
+    body: Raw
+
+
+class Failed(Packed, tag=3):
+    """An error reply. The request's outcome is unknown.
+
+    Attributes:
+        code: a code from ``errors``, or one of the few that the peer port generates itself.
+        text: human-readable description.
+    """
+
+    id: Whole
+    code: Plain
+    text: Text
+
+
+class Pushed(Packed, tag=4):
+    """One item of a subscription."""
+
+    id: Whole
+    body: Raw
+
+
+class Credit(Packed, tag=5):
+    """Flow-control credit: the subscriber has consumed an item, so another may be sent."""
+
+    id: Whole
+
+
+class Stop(Packed, tag=6):
+    """Cancellation of a request or subscription by its sender."""
+
+    id: Whole
+
+
+class Part(Packed, tag=7):
+    """One part of a long message in the ordered lane. ``more`` is false on the last part."""
+
+    more: bool
+    data: bytes
+
+
+Message = Ask | Answer | Failed | Pushed | Credit | Stop
+_frame_decoder: Decoder[list[Ask | Answer | Failed | Pushed | Credit | Stop | Part]] = Decoder(
+    list[Ask | Answer | Failed | Pushed | Credit | Stop | Part]
+)
+_message_decoder: Decoder[Ask | Answer | Failed | Pushed | Credit | Stop] = Decoder(
+    Ask | Answer | Failed | Pushed | Credit | Stop
+)
+
+
+def ask(ask_id: int, kind: str, body: object) -> bytes:
+    """Encodes a request. ``body`` is already packed by a codec."""
+    return _encode((1, ask_id, kind, body))
+
+
+def answer(ask_id: int, body: object) -> bytes:
+    """Encodes a successful reply."""
+    return _encode((2, ask_id, body))
+
+
+def failed(ask_id: int, code: str, text: str) -> bytes:
+    """Encodes an error reply."""
+    return _encode((3, ask_id, code, text[:1000]))
+
+
+def pushed(ask_id: int, body: object) -> bytes:
+    """Encodes a subscription item."""
+    return _encode((4, ask_id, body))
+
+
+def credit(ask_id: int) -> bytes:
+    """Encodes a flow-control credit."""
+    return _encode((5, ask_id))
+
+
+def stop(ask_id: int) -> bytes:
+    """Encodes the cancellation of a request."""
+    return _encode((6, ask_id))
+
+
+class Queued(NamedTuple):
+    """A message waiting to be sent.
+
+    Attributes:
+        data: the encoded message.
+        sent: called once the whole message has been handed to the connection.
+    """
+
+    data: bytes
+    sent: Callable[[], None] | None
+
+
+class Outbox:
+    """The send queue, with an urgent and an ordered lane.
+
+    Attributes:
+        bytes_queued: number of bytes waiting.
+    """
+
+    def __init__(self) -> None:
+        self._urgent: deque[Queued] = deque()
+        self._ordered: deque[Queued] = deque()
+        self._offset = 0  # of the first ordered message, which is being sent in parts
+        self.bytes_queued = 0
+
+    def put(self, data: bytes, *, urgent: bool = False, sent: Callable[[], None] | None = None) -> None:
+        """Queues a message.
+
+        Args:
+            data: the encoded message.
+            urgent: lets it overtake ordered messages; ignored for a message longer than one part.
+            sent: called once the whole message has been handed to the connection.
+        """
+        lane = self._urgent if urgent and len(data) <= PART_BYTES else self._ordered
+        lane.append(Queued(data, sent))
+        self.bytes_queued += len(data)
+
+    def frame(self) -> tuple[bytes, list[Queued]] | None:
+        """Returns the next frame's payload and the messages that it completes, or None if nothing is queued."""
+        if not self._urgent and not self._ordered:
+            return None
+        picked: list[bytes] = []
+        whole: list[Queued] = []
+        for lane in (self._urgent, self._ordered):
+            size = 0
+            while lane and size < PART_BYTES and len(picked) < MESSAGES_MAX:
+                if len(lane[0].data) > PART_BYTES:
+                    picked.append(self._part(whole, PART_BYTES - size))
+                else:
+                    whole.append(lane.popleft())
+                    picked.append(whole[-1].data)
+                    self.bytes_queued -= len(picked[-1])
+                size += len(picked[-1])
+        return _array_head(len(picked)) + b"".join(picked), whole
+
+    def _part(self, whole: list[Queued], room: int) -> bytes:
+        data, begin = self._ordered[0].data, self._offset
+        piece = memoryview(data)[begin : begin + room]
+        self.bytes_queued -= len(piece)
+        self._offset += len(piece)
+        more = self._offset < len(data)
+        if not more:
+            whole.append(self._ordered.popleft())
+            self._offset = 0
+        return _encode((7, more, piece))
+
+
+class Inbox:
+    """Decodes frame payloads and reassembles long messages.
+
+    Attributes:
+        part_bytes: bytes received so far as parts of long messages.
+    """
+
+    def __init__(self, message_bytes_max: int = MESSAGE_BYTES_MAX) -> None:
+        self._max = message_bytes_max
+        self._parts: list[bytes] = []
+        self._size = 0
+        self.part_bytes = 0
+
+    def messages(self, payload: bytes) -> list[Message]:
+        """Returns the messages that a frame completes, in order.
+
+        Raises:
+            Malformed: the payload is invalid, or a message exceeds the size limit.
+        """
+        complete: list[Message] = []
+        for each in decoded(_frame_decoder, payload):
+            if isinstance(each, Part):
+                self._size += len(each.data)
+                self.part_bytes += len(each.data)
+                if self._size > self._max:
+                    raise Malformed("too_large", f"a message of more than {self._max} bytes")
+                self._parts.append(each.data)
+                if not each.more:
+                    data, self._parts, self._size = b"".join(self._parts), [], 0
+                    complete.append(decoded(_message_decoder, data))
+            else:
+                complete.append(each)
+        return complete
+
+
+def _array_head(count: int) -> bytes:
+    # Write the MessagePack array header by hand, because the elements are already encoded.
+    return bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")

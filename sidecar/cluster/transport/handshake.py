@@ -1,0 +1,319 @@
+"""The handshake between sidecars: hello, hello with proof, proof, then the first sealed frame.
+
+The server proves itself first. An unauthenticated side receives only the handshake messages and a refusal code.
+The handshake rejects hosts without the secret, incompatible versions and sidecars of another cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Protocol
+
+from msgspec import Struct
+from msgspec.msgpack import Decoder, Encoder
+
+from bridge.forcing import refuses
+from sidecar.cluster.transport.channel import (
+    NONCE_BYTES,
+    VERSIONS,
+    Channel,
+    Hello,
+    Identity,
+    Rejected,
+    Rejection,
+    Socket,
+    Transcript,
+    agreed,
+    hello_bytes,
+    read_hello,
+    received,
+    send,
+)
+from sidecar.cluster.transport.framing import Digest, Malformed, decoded
+from sidecar.errors import StoreError
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Detection of rolled-back stores, by remembering the newest incarnation of each peer's voter.
+#
+# A store records each new incarnation number durably before announcing it. A store that was rolled back in place
+# (from a snapshot or backup) cannot detect that itself (``bridge.voterid``), but it reuses a number. Peers that
+# remember the number refuse it, because it has lost promises and entries that it acknowledged. A rollback within
+# one incarnation is not detected.
+
+
+PREFIX = "life of "
+AGAIN_S = 1.0
+
+
+class Keeping(Protocol):
+    """A durable store of small values (``store.sqlite.operations``)."""
+
+    async def keep(self, name: str, value: str) -> None:
+        """Stores a value. It is durable when this returns."""
+        ...
+
+    async def kept(self, name: str) -> str | None:
+        """Returns the value stored under a name, or None."""
+        ...
+
+    async def kept_names(self, prefix: str) -> set[str]:
+        """Returns the stored names that start with ``prefix``, with the prefix removed."""
+        ...
+
+
+class Lives:
+    """The newest incarnation in which this sidecar has met each voter.
+
+    Args:
+        keeping: the local store.
+    """
+
+    def __init__(self, keeping: Keeping) -> None:
+        self._keeping = keeping
+        self._newest: dict[str, tuple[int, str]] = {}
+        self._unkept: set[str] = set()
+        self._news = asyncio.Event()
+
+    async def recall(self) -> None:
+        """Loads the incarnations that earlier processes recorded.
+
+        Raises:
+            StoreError: the store cannot be read.
+        """
+        for voter in await self._keeping.kept_names(PREFIX):
+            life, _, session = (await self._keeping.kept(PREFIX + voter) or "").partition(" ")
+            if life.isdecimal():
+                self._newest[voter] = int(life), session
+
+    def met(self, peer: Identity) -> None:
+        """Records an authenticated peer's incarnation.
+
+        Raises:
+            Rejected: the peer's store was rolled back.
+        """
+        known = self._newest.get(peer.voter)
+        life = peer.incarnation, peer.session
+        if not peer.voter or life == known:
+            return
+        if known is not None and peer.incarnation <= known[0]:
+            raise Rejected(
+                Rejection.OLD_COPY, f"the store of {peer.member}, which was already seen with a later incarnation"
+            )
+        self._newest[peer.voter] = life
+        self._unkept.add(peer.voter)
+        self._news.set()
+
+    async def run_forever(self) -> None:
+        """Persists new incarnations until cancelled: one small write for each start of a peer."""
+        while True:
+            await self._news.wait()
+            self._news.clear()
+            for voter in sorted(self._unkept):
+                life, session = self._newest[voter]
+                try:
+                    await self._keeping.keep(PREFIX + voter, f"{life} {session}")
+                except StoreError as error:
+                    log.debug("could not store the incarnation of voter %s yet: %s", voter, error)
+                    self._news.set()
+                    await asyncio.sleep(AGAIN_S)
+                    continue
+                if self._newest[voter] == (life, session):
+                    self._unkept.discard(voter)
+                else:
+                    self._news.set()
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The handshake between sidecars: hello, hello with proof, proof, then the first sealed frame.
+
+
+WITHIN_S = 5.0
+"""Timeout for the whole handshake: four round trips on the slowest usable link."""
+
+MEMBER_SHOWN = 64
+EMPTY_FRAME = b"\x90"
+
+
+def _nothing(member: str) -> None:
+    """Does nothing: a sidecar without a voter cannot be declared lost."""
+
+
+class _Offer(Struct, frozen=True):
+    hello: bytes
+    proof: Digest
+
+
+class _Proof(Struct, frozen=True):
+    proof: Digest
+
+
+_offer, _proof = Decoder(_Offer), Decoder(_Proof)
+_encode = Encoder().encode
+
+
+@dataclass(frozen=True, slots=True)
+class Side:
+    """One end's inputs to a handshake.
+
+    Attributes:
+        identity: the identity that it presents.
+        secret: the cluster secret; b"" among sidecars of one host.
+        versions: the oldest and newest protocol version that it supports.
+        lives: the newest known incarnation of each peer; None disables that check.
+        stops: called with the name of a peer whose member list declares this side's voter lost.
+    """
+
+    identity: Identity
+    secret: bytes
+    versions: tuple[int, int] = VERSIONS
+    lives: Lives | None = None
+    stops: Callable[[str], None] = _nothing
+
+    def hears(self, other: Hello) -> None:
+        """Checks whether either side's member list declares the other's voter lost. Call after authentication.
+
+        Raises:
+            Rejected: one of the two voters is declared lost.
+        """
+        mine = self.identity
+        refused, over = refuses(mine.lost, other.lost, mine.voter, other.voter)
+        if over:
+            self.stops(other.member)
+        if refused or over:
+            raise Rejected(Rejection.LOST, f"the store of {other.member if refused else mine.member}")
+
+    def meets(self, other: Hello) -> None:
+        """Records an authenticated peer's incarnation.
+
+        Raises:
+            Rejected: the peer's store was already seen in a later incarnation.
+        """
+        if self.lives is not None:
+            self.lives.met(other.identity())
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """The authenticated other end of a connection.
+
+    Attributes:
+        identity: the identity that it presented.
+        version: the negotiated protocol version.
+        address: its source address.
+    """
+
+    identity: Identity
+    version: int
+    address: str
+
+
+async def dialled(ws: Socket, side: Side) -> tuple[Peer, Channel]:
+    """Performs the client side of the handshake.
+
+    Raises:
+        Rejected: either side refused the other.
+        Broken: the connection was lost.
+    """
+    try:
+        async with asyncio.timeout(WITHIN_S):
+            return await _dialled(ws, side)
+    except TimeoutError:
+        raise Rejected(Rejection.LATE) from None
+    except Malformed as error:
+        raise Rejected(Rejection.MALFORMED, error.detail) from None
+
+
+async def accepted(ws: Socket, side: Side, address: str) -> tuple[Peer, Channel]:
+    """Performs the server side of the handshake with a client at ``address``.
+
+    Raises:
+        Rejected: either side refused the other.
+        Broken: the connection was lost.
+    """
+    try:
+        async with asyncio.timeout(WITHIN_S):
+            return await _accepted(ws, side, address)
+    except TimeoutError:
+        raise Rejected(Rejection.LATE) from None
+    except Malformed as error:
+        raise Rejected(Rejection.MALFORMED, error.detail) from None
+
+
+async def _dialled(ws: Socket, side: Side) -> tuple[Peer, Channel]:
+    address = host_of(ws.get_extra_info("peername"))
+    _only_loopback(side, address)
+    mine = Hello.of(side.identity, secrets.token_bytes(NONCE_BYTES), side.versions)
+    said = hello_bytes(mine)
+    await send(ws, said)
+    offer = decoded(_offer, await received(ws))
+    other = read_hello(offer.hello)
+    with _by(other):
+        version = agreed(mine, other)
+        transcript = Transcript(side.secret, said, offer.hello)
+        transcript.check(offer.proof, of_client=False)
+        await send(ws, _encode(_Proof(transcript.proof(of_client=True))))
+        side.hears(other)
+        sealer, opener = transcript.seals(of_client=True)
+        opener.open(await received(ws))
+        side.meets(other)
+    return Peer(other.identity(), version, address), Channel(ws, sealer, opener)
+
+
+async def _accepted(ws: Socket, side: Side, address: str) -> tuple[Peer, Channel]:
+    _only_loopback(side, address)
+    mine = Hello.of(side.identity, secrets.token_bytes(NONCE_BYTES), side.versions)
+    heard = await received(ws)
+    other = read_hello(heard)
+    with _by(other):
+        version = agreed(mine, other)
+        said = hello_bytes(mine)
+        transcript = Transcript(side.secret, heard, said)
+        await send(ws, _encode(_Offer(said, transcript.proof(of_client=False))))
+        transcript.check(decoded(_proof, await received(ws)).proof, of_client=True)
+        side.hears(other)
+        side.meets(other)
+        sealer, opener = transcript.seals(of_client=False)
+        await send(ws, sealer.seal(EMPTY_FRAME))
+    return Peer(other.identity(), version, address), Channel(ws, sealer, opener)
+
+
+@contextmanager
+def _by(other: Hello) -> Iterator[None]:
+    """Attaches the name that the other side gave to any ``Rejected`` raised in the block."""
+    try:
+        yield
+    except Rejected as why:
+        why.member = other.member[:MEMBER_SHOWN]
+        raise
+
+
+def host_of(peername: object) -> str:
+    """Returns the host in a transport's ``peername``, or "" if there is none."""
+    return str(peername[0]) if isinstance(peername, tuple) and peername else ""
+
+
+def is_loopback(host: str) -> bool:
+    """Returns whether ``host`` is a loopback IP address."""
+    try:
+        address = ipaddress.ip_address(host.partition("%")[0])
+    except ValueError:
+        return False
+    mapped = getattr(address, "ipv4_mapped", None)
+    return (mapped or address).is_loopback
+
+
+def _only_loopback(side: Side, address: str) -> None:
+    if not side.secret and not is_loopback(address):
+        raise Rejected(
+            Rejection.LOOPBACK_ONLY,
+            f"no cluster secret is set, and {address or 'the peer'} is not a loopback address",
+        )

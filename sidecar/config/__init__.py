@@ -1,0 +1,557 @@
+"""The option table: every setting with its default, its meaning and the cost of a smaller or larger value.
+
+The dataclasses here are the single source for flags, ``DHP_SIDECAR_*`` variables, TOML
+keys, ``--help`` and docs/options.md. A flag overrides a variable, a variable the file, and the file the default.
+Other modules take their settings from ``Config``, not from the environment.
+"""
+
+from __future__ import annotations
+
+import secrets
+import tomllib
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Literal
+from urllib.parse import urlsplit
+
+from sidecar.config.options import Option, build, from_env, from_file, from_flags, is_loopback, option, table
+from sidecar.errors import ConfigError, StoreError
+from sidecar.net.egress import Allowed
+
+# -----------------------------------------------------------------------------------------------------------------
+# The sections of the option table, one for each component. ``config`` loads and validates them.
+
+
+MIB = 1 << 20
+
+PEERS_TAKE_BYTES = 64 * MIB
+"""The largest request that sidecars with peers may be configured to accept."""
+
+# The formatter is off to keep the table compact.
+# fmt: off
+
+
+@dataclass(frozen=True, slots=True)
+class AgentOptions:
+    """Options for calling the agent."""
+
+    url: str = option(
+        "", "address of the agent beside this sidecar, or the full URL of its card, query included",
+        flag="--agent", alias="agent", shape="agent", shown="required"
+    )
+    endpoint: str = option(
+        "", "path or URL of the agent's A2A endpoint, if its card names a wrong one or another server",
+        flag="--agent-endpoint", shape="endpoint", shown="the path in the card"
+    )
+    binding: Literal["auto", "JSONRPC", "HTTP+JSON", "GRPC"] = option(
+        "auto", "binding used to call the agent; auto detects it from the agent's card and replies",
+        flag="--agent-binding"
+    )
+    protocol_version: Literal["auto", "1.0", "0.3"] = option(
+        "auto", "A2A version used to call the agent; auto detects it from the agent's card and replies",
+        flag="--agent-protocol-version"
+    )
+    progress_limit_s: float = option(
+        1800, "a run goes to review if its agent answers probes but sends no event for this long", unit="s",
+        at_least=1,
+        less="slow but healthy runs are stopped", more="a stuck run is noticed later"
+    )
+    event_bytes_max: int = option(
+        256 * MIB,
+        "largest streamed event accepted from the agent; the limit for a whole Task is journal.task_bytes_max + 2 "
+        "x front.request_bytes_max, and both limits are capped at 512MiB", unit="bytes",
+        at_least=1024, less="large artifacts fail", more="one bad agent takes more memory"
+    )
+    connect_timeout_s: float = option(
+        2, "timeout for connecting to the agent", unit="s", at_least=0.05, less="a busy host looks dead",
+        more="a dead host is noticed later"
+    )
+    probe_timeout_s: float = option(
+        1, "how long the agent may take to answer a probe", unit="s", at_least=0.05,
+        less="a busy agent looks silent", more="a silent agent is noticed later"
+    )
+    hang_limit_s: float = option(
+        240,
+        "an agent that answers no probe and sends no event for this long is considered dead; a tool call can "
+        "block an agent for minutes", unit="s", at_least=0.1,
+        less="an agent that blocks in a long call is run twice", more="a stopped agent is replaced later"
+    )
+    absent_timeout_s: float = option(
+        4,
+        "how long a request waits for an unreachable agent, or for a cluster that is still starting, before it "
+        "fails", unit="s", at_least=0.1,
+        less="clients notice a restart of the agent", more="clients with a 5 s limit give up first"
+    )
+    poll_interval_ms: int = option(
+        500, "interval between GetTask calls if the agent cannot stream", unit="ms", at_least=10,
+        less="more load on the agent", more="events arrive later"
+    )
+    keep_credentials: bool = option(
+        True,
+        "store the caller's credentials with the task, encrypted, and send them to the agent when the client is "
+        "not connected: after a takeover, or behind a gateway"
+    )
+    authorization_file: str = option(
+        "",
+        "file with an Authorization header value, read at each use; sent for a card that needs credentials and "
+        "for requests about a task whose caller's credentials are not stored", flag="--agent-authorization-file",
+        shown="none"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class StoreOptions:
+    """Options for the journal store."""
+
+    url: str = option(
+        "", "URL of the store that holds the journals", flag="--store", alias="store", shape="store",
+        shown="sqlite:///$XDG_STATE_HOME/dhp-sidecar/journal.db"
+    )
+    on_failure: Literal["refuse", "bypass"] = option(
+        "refuse",
+        "how to handle new messages while the journal cannot be written: refuse them, or pass them to the agent "
+        "unjournalled",
+        less="an outage of the store stops new work",
+        more="tasks started during the outage are lost if their agent dies"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class LogOptions:
+    """Options for logging."""
+
+    format: Literal["auto", "json", "text"] = option(
+        "auto", "log format; auto is text on a terminal and JSON otherwise", flag="--log-format"
+    )
+    level: Literal["debug", "info", "warning", "error"] = option(
+        "info", "lowest level that is logged", flag="--log-level"
+    )
+    colour: Literal["auto", "never"] = option(
+        "auto", "auto colours text on a terminal; NO_COLOR=1 means never"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class LeaseOptions:
+    """Options for session leases, which determine when a silent sidecar counts as dead."""
+
+    ttl_ms: int = option(
+        3000, "duration of a session lease, renewed every ttl / 4; a hung owner is replaced after ttl + margin",
+        unit="ms", at_least=200, less="a pause of the host causes a takeover",
+        more="a hung sidecar is noticed later"
+    )
+    margin_ms: int = option(
+        300, "the owner stops at ttl - margin, others wait for ttl + margin", unit="ms", at_least=10,
+        less="a slow clock causes a needless takeover", more="the owner stops writing earlier"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class TakeoverOptions:
+    """Options for taking over orphaned tasks."""
+
+    attempts_max: int = option(
+        5,
+        "how many runs of one task may be lost, across all owners, before it becomes a dead letter; a run that is "
+        "moved, drained, or lost while it waits for its client does not count", at_least=1,
+        less="a short outage ends tasks", more="a task that kills agents kills more of them"
+    )
+    stagger_ms: int = option(
+        200, "delay per rank before a standby claims a task: the n-th standby waits n times this long", unit="ms",
+        less="standbys claim at once and lose to each other",
+        more="takeover is slower if the first standby does not act"
+    )
+    refused_is_dead: bool = option(
+        False, "treat a refused connection as proof of death; safe only if addresses are never reused"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class FrontOptions:
+    """Options for the client-facing A2A server."""
+
+    keep_alive_s: float = option(
+        2, "idle time on a stream before a keep-alive comment is sent; stock clients time out after 5 s", unit="s",
+        at_least=0.05, less="more bytes on idle streams", more="clients give up during a takeover"
+    )
+    idle_limit_s: float = option(
+        86400,
+        "a task that waits this long for its client's reply is reported as idle, once, and keeps waiting; 0 "
+        "disables the report", unit="s", less="people who take their time are reported",
+        more="forgotten tasks pile up unseen"
+    )
+    request_bytes_max: int = option(
+        64 * MIB, "largest request body", unit="bytes", at_least=1024, less="large inputs are refused",
+        more="one client takes more memory"
+    )
+    card_key_file: str = option(
+        "", "file with a private key (PEM) that signs the card served to clients; the file's name is the key id",
+        flag="--front-card-key-file", shown="none"
+    )
+    card_signatures: Literal["auto", "leave", "resign", "strip"] = option(
+        "auto",
+        "how to handle the agent's own signatures when rewriting its card invalidates them; auto is resign if "
+        "there is a key, else strip"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class PushOptions:
+    """Options for push notifications (webhooks)."""
+
+    allow: str = option(
+        "",
+        "comma-separated host names, addresses and networks (10.1.0.0/16) that may receive push notifications in "
+        "addition to the public internet", shown="none: private addresses are refused"
+    )
+    receivers_max: int = option(
+        10, "maximum number of webhooks per task", at_least=1, less="clients have to share a webhook",
+        more="one task causes more traffic"
+    )
+    timeout_s: float = option(
+        15, "how long a webhook may take to respond", unit="s", at_least=0.1,
+        less="slow receivers get events twice", more="a silent receiver is noticed later"
+    )
+    patience_s: float = option(
+        3600, "delivery to a webhook that accepts nothing for this long is paused until the task ends", unit="s",
+        at_least=0,
+        less="events are late after an outage", more="a dead receiver is retried for longer"
+    )
+    end_patience_s: float = option(
+        86400, "how long delivery of a task's final event is retried", unit="s", at_least=0,
+        less="an overnight outage loses final events",
+        more="a dead receiver is retried for longer after the task ends"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class JournalOptions:
+    """Options for the journal's size limits, retention and deduplication."""
+
+    idempotency_window_s: float = option(
+        600,
+        "how long a repeated messageId counts as the same message, for clients that use the durability extension",
+        unit="s", less="late retries run again", more="ids must stay unique for longer"
+    )
+    unacknowledged_s: float = option(
+        60, "a dispatched task that no client has seen fails after this long", unit="s", at_least=1,
+        less="work is dropped while a client retries", more="tasks run although no client waits for them"
+    )
+    retention_days: float = option(
+        7, "how long finished tasks are kept; 0 keeps them forever", unit="days",
+        less="results are deleted sooner",
+        more="more disk space: journals are as large as the agents' output"
+    )
+    task_bytes_max: int = option(
+        256 * MIB,
+        "largest output of one task, not counting checkpoints, the client's messages and output that a later run "
+        "has replaced; a task that exceeds it is stopped and fails",
+        unit="bytes", at_least=1024, less="tasks with large results are stopped",
+        more="an agent that never ends fills the disk"
+    )
+    buffered_bytes_max: int = option(
+        16 * MIB, "how much output of one task is buffered while the journal cannot be written", unit="bytes",
+        at_least=1024, less="runs stop sooner during an outage",
+        more="more memory: this much for each running task"
+    )
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The option table: every setting with its default, its meaning and the cost of a smaller or larger value.
+
+
+SECRET_LEAST = 16
+
+# The formatter is off to keep the table compact.
+# fmt: off
+
+
+@dataclass(frozen=True, slots=True)
+class Config:
+    """All validated settings of one sidecar. Created by ``load``."""
+
+    agent: AgentOptions = field(default_factory=AgentOptions)
+    host: str = option("127.0.0.1", "address to listen on for clients and for the control port", flag="--host")
+    port: int = option(8470, "port for A2A clients; 0 picks a free port", flag="--port", shape="port")
+    public_url: str = option(
+        "", "address that clients use; published in the agent card", flag="--public-url", shape="url",
+        shown="http://HOST:PORT"
+    )
+    gateway: bool = option(
+        False, "run without an agent and serve clients only; the group's other sidecars run the tasks",
+        flag="--gateway"
+    )
+    name: str = option(
+        "", "this sidecar's name; a newer process with the same name replaces the older one", flag="--name",
+        shown="random, stored beside the store for this port"
+    )
+    group: str = option(
+        "",
+        "sidecars of one group take over each other's tasks; required for a gateway if the store has several "
+        "groups",
+        flag="--group", shown="the agent card's name"
+    )
+    mode: Literal["durable", "observe"] = option(
+        "durable",
+        "observe journals everything, but never runs a task again and never withholds a message from the agent",
+        flag="--mode"
+    )
+    store: StoreOptions = field(default_factory=StoreOptions)
+    control_port: int = option(
+        8472, "port for /healthz, /readyz, /metrics and /cluster; 0 disables it", flag="--control-port",
+        shape="port"
+    )
+    grpc_port: int = option(
+        8474, "port for gRPC clients, opened if the agent's card offers gRPC; 0 disables it", flag="--grpc-port",
+        shape="port"
+    )
+    public_grpc: str = option(
+        "", "address that gRPC clients use; published in the agent card", flag="--public-grpc", shape="address",
+        shown="the host of --public-url with the port of --grpc-port"
+    )
+    peers: str = option(
+        "", "comma-separated peer-port URLs of the cluster's voters; give every voter the same list",
+        flag="--peers", shape="urls", shown="none: journals are kept only in the store"
+    )
+    pair: str = option(
+        "",
+        "for two hosts, instead of --peers: both peer-port URLs, comma-separated and the same on both hosts; each "
+        "host keeps a copy of the other's tasks", flag="--pair", shape="urls", shown="none"
+    )
+    join: str = option(
+        "",
+        "the cluster's --peers list, for a gateway or standby that joins without a vote; it stores no journals "
+        "and reads from the voters", flag="--join", shape="urls", shown="none"
+    )
+    peer_port: int = option(
+        8473, "port for the cluster's other sidecars; 0 picks a free port", flag="--peer-port", shape="port"
+    )
+    peer_host: str = option(
+        "", "address to listen on for peers", flag="--peer-host",
+        shown="127.0.0.1 if all peers are on this machine, else 0.0.0.0"
+    )
+    cluster_secret: str = option(
+        "", "secret shared by all sidecars of the cluster; prefer --cluster-secret-file", in_file=False,
+        secret=True
+    )
+    cluster_secret_file: str = option("", "file with the cluster's secret", flag="--cluster-secret-file")
+    secret_key_file: str = option(
+        "",
+        "file with the secret that encrypts clients' credentials and webhooks; must be the same for sidecars that "
+        "take over from each other", flag="--secret-key-file",
+        shown="the cluster's secret, else a random one stored beside the store"
+    )
+    config: str = option("", "TOML file with any of these options", flag="--config", shown="none", in_file=False)
+    insecure: bool = option(
+        False, "allow listening on a non-loopback address although callers are not authenticated",
+        flag="--insecure"
+    )
+    drain_s: float = option(
+        25, "how long a stopping sidecar waits for its tasks to finish before it hands them over", unit="s",
+        less="more tasks move at each stop", more="stops take longer; keep it below the supervisor's kill timeout"
+    )
+    log: LogOptions = field(default_factory=LogOptions)
+    lease: LeaseOptions = field(default_factory=LeaseOptions)
+    takeover: TakeoverOptions = field(default_factory=TakeoverOptions)
+    front: FrontOptions = field(default_factory=FrontOptions)
+    journal: JournalOptions = field(default_factory=JournalOptions)
+    push: PushOptions = field(default_factory=PushOptions)
+
+    @property
+    def store_path(self) -> Path:
+        """The store's file."""
+        return Path(self.store.url.removeprefix("sqlite:///"))
+
+    @property
+    def grpc_address(self) -> str:
+        """The ``host:port`` that gRPC clients call."""
+        host = urlsplit(self.public_url).hostname or ""
+        return self.public_grpc or f"{f'[{host}]' if ':' in host else host}:{self.grpc_port}"
+
+    @property
+    def peer_urls(self) -> tuple[str, ...]:
+        """The configured peer URLs. They may include this sidecar's own, except with ``join``."""
+        named = self.peers or self.pair or self.join
+        return tuple(named.split(",")) if named else ()
+
+
+# fmt: on
+OPTIONS: tuple[Option, ...] = table(Config)
+
+
+def load(flags: Mapping[str, str], env: Mapping[str, str]) -> Config:
+    """Loads the configuration from flags, the environment, and the TOML file that either one names.
+
+    Args:
+        flags: dotted option names and the text given on the command line.
+        env: the environment; only ``DHP_SIDECAR_*``, ``XDG_STATE_HOME``, ``HOME`` and ``NO_COLOR`` are read.
+
+    Raises:
+        ConfigError: an unknown name, an invalid value, or an unreadable file.
+    """
+    said = {**from_env(OPTIONS, env), **from_flags(OPTIONS, flags)}
+    path = str(said.get("config", ""))
+    content = read_toml(Path(path)) if path else {}
+    found: dict[str, Any] = {"store.url": default_store(env)}
+    if env.get("NO_COLOR"):
+        found["log.colour"] = "never"
+    values = {**found, **from_file(OPTIONS, content, path), **said}
+    return _checked(build(Config, values))
+
+
+def default_store(env: Mapping[str, str]) -> str:
+    """Returns the default store URL, in the XDG state directory. A relative ``XDG_STATE_HOME`` is ignored."""
+    state = env.get("XDG_STATE_HOME", "")
+    base = Path(state) if state.startswith("/") else Path(env.get("HOME") or "/var/lib") / ".local/state"
+    return f"sqlite:///{base / 'dhp-sidecar' / 'journal.db'}"
+
+
+def read_toml(path: Path) -> dict[str, Any]:
+    """Parses a configuration file.
+
+    Raises:
+        ConfigError: it cannot be read, or is not TOML.
+    """
+    try:
+        return tomllib.loads(path.read_text(encoding="utf-8"))
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
+    except ValueError as error:
+        raise ConfigError(f"{path} is not valid TOML: {error}") from error
+
+
+def ready_to_run(config: Config) -> Config:
+    """Validates the settings that a running sidecar needs, and fills in its name and peer settings.
+
+    Raises:
+        ConfigError: the settings cannot work, for example no agent, or a public listener without ``--insecure``.
+    """
+    if config.gateway and config.agent.url:
+        raise ConfigError("a gateway has no agent, but --agent is set", "remove --gateway or --agent")
+    if not config.gateway and not config.agent.url:
+        raise ConfigError(
+            "no agent is configured",
+            "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT; --gateway needs none",
+        )
+    if not is_loopback(config.host) and not config.insecure:
+        raise ConfigError(
+            f"host {config.host} is reachable from other machines and callers are not authenticated",
+            "listen on 127.0.0.1, or pass --insecure if the network is trusted",
+        )
+    if config.host in ("0.0.0.0", "::", "[::]") and not config.public_url:  # noqa: S104 - compared, not bound
+        raise ConfigError(
+            f"clients cannot call the wildcard address {config.host}",
+            "set --public-url to the address that clients use",
+        )
+    for url in (config.agent.url, config.agent.endpoint):
+        if urlsplit(url).netloc == f"{config.host}:{config.port}":
+            raise ConfigError(
+                f"{url.partition('?')[0]} is this sidecar's own address", "give the agent another port"
+            )
+    config = replace(config, name=config.name or kept_name(config.store_path, config.port))
+    return _ready_for_peers(config) if config.peer_urls else config
+
+
+def cluster_secret(config: Config) -> str:
+    """Returns the cluster secret from its option or its file; "" if neither is set.
+
+    Raises:
+        ConfigError: both are set, or the file cannot be read.
+    """
+    secret = config.cluster_secret
+    if config.cluster_secret_file:
+        if secret:
+            raise ConfigError(
+                "the cluster's secret is given twice", "set either the variable or the file, not both"
+            )
+        try:
+            secret = Path(config.cluster_secret_file).read_text(encoding="utf-8").strip()
+        except (OSError, UnicodeDecodeError) as error:
+            raise ConfigError(f"the cluster's secret cannot be read: {error}") from error
+    return secret
+
+
+def _ready_for_peers(config: Config) -> Config:
+    local = all(is_loopback(urlsplit(url).hostname or "") for url in config.peer_urls)
+    secret = cluster_secret(config)
+    if not secret and not local:
+        raise ConfigError(
+            "some peers are on other machines and there is no cluster secret to authenticate them",
+            "give every sidecar the same secret: DHP_SIDECAR_CLUSTER_SECRET_FILE or DHP_SIDECAR_CLUSTER_SECRET",
+        )
+    if secret and len(secret) < SECRET_LEAST:
+        raise ConfigError(
+            f"the cluster's secret has {len(secret)} characters, at least {SECRET_LEAST} are needed",
+            "make one with: head -c 32 /dev/urandom | base64",
+        )
+    host = config.peer_host or ("127.0.0.1" if local else "0.0.0.0")  # noqa: S104 - authenticated
+    if not secret and not is_loopback(host):
+        raise ConfigError(f"peer_host {host} is reachable from other machines and there is no cluster secret")
+    return replace(config, cluster_secret=secret, peer_host=host)
+
+
+def kept_name(store: Path, port: int) -> str:
+    """Returns the sidecar's generated name, which is persisted in a file beside the store.
+
+    There is one file per port: two sidecars on one store must not share a name, or the newer would replace the
+    older. Port 0 does not identify a sidecar, so its name is not persisted.
+
+    Raises:
+        StoreError: the store's directory cannot be used.
+        ConfigError: the file is not valid text.
+    """
+    fresh, path = f"sidecar-{secrets.token_hex(4)}", store.with_name(f"{store.name}-{port}.name")
+    if port == 0:
+        return fresh
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        kept = path.read_text(encoding="utf-8").strip() if path.exists() else ""
+        if not kept:
+            path.touch(mode=0o600)
+            path.write_text(fresh, encoding="utf-8")
+    except OSError as error:
+        raise StoreError(
+            f"the directory of the store {store} cannot be used: {error}",
+            "give this user write access to it, or use another --store",
+        ) from error
+    except UnicodeDecodeError as error:
+        raise ConfigError(
+            f"{path} does not contain a valid sidecar name: {error}", "delete it, or give --name"
+        ) from error
+    return kept or fresh
+
+
+def _checked(config: Config) -> Config:
+    Allowed.of(config.push.allow)
+    if (config.agent.binding, config.agent.protocol_version) == ("GRPC", "0.3"):
+        raise ConfigError("the sidecar cannot call an agent over gRPC with A2A 0.3", "use another --agent-binding")
+    if config.lease.margin_ms * 2 >= config.lease.ttl_ms:
+        raise ConfigError(
+            f"lease.margin_ms {config.lease.margin_ms} is too large for lease.ttl_ms {config.lease.ttl_ms}",
+            "the margin must be less than half of the ttl",
+        )
+    taken: dict[int, str] = {}
+    for name in ("port", "control_port", "grpc_port", *(("peer_port",) if config.peer_urls else ())):
+        port: int = getattr(config, name)
+        if port and port in taken:
+            flag = f"--{name.replace('_', '-')}"
+            raise ConfigError(f"{taken[port]} and {name} are both {port}", f"give {flag} another port")
+        taken[port] = name
+    if config.join and (config.peers or config.pair):
+        raise ConfigError(
+            f"--{'peers' if config.peers else 'pair'} and --join are both given: a sidecar is either a voter or a "
+            "non-voter",
+            "remove --join if this sidecar is one of the listed addresses; otherwise keep only --join",
+        )
+    if config.peers and config.pair:
+        raise ConfigError("--peers and --pair are both given", "three hosts or more need --peers, two need --pair")
+    if config.pair and (count := len(config.peer_urls)) != 2:
+        raise ConfigError(
+            f"--pair needs 2 addresses but names {count}",
+            "list both hosts' peer ports; use --peers for three or more hosts",
+        )
+    if config.peer_urls and config.front.request_bytes_max > PEERS_TAKE_BYTES:
+        text = f"front.request_bytes_max is too large: peers accept at most {PEERS_TAKE_BYTES:,} bytes per request"
+        raise ConfigError(text, "set it to 64MiB or less")
+    return config

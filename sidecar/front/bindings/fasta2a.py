@@ -1,0 +1,77 @@
+"""Serves fasta2a's own client, whose dialect of JSON-RPC is described in ``bridge.a2a.fasta2a``."""
+
+from __future__ import annotations
+
+from bridge import jsontext
+from bridge.a2a import fasta2a
+from bridge.a2a.dialect import OPERATIONS
+from bridge.a2a.legacy import METHODS
+from bridge.a2a.shapes import settle_request
+from sidecar.front.asgi import ClientGone, Receive, Scope, Send
+from sidecar.front.bindings import envelope
+from sidecar.front.card import CardDesk
+from sidecar.front.operations import Operations
+from sidecar.front.request import call_of, caller_of
+from sidecar.front.responses import Answers
+from sidecar.ports import Observer
+
+
+class Fasta2aRpc:
+    """Answers requests in the dialect, for agents that do not offer A2A 0.3.
+
+    Args:
+        operations: says which tasks are journalled.
+        answers: writes the responses.
+        observer: counts requests.
+        desk: knows what the agent offers.
+    """
+
+    def __init__(self, operations: Operations, answers: Answers, observer: Observer, desk: CardDesk) -> None:
+        self._operations = operations
+        self._answers = answers
+        self._observer = observer
+        self._desk = desk
+
+    async def answered(
+        self, request: envelope.Request, size: int, scope: Scope, receive: Receive, send: Send
+    ) -> bool:
+        """Answer a request of ``size`` bytes if it is in the dialect, and return whether it was.
+
+        A request about a task counts as in the dialect if the task is journalled, because the agent itself does
+        not know the sidecar's task ids.
+        """
+        if self._desk.legacy_declared or type(request.params) is not dict:
+            return False
+        if "JSONRPC" in self._desk.legacy and not is_marked(request):
+            return False
+        about_a_task = request.method in fasta2a.ABOUT_A_TASK
+        if not about_a_task and not fasta2a.is_send(request.method, request.params):
+            return False
+        operation = OPERATIONS[METHODS[request.method]]
+        # The client reads nothing but SSE frames from a stream, so errors are framed too.
+        wording = envelope.wording(request.id)._replace(retold=_in_dialect, framed=True)
+        try:
+            params = settle_request(operation.name, fasta2a.to_request(request.params))
+            caller = caller_of(params, self._desk.tenant("JSONRPC", scope["path"]))
+            if about_a_task and not await self._operations.journalled(params.get("id", ""), caller):
+                return False
+            self._observer.count("front.requests", method=operation.name)
+            await self._answers.give(
+                operation, call_of(scope, params, operation, size, caller), wording, receive, send
+            )
+        except ClientGone:
+            pass
+        except Exception as error:  # noqa: BLE001 - a client is always answered
+            await self._answers.refuse(error, wording, send)
+        return True
+
+
+def is_marked(request: envelope.Request) -> bool:
+    """Whether a request has a trait of fasta2a's client: a message without ``kind``, or a null request id."""
+    if request.method in fasta2a.ABOUT_A_TASK:
+        return request.id == envelope.NO_ID
+    return type(request.params) is dict and fasta2a.is_send(request.method, request.params)
+
+
+async def _in_dialect(value: bytes) -> bytes:
+    return jsontext.write(fasta2a.from_result(jsontext.parse(value)))

@@ -1,0 +1,100 @@
+"""The front's gRPC port, opened only if the agent's card offers gRPC.
+
+grpcio and the SDK's messages are imported only then, which saves memory otherwise. While the port cannot be bound,
+the served card does not advertise it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from importlib import import_module
+from typing import Any
+
+from sidecar.errors import ConfigError
+from sidecar.front.card import CardDesk
+from sidecar.front.keepalive import Attendance
+from sidecar.front.operations import Operations
+from sidecar.front.settings import FrontSettings
+from sidecar.net.server import CLOSE_WITHIN_S, bind
+from sidecar.ports import Observer
+
+log = logging.getLogger(__name__)
+
+AGAIN_S = 5.0
+
+
+class GrpcPort:
+    """Serves gRPC clients once the agent offers gRPC.
+
+    Args:
+        operations: the A2A operations.
+        attendance: tracks the front's long-running responses.
+        desk: reports whether the agent offers gRPC, and advertises the port.
+        settings: the listen address and limits.
+        observer: records metrics.
+    """
+
+    def __init__(
+        self,
+        operations: Operations,
+        attendance: Attendance,
+        desk: CardDesk,
+        settings: FrontSettings,
+        observer: Observer,
+    ) -> None:
+        self._parts = (operations, attendance, desk, settings, observer)
+        self._desk = desk
+        self._settings = settings
+        self._looked = asyncio.Event()
+        self._tried = False
+
+    @property
+    def problem(self) -> str | None:
+        """Why the port that the card advertises is not ready, or None."""
+        return "the gRPC port is not open yet" if self._wanted and not self._tried else None
+
+    def look(self) -> None:
+        """Signals that the agent's card may have changed."""
+        self._looked.set()
+
+    async def run_forever(self) -> None:
+        """Waits until the agent offers gRPC, and then serves until cancelled."""
+        while not self._wanted:
+            await self._looked.wait()
+            self._looked.clear()
+        server = await self._opened()
+        try:
+            await server.wait_for_termination()
+        finally:
+            await server.stop(CLOSE_WITHIN_S)
+
+    async def _opened(self) -> Any:
+        """Returns a listening server, retrying until the port can be bound. Meanwhile the card omits the port."""
+        while True:
+            try:
+                server = await self._open()
+            except (ConfigError, RuntimeError) as error:
+                if not self._tried:
+                    log.error("gRPC clients are not served until the port opens: %s", error)  # noqa: TRY400
+                self._desk.serves_grpc(False)
+                self._tried = True
+                await asyncio.sleep(AGAIN_S)
+            else:
+                self._desk.serves_grpc(True)
+                self._tried = True
+                log.info("gRPC clients are served at %s", self._settings.public_grpc)
+                return server
+
+    async def _open(self) -> Any:
+        host, port = self._settings.grpc_host, self._settings.grpc_port
+        bind(host, port, "the gRPC side").close()  # gives the cause of a failure, which grpcio does not
+        # Import in a thread: the first import can take as long as several lease renewal intervals.
+        library = await asyncio.to_thread(import_module, "sidecar.front.bindings.grpc.server")
+        bare = host.strip("[]")
+        address = f"[{bare}]:{port}" if ":" in bare else f"{bare}:{port}"
+        return await library.started(self._parts, self._settings, address)
+
+    @property
+    def _wanted(self) -> bool:
+        return bool(self._settings.grpc_port) and self._desk.offers_grpc

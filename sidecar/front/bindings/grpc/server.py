@@ -1,0 +1,56 @@
+"""The grpcio server, configured with the same limits as the HTTP side.
+
+The library's defaults would refuse requests above 4 MB, silently share the port with another process, disconnect
+clients that ping a silent stream often, and allow unlimited concurrent calls.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import grpc.aio
+
+from sidecar.front.bindings.grpc.legacy import LegacyService
+from sidecar.front.bindings.grpc.service import Service
+from sidecar.front.settings import FrontSettings
+from sidecar.net.server import HEAD_BYTES_MAX, connections_max
+
+PING_LEAST_MS = 1000
+PING_TIMEOUT_MS = 20_000
+
+
+async def started(parts: tuple[Any, ...], settings: FrontSettings, address: str) -> grpc.aio.Server:
+    """Starts a server and returns it.
+
+    Args:
+        parts: the constructor arguments of ``Service``.
+        settings: limits.
+        address: ``host:port``.
+
+    Raises:
+        RuntimeError: the address cannot be bound.
+    """
+    server = grpc.aio.server(options=_options(settings), maximum_concurrent_rpcs=connections_max())
+    server.add_generic_rpc_handlers((Service(*parts).handler(), LegacyService(*parts).handler()))
+    server.add_insecure_port(address)
+    await server.start()
+    return server
+
+
+def _options(settings: FrontSettings) -> list[tuple[str, int]]:
+    ping_ms = max(PING_LEAST_MS, int(settings.keep_alive_s * 1000))
+    return [
+        ("grpc.so_reuseport", 0),
+        ("grpc.max_receive_message_length", settings.request_bytes_max),
+        ("grpc.max_send_message_length", -1),
+        ("grpc.max_metadata_size", HEAD_BYTES_MAX),
+        ("grpc.absolute_max_metadata_size", HEAD_BYTES_MAX),
+        # Server pings detect dead clients and show proxies that a call is alive.
+        ("grpc.keepalive_time_ms", ping_ms),
+        ("grpc.keepalive_timeout_ms", PING_TIMEOUT_MS),
+        ("grpc.http2.max_pings_without_data", 0),
+        # Client pings are unrestricted, because a stream may be silent for hours.
+        ("grpc.keepalive_permit_without_calls", 1),
+        ("grpc.http2.min_ping_interval_without_data_ms", PING_LEAST_MS),
+        ("grpc.http2.max_ping_strikes", 0),
+    ]

@@ -1,0 +1,273 @@
+"""The eleven A2A operations as methods of the gRPC service.
+
+Each call is converted to the form of the HTTP bindings (metadata to headers, the message to JSON-RPC parameters)
+and then handled by the same code. A client's deadline or disconnect cancels only its own wait, never the task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+from operator import methodcaller
+from typing import Any, TypeVar
+from urllib.parse import urlsplit
+
+import grpc
+from a2a.utils.grpc_status import GrpcStatus
+from google.protobuf.message import Message
+from grpc.aio import ServicerContext
+
+from bridge import jsontext
+from bridge.a2a.dialect import OPERATIONS, V10, VERSION_HEADER, Operation
+from bridge.a2a.faults import A2AFault
+from bridge.a2a.shapes import settle_request
+from sidecar.errors import RpcError
+from sidecar.front.asgi import Scope, end_to_end, header, metadata_of
+from sidecar.front.bindings.grpc.messages import SERVICE, answer_type, message_of, params_of, status_of
+from sidecar.front.card import CardDesk
+from sidecar.front.errors import is_answer, response_of, unusable
+from sidecar.front.keepalive import Attendance, Outcome
+from sidecar.front.operations import Call, Operations
+from sidecar.front.request import call_of, caller_of, check_version, echoed
+from sidecar.front.responses import DRAINED, STALE, UNJOURNALLED
+from sidecar.front.settings import FrontSettings
+from sidecar.legacy import LARGE_BYTES
+from sidecar.ports import Observer
+from sidecar.records import Frame, Json, Sent
+
+T = TypeVar("T")
+Method = Callable[[bytes, ServicerContext], Awaitable[Message | None]]
+VERSION = VERSION_HEADER.lower().encode()
+CALM_S = 3600.0
+"""Silent calls need no keep-alive messages, because HTTP/2 has its own pings; see ``server``."""
+
+
+class Service:
+    """The A2A gRPC service in one protocol version.
+
+    Args:
+        operations: the A2A operations.
+        attendance: tracks the front's long-running responses.
+        desk: serves GetExtendedAgentCard.
+        settings: supplies the public URL.
+        observer: records metrics.
+
+    Attributes:
+        version: the A2A version.
+        service: the protobuf service descriptor.
+        calls: maps each method to its operation.
+    """
+
+    version = V10
+    service = SERVICE
+    calls: Mapping[str, str] = {name: name for name in OPERATIONS}
+
+    def __init__(
+        self,
+        operations: Operations,
+        attendance: Attendance,
+        desk: CardDesk,
+        settings: FrontSettings,
+        observer: Observer,
+    ) -> None:
+        self._operations = operations
+        self._attendance = attendance
+        self._desk = desk
+        self._prefix = urlsplit(settings.public_url).path.rstrip("/")
+        self._observer = observer
+
+    def handler(self) -> grpc.GenericRpcHandler:
+        """Returns the handler. Methods parse their own requests: grpcio would call bad input a server error."""
+        kinds = {False: grpc.unary_unary_rpc_method_handler, True: grpc.unary_stream_rpc_method_handler}
+        methods = {
+            name: kinds[OPERATIONS[each].streaming](
+                self._method(name, OPERATIONS[each]), response_serializer=methodcaller("SerializeToString")
+            )
+            for name, each in self.calls.items()
+        }
+        return grpc.method_handlers_generic_handler(self.service.full_name, methods)
+
+    async def _params(self, name: str, request: bytes) -> Json:
+        """Converts a request to the method ``name`` to A2A 1.0 parameters."""
+        if len(request) < LARGE_BYTES:
+            return settle_request(name, params_of(name, request))
+        return settle_request(name, await asyncio.to_thread(params_of, name, request))
+
+    async def _message(self, operation: Operation, text: bytes) -> Message:
+        """Converts a result or an event to the operation's response message."""
+        kind = answer_type(operation.name)
+        return (
+            await asyncio.to_thread(message_of, text, kind) if len(text) >= LARGE_BYTES else message_of(text, kind)
+        )
+
+    def _refusal(self, error: Exception) -> GrpcStatus:
+        return status_of(error)
+
+    def _method(self, name: str, operation: Operation) -> Method:
+        give = self._stream if operation.streaming else self._answer
+
+        async def method(request: bytes, context: ServicerContext) -> Message | None:
+            self._observer.count("front.requests", method=operation.name)
+            try:
+                scope = scope_of(context)
+                if header(scope, VERSION):
+                    check_version(scope, self.version)
+                params = await self._params(name, request)
+                if operation.kind == "card":
+                    return await self._message(operation, await self._card(scope, params))
+                caller = caller_of(params, self._desk.tenant("GRPC"))
+                call = call_of(scope, params, operation, len(request), caller)
+                return await give(operation, replace(call, protocol=self.version), context)
+            except Exception as error:
+                self._observer.count("front.errors", kind=type(error).__name__)
+                code, text, details = self._refusal(error)
+                agent = response_of(error)
+                await context.abort(code, text, (*details, *metadata_of(agent.headers if agent else ())))
+                raise  # not reached: abort raises
+
+        return method
+
+    async def _answer(self, operation: Operation, call: Call, context: ServicerContext) -> Message | None:
+        """Handles a unary call."""
+        asked = await self._operations.whose(operation, call.params)
+        if said := self._said(asked, call):
+            await context.send_initial_metadata(said)
+        if operation.kind == "send":
+            return await self._attended("front.answers", self._send(asked, operation, call, context))
+        if unary := asked.unary.get(operation.name):
+            return await self._message(operation, await unary(call))
+        blocking = asked.blocking[operation.name]
+        return await self._message(operation, await self._attended("front.answers", blocking(call)))
+
+    async def _send(
+        self, asked: Operations, operation: Operation, call: Call, context: ServicerContext
+    ) -> Message:
+        async with self._accepted(asked, call, context, unary=True) as sent:
+            answer = await self._message(operation, await asked.conclude(sent, call))
+            context.set_trailing_metadata(metadata_of(call.response_headers.relayed))
+            return answer
+
+    async def _stream(self, operation: Operation, call: Call, context: ServicerContext) -> Message | None:
+        """Handles a streaming call, writing each event as it arrives."""
+        asked = await self._operations.whose(operation, call.params)
+
+        async def write(frames: AsyncIterator[list[Frame]]) -> None:
+            await context.send_initial_metadata(self._said(asked, call))
+            async for batch in frames:
+                for frame in batch:
+                    await context.write(await self._message(operation, frame.event))
+            context.set_trailing_metadata(metadata_of(call.response_headers.relayed))
+
+        async def work() -> None:
+            if operation.kind == "send":
+                async with self._accepted(asked, call, context) as sent:
+                    await write(asked.follow(sent, call))
+            else:
+                await write(asked.subscribe(call))
+
+        await self._attended("front.streams", work())
+        return None
+
+    @asynccontextmanager
+    async def _accepted(
+        self, asked: Operations, call: Call, context: ServicerContext, *, unary: bool = False
+    ) -> AsyncIterator[Sent]:
+        """Sends a message, and marks it as answered once the client has received the outcome."""
+        sent = await asked.send(call, unary=unary)
+        try:
+            yield sent
+        except Exception as error:
+            if is_answer(error):
+                context.add_done_callback(partial(_told, asked, sent))
+            raise
+        context.add_done_callback(partial(_told, asked, sent))
+
+    async def _attended(self, name: str, work: Awaitable[T]) -> T:
+        """Runs long work, which is cancelled when the client's call ends or the front drains."""
+        found: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+        async def working() -> None:
+            try:
+                found.set_result(await work)
+            except grpc.aio.InternalError:  # a write after a disconnect fails before the call is cancelled
+                raise asyncio.CancelledError from None
+
+        outcome = Outcome.DONE
+        try:
+            outcome = await self._attendance.attend(working(), _nothing, _calm)
+        except asyncio.CancelledError:
+            outcome = Outcome.CLIENT_LEFT
+            raise
+        finally:
+            self._observer.count(name, outcome=outcome.value)
+        if outcome is Outcome.DRAINED:
+            raise DRAINED
+        return found.result()
+
+    def _said(self, asked: Operations, call: Call) -> tuple[tuple[str, str], ...]:
+        """Returns the initial metadata: the extension's confirmation, and the stale and unjournalled flags."""
+        pairs = echoed(call) if asked.kept else [*echoed(call), UNJOURNALLED]
+        if asked.stale:
+            self._observer.count("front.stale")
+            pairs = [*pairs, STALE]
+        return tuple((name.decode(), value.decode()) for name, value in pairs)
+
+    async def _card(self, scope: Scope, params: Json) -> bytes:
+        """Returns the extended card, fetched through the link if the agent has no JSON-RPC 1.0."""
+        translated = await self._desk.translated(scope, "JSONRPC", params.get("tenant", ""))
+        if translated is not None:
+            return translated
+        return await self._extended(scope, "GetExtendedAgentCard", params, V10)
+
+    async def _plain_card(self, scope: Scope) -> bytes:
+        """Returns the public card, if the agent shows it to this caller."""
+        headers = [(name.encode(), value.encode()) for name, value in end_to_end(scope).items()]
+        return await self._desk.admitted({**scope, "headers": headers}, _nothing)
+
+    async def _extended(self, scope: Scope, method: str, params: Json, version: str) -> bytes:
+        """Fetches the extended card over JSON-RPC with the caller's headers, so that the agent authorizes it."""
+        places = self._desk.places
+        if places is None or not places.rpc_paths:
+            raise A2AFault(
+                "UnsupportedOperation",
+                "The agent offers no JSON-RPC interface, which is needed to fetch its card.",
+            )
+        path = self._prefix + (places.rpc_paths[0] or "/")
+        request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+        body = jsontext.write(request)
+        headers = [(name.encode(), value.encode()) for name, value in end_to_end(scope).items()]
+        headers += [(VERSION, version.encode()), (b"content-type", b"application/json")]
+        headers.append((b"content-length", b"%d" % len(body)))
+        asked = {**scope, "path": path, "raw_path": path.encode(), "headers": headers}
+        answer, value = await self._desk.extended(asked, _nothing, body)
+        if isinstance(value, dict) and isinstance(value.get("result"), dict):
+            return self._desk.rewritten(value["result"], scope)
+        error = value.get("error") if isinstance(value, dict) else None
+        if not isinstance(error, dict) or type(error.get("code")) is not int:
+            raise unusable(answer.status)
+        told = RpcError(error["code"], str(error.get("message", "")), error.get("data"))
+        raise told.with_response(answer if answer.status >= 400 else None)
+
+
+def _told(asked: Operations, sent: Sent, context: ServicerContext) -> None:
+    if context.done():  # neither cancelled nor past its deadline
+        asked.answered(sent)
+
+
+def scope_of(context: ServicerContext) -> Scope:
+    """Converts a call's metadata to an ASGI scope. Binary metadata is dropped, since A2A does not use it."""
+    metadata = context.invocation_metadata() or ()
+    headers = [(name.encode(), value.encode()) for name, value in metadata if isinstance(value, str)]
+    return {"type": "http", "method": "POST", "query_string": b"", "headers": headers}
+
+
+async def _nothing() -> Any:
+    """An ASGI receive that never returns: grpcio reports a disconnect by cancelling the call."""
+    await asyncio.get_running_loop().create_future()
+
+
+async def _calm() -> float:
+    return CALM_S

@@ -1,0 +1,160 @@
+"""The JSON-RPC binding over HTTP: maps requests to operations and answers malformed ones with errors."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+
+from bridge import jsontext
+from bridge.a2a.dialect import OPERATIONS, V03, V10, Operation
+from bridge.a2a.faults import A2AFault
+from bridge.a2a.legacy import METHODS
+from bridge.a2a.shapes import settle_request
+from bridge.errors import MalformedJson
+from sidecar.errors import AgentError, RpcError
+from sidecar.front.asgi import (
+    JSON,
+    BodyTooLarge,
+    ClientGone,
+    Receive,
+    Scope,
+    Send,
+    encoded,
+    header,
+    read_body,
+    respond,
+)
+from sidecar.front.bindings import envelope, legacy
+from sidecar.front.bindings.fasta2a import Fasta2aRpc, is_marked
+from sidecar.front.card import CardDesk
+from sidecar.front.errors import too_large, unusable
+from sidecar.front.request import call_of, caller_of, check_version, names_version
+from sidecar.front.responses import Answers
+from sidecar.front.settings import FrontSettings
+from sidecar.ports import Observer
+from sidecar.records import Json
+
+
+class JsonRpc:
+    """The JSON-RPC endpoint.
+
+    Args:
+        answers: writes the responses.
+        settings: limits.
+        observer: records metrics.
+        desk: serves GetExtendedAgentCard.
+        fasta2a: answers the requests of that library's client.
+    """
+
+    def __init__(
+        self, answers: Answers, settings: FrontSettings, observer: Observer, desk: CardDesk, fasta2a: Fasta2aRpc
+    ) -> None:
+        self._answers = answers
+        self._bytes_max = settings.request_bytes_max
+        self._observer = observer
+        self._desk = desk
+        self._fasta2a = fasta2a
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> bytes | None:
+        """Answers one POST.
+
+        Returns:
+            The request's body if it is not an operation that is served here; the caller then proxies it.
+        """
+        try:
+            body = await read_body(scope, receive, self._bytes_max)
+        except ClientGone:
+            return None
+        except BodyTooLarge:
+            answer = envelope.failure(envelope.NO_ID, too_large(self._bytes_max))
+            await respond(send, 413, answer, (JSON, (b"connection", b"close")))
+            return None
+        try:
+            request = envelope.parse(body)
+        except envelope.NotARequest as wrong:
+            self._observer.count("front.requests", method="none")
+            if _is_foreign(scope, body):
+                return bytes(body)
+            await respond(send, 200, envelope.failure(wrong.id, wrong.fault))
+            return None
+        if request.method in METHODS and "JSONRPC" not in self._desk.legacy:
+            await self._desk.verify("" if is_marked(request) else "JSONRPC", scope)
+        if request.method in METHODS and await self._fasta2a.answered(request, len(body), scope, receive, send):
+            return None
+        name = METHODS.get(request.method, "") if "JSONRPC" in self._desk.legacy else ""
+        version, operation = (V03 if name else V10), OPERATIONS.get(name or request.method)
+        self._observer.count("front.requests", method=operation.name if operation else "unknown")
+        if operation is None:
+            return bytes(body)
+        wording = legacy.rpc_wording(request.id, operation) if name else envelope.wording(request.id)
+        try:
+            params = await _params(operation, request, version, body)
+            await self._check_version(version, scope, receive)
+            if operation.kind == "card":
+                translated = version == V10 and await self._desk.translated(
+                    scope, "JSONRPC", params.get("tenant", "")
+                )
+                if translated:
+                    await respond(send, 200, wording.before + translated + wording.after)
+                else:
+                    await self._extended(scope, receive, body, request.id, send)
+            else:
+                caller = caller_of(params, self._desk.tenant("JSONRPC", scope["path"]))
+                call = call_of(scope, params, operation, len(body), caller)
+                await self._answers.give(operation, replace(call, protocol=version), wording, receive, send)
+        except ClientGone:
+            pass
+        except Exception as error:  # noqa: BLE001 - a client is always answered
+            await self._answers.refuse(error, wording, send)
+        return None
+
+    async def _check_version(self, version: str, scope: Scope, receive: Receive) -> None:
+        if version == V10 and not names_version(scope):
+            with suppress(AgentError, RpcError):
+                if await self._desk.version_is_optional(scope, receive):
+                    return
+        check_version(scope, version)
+
+    async def _extended(
+        self, scope: Scope, receive: Receive, body: bytes | bytearray, id_text: bytes, send: Send
+    ) -> None:
+        answer, value = await self._desk.extended(scope, receive, bytes(body))
+        if not isinstance(value, dict) or not {"result", "error"} & value.keys():
+            raise unusable(answer.status)
+        text = answer.body or b""
+        if isinstance(value.get("result"), dict):
+            wording = envelope.wording(id_text)
+            text = wording.before + self._desk.rewritten(value["result"], scope) + wording.after
+        await respond(send, answer.status, text, (JSON, *encoded(answer.without_body().headers)))
+
+
+def _is_foreign(scope: Scope, body: bytes | bytearray) -> bool:
+    """Returns whether a body that is not a JSON-RPC request may be for the agent: a form, batch or other JSON."""
+    try:
+        value = jsontext.parse_request(body)
+    except MalformedJson:
+        media = (header(scope, b"content-type") or "json").lower()
+        return "json" not in media
+    if isinstance(value, list):
+        return any(isinstance(each, dict) for each in value)
+    if not isinstance(value, dict) or not value:
+        return False
+    method = value.get("method")
+    return (
+        method not in OPERATIONS and method not in METHODS
+        if method and isinstance(method, str)
+        else "jsonrpc" not in value
+    )
+
+
+async def _params(operation: Operation, request: envelope.Request, version: str, body: bytes | bytearray) -> Json:
+    """Returns the checked parameters of a request, in 1.0.
+
+    Raises:
+        RpcError, A2AFault: they are invalid.
+    """
+    if version == V03:
+        return await legacy.params_of_rpc(body)
+    if type(request.params) is not dict:
+        raise A2AFault("InvalidParams", "params must be an object")
+    return settle_request(operation.name, request.params)

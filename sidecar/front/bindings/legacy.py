@@ -1,0 +1,88 @@
+"""Support for A2A 0.3 clients over JSON-RPC and HTTP+JSON.
+
+``sidecar.legacy`` converts requests and answers at the boundary. Operations and the journal use 1.0, so the same
+rules apply to clients of both versions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from bridge import jsontext
+from bridge.a2a import legacy as names
+from bridge.a2a.dialect import V03, Operation
+from bridge.a2a.params import with_path
+from bridge.a2a.query import params_of_query
+from bridge.a2a.routes import Match
+from bridge.a2a.shapes import settle_request
+from sidecar import legacy
+from sidecar.front.asgi import JSON, Scope
+from sidecar.front.bindings import envelope
+from sidecar.front.bindings.rest import WORDING, Rest
+from sidecar.front.request import query_of
+from sidecar.front.responses import Wording
+from sidecar.records import Json
+
+
+async def params_of_rpc(body: bytes | bytearray) -> Json:
+    """Converts a 0.3 JSON-RPC request to 1.0 parameters.
+
+    Raises:
+        RpcError, A2AFault: the request is invalid; the errors match the SDK server's.
+    """
+    await legacy.prepare()
+    from sidecar.legacy import requests  # noqa: PLC0415 - the SDK
+
+    asked = jsontext.parse_request(body)
+    return (
+        requests.of_rpc(asked)
+        if len(body) < legacy.LARGE_BYTES
+        else await asyncio.to_thread(requests.of_rpc, asked)
+    )
+
+
+def rpc_wording(id_text: bytes, operation: Operation) -> Wording:
+    """Returns the encoding of answers to a 0.3 JSON-RPC request with this id."""
+    failure = partial(envelope.failed, id_text, worded=names.error_of)
+    worded = envelope.wording(id_text)
+    return worded._replace(failure=failure, retold=partial(_for_rpc, operation.name), framed=True)
+
+
+class LegacyRest(Rest):
+    """HTTP+JSON in A2A 0.3, which has other paths and members but the same errors."""
+
+    version = V03
+
+    def _wording(self, operation: Operation) -> Wording:
+        return WORDING._replace(media=JSON, retold=partial(_for_rest, operation.name))
+
+    async def _params(self, match: Match, scope: Scope, body: bytes | bytearray) -> Json:
+        await legacy.prepare()
+        from sidecar.legacy import requests  # noqa: PLC0415 - the SDK
+
+        operation = match.operation
+        if operation.kind == "send":
+            return await asyncio.to_thread(requests.of_message, bytes(body))
+        if operation.kind == "push" and scope["method"] == "POST":
+            return requests.of_receiver(bytes(body), match.variables["taskId"])
+        params = settle_request(operation.name, params_of_query(operation.name, query_of(scope)))
+        if not params.get("historyLength"):
+            params.pop("historyLength", None)  # in 0.3, both 0 and absent mean the whole history
+        return with_path(params, match.variables)
+
+
+async def _for_rpc(operation: str, value: bytes) -> bytes:
+    from sidecar.legacy import results  # noqa: PLC0415 - the SDK
+
+    if len(value) < legacy.LARGE_BYTES:
+        return results.for_rpc(operation, value)
+    return await asyncio.to_thread(results.for_rpc, operation, value)
+
+
+async def _for_rest(operation: str, value: bytes) -> bytes:
+    from sidecar.legacy import results  # noqa: PLC0415 - the SDK
+
+    if len(value) < legacy.LARGE_BYTES:
+        return results.for_rest(operation, value)
+    return await asyncio.to_thread(results.for_rest, operation, value)

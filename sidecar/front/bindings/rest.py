@@ -1,0 +1,144 @@
+"""The HTTP+JSON binding: maps methods and paths to operations (A2A §11).
+
+Bodies and queries are converted to the parameters that JSON-RPC would carry. Results have no envelope, and errors
+are ``google.rpc.Status`` objects with the HTTP status from the error table, as in the SDK's server.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from bridge import jsontext
+from bridge.a2a.dialect import V10, Operation
+from bridge.a2a.faults import A2AFault, grpc_status_of, status_object
+from bridge.a2a.params import with_path
+from bridge.a2a.query import params_of_query
+from bridge.a2a.routes import Match
+from bridge.a2a.shapes import settle_request
+from bridge.errors import MalformedJson
+from sidecar.errors import StoreError
+from sidecar.front.asgi import JSON, BodyTooLarge, ClientGone, Receive, Scope, Send, encoded, read_body, respond
+from sidecar.front.card import CardDesk
+from sidecar.front.errors import Failure, error_of, refusal, response_of, too_large, unusable
+from sidecar.front.request import call_of, caller_of, check_version, query_of
+from sidecar.front.responses import Answers, Wording
+from sidecar.front.settings import FrontSettings
+from sidecar.ports import Observer
+from sidecar.records import Json
+
+A2A_JSON = (b"content-type", b"application/a2a+json")
+
+
+def failure(error: Exception, status: int | None = None) -> Failure:
+    """Encodes an error as a Status, with the error table's HTTP status unless another is given.
+
+    A retryable store error is 503, so that a proxy may try another sidecar.
+    """
+    if status is None and isinstance(error, StoreError) and error.retryable:
+        status = 503
+    found, agent = error_of(error), response_of(error)
+    told = status_object(found)
+    if agent is not None:
+        status = agent.status
+        if not agent.rest_only and told["error"]["status"] == "INTERNAL":
+            told["error"]["status"] = grpc_status_of(status)
+    told["error"]["code"] = code = status or told["error"]["code"]
+    return Failure(code, jsontext.write(told), refusal(found)[1], agent=agent)
+
+
+WORDING = Wording(b"", b"", A2A_JSON, failure, b"{}")
+
+
+class Rest:
+    """The HTTP+JSON binding.
+
+    Args:
+        answers: writes the responses.
+        settings: limits.
+        observer: records metrics.
+        desk: serves GetExtendedAgentCard.
+
+    Attributes:
+        version: the A2A version that requests must declare.
+    """
+
+    version = V10
+
+    def __init__(self, answers: Answers, settings: FrontSettings, observer: Observer, desk: CardDesk) -> None:
+        self._answers = answers
+        self._bytes_max = settings.request_bytes_max
+        self._observer = observer
+        self._desk = desk
+
+    async def __call__(self, match: Match, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answers one request, whose method and path have been matched to an operation."""
+        operation = match.operation
+        self._observer.count("front.requests", method=operation.name)
+        try:
+            body = await read_body(scope, receive, self._bytes_max)
+        except ClientGone:
+            return
+        except BodyTooLarge:
+            answer = failure(too_large(self._bytes_max), 413).body
+            await respond(send, 413, answer, (JSON, (b"connection", b"close")))
+            return
+        wording = self._wording(operation)
+        try:
+            check_version(scope, self.version)
+            if operation.kind == "card":
+                await self._extended(match, scope, receive, send)
+                return
+            params = await self._params(match, scope, body)
+            caller = caller_of(params, self._desk.tenant("HTTP+JSON", scope["path"]))
+            call = replace(call_of(scope, params, operation, len(body), caller), protocol=self.version)
+            await self._answers.give(operation, call, wording, receive, send)
+        except ClientGone:
+            return
+        except Exception as error:  # noqa: BLE001 - a client is always answered
+            await self._answers.refuse(error, wording, send)
+
+    def _wording(self, operation: Operation) -> Wording:  # noqa: ARG002 - used by the 0.3 subclass
+        """Returns the encoding of the answers."""
+        return WORDING
+
+    async def _params(self, match: Match, scope: Scope, body: bytes | bytearray) -> Json:
+        """Returns a request's parameters in A2A 1.0."""
+        return with_path(_params(match.operation, scope, body), match.variables)
+
+    async def _extended(self, match: Match, scope: Scope, receive: Receive, send: Send) -> None:
+        if self.version == V10:
+            translated = await self._desk.translated(scope, "HTTP+JSON", match.variables.get("tenant", ""))
+            if translated is not None:
+                await respond(send, 200, translated, (A2A_JSON,))
+                return
+        answer, value = await self._desk.extended(scope, receive, b"")
+        if not isinstance(value, dict) or (answer.status != 200 and "error" not in value):
+            raise unusable(answer.status)
+        headers = encoded(answer.without_body().headers)
+        if answer.status == 200:
+            await respond(send, 200, self._desk.rewritten(value, scope), (A2A_JSON, *headers))
+        else:
+            await respond(send, answer.status, answer.body or b"", (JSON, *headers))
+
+
+def _params(operation: Operation, scope: Scope, body: bytes | bytearray) -> Json:
+    """Returns the parameters from a POST's body, or from the query of any other request.
+
+    Raises:
+        A2AFault: JsonParse or InvalidRequest. As in the SDK's servers, a body of the wrong shape is InvalidRequest
+            here, whereas JSON-RPC reports InvalidParams.
+    """
+    try:
+        if scope["method"] != "POST":
+            params = params_of_query(operation.name, query_of(scope))
+        elif body or operation.kind == "send":
+            params = jsontext.parse_request(body)
+        else:
+            params = {}
+        if type(params) is not dict:
+            raise A2AFault("InvalidRequest", "Invalid request: not an object")
+        return settle_request(operation.name, params)
+    except MalformedJson as error:
+        raise A2AFault("JsonParse", f"Invalid JSON payload: {error}") from error
+    except A2AFault as fault:
+        raise A2AFault("InvalidRequest", fault.message, fault.metadata) from fault

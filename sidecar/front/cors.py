@@ -1,0 +1,148 @@
+"""CORS: the sidecar mirrors the agent's policy for browser clients.
+
+Preflights are answered by the agent. For its own responses, the sidecar probes the agent for the origin's CORS
+headers and caches them. It therefore needs no CORS settings, and allows only what the agent allows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from http import HTTPStatus
+
+from sidecar.errors import AgentError
+from sidecar.front.asgi import Headers, Message, Scope, Send, header, problem, respond
+from sidecar.front.ports import AgentSide
+
+RETRY = (b"retry-after", b"1")
+KEPT_S = 60.0
+"""How long the agent's CORS headers for an origin are cached."""
+ASKED_S = 2.0
+HANGS_S = 5.0
+"""Pause in probing after the agent timed out. Without it, every browser request would wait for a probe."""
+ORIGINS_MAX = 256
+_ALLOWS = b"access-control-"
+_METHOD, _HEADERS = b"access-control-request-method", b"access-control-request-headers"
+_ORIGIN = b"access-control-allow-origin"
+_OF_PREFLIGHTS = (b"access-control-allow-methods", b"access-control-allow-headers", b"access-control-max-age")
+_AWAY = (502, 503, 504)
+
+
+@dataclass(slots=True)
+class _Said:
+    """The status and CORS headers of an agent's response, with their expiry time."""
+
+    status: int
+    headers: Headers
+    until: float
+
+
+class Origins:
+    """A cache of the agent's CORS headers per origin.
+
+    Args:
+        agent: the agent to probe.
+        clock: returns monotonic seconds.
+    """
+
+    def __init__(self, agent: AgentSide, clock: Callable[[], float] = time.monotonic) -> None:
+        self._agent, self._clock = agent, clock
+        self._said: dict[tuple[str, ...], _Said] = {}
+        self._asks_from = float("-inf")
+
+    async def preflight(self, scope: Scope, send: Send) -> None:
+        """Answers a preflight as the agent does, using its last answer if the agent is down."""
+        # Forward only the CORS headers. Others could announce a body, and the agent would wait for it.
+        asked = [each for each in scope["headers"] if each[0] in (b"origin", _METHOD, _HEADERS)]
+        said = await self._ask({**scope, "headers": asked}, (scope["path"], *map(str, asked)))
+        if said.status in _AWAY:
+            await problem(
+                send,
+                503,
+                "The agent is unavailable",
+                "only the agent can answer a CORS preflight request",
+                [RETRY],
+            )
+        elif said.status == HTTPStatus.NO_CONTENT:  # a 204 has no Content-Length
+            await send({"type": "http.response.start", "status": said.status, "headers": said.headers})
+            await send({"type": "http.response.body", "body": b""})
+        else:
+            await respond(send, said.status, b"", said.headers)
+
+    async def telling(self, scope: Scope, send: Send, place: str, *, card: bool = False) -> Send:
+        """Wraps ``send`` so that the response carries the agent's CORS headers for the request's origin.
+
+        Args:
+            scope: the request's ASGI scope, with the agent's own path.
+            send: the request's ASGI send.
+            place: the path of the card or of the interface; an agent may have different rules for each.
+            card: the request is for the card.
+        """
+        origin = (b"origin", (header(scope, b"origin") or "").encode("latin-1"))
+        asking = {**scope, "method": "OPTIONS", "headers": [origin]}
+        if card:
+            probes = [{**asking, "method": "GET", "path": place, "raw_path": place.encode()}]
+        else:
+            # OPTIONS has no side effects. Middleware adds CORS headers to any response, but per-route rules show
+            # only in a preflight.
+            probes = [asking, {**asking, "headers": [origin, (_METHOD, scope["method"].encode())]}]
+        headers: Headers = []
+        for number, probe in enumerate(probes):
+            said = await self._ask(probe, (str(origin), place, probe["method"], str(number)))
+            permits = any(name.lower() == _ORIGIN for name, _ in said.headers)
+            if not number or (permits and said.status < HTTPStatus.MULTIPLE_CHOICES):
+                headers = [each for each in said.headers if card or each[0].lower() not in _OF_PREFLIGHTS]
+            if permits or said.status in _AWAY:
+                break
+
+        async def answer(message: Message) -> None:
+            if message["type"] == "http.response.start" and not _allows(message["headers"]):
+                message = {**message, "headers": [*message["headers"], *headers]}
+            await send(message)
+
+        return answer
+
+    async def _ask(self, scope: Scope, key: tuple[str, ...]) -> _Said:
+        known, now = self._said.get(key), self._clock()
+        if known is not None and now < known.until:
+            return known
+        said = _Said(504, [], now + KEPT_S)
+        if now < self._asks_from:
+            return known or said
+
+        async def hear(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                said.status = message["status"]
+                said.headers = [
+                    each for each in message["headers"] if each[0].lower() == b"vary" or _allows([each])
+                ]
+
+        try:
+            async with asyncio.timeout(ASKED_S):
+                await self._agent.forward(scope, _nothing, hear)
+        except AgentError:
+            said.status = 504
+        except TimeoutError:
+            said.status, self._asks_from = 504, self._clock() + HANGS_S
+        if said.status in _AWAY:
+            return known or said
+        self._said.pop(key, None)
+        self._said[key] = said
+        if len(self._said) > ORIGINS_MAX:
+            del self._said[next(iter(self._said))]
+        return said
+
+
+def is_preflight(scope: Scope) -> bool:
+    """Returns whether the request is a CORS preflight, as the Fetch standard defines it."""
+    return bool(scope["method"] == "OPTIONS" and header(scope, _METHOD) is not None)
+
+
+def _allows(headers: Headers) -> bool:
+    return any(name.lower().startswith(_ALLOWS) for name, _ in headers)
+
+
+async def _nothing() -> Message:
+    return {"type": "http.request", "body": b"", "more_body": False}

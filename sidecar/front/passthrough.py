@@ -1,0 +1,330 @@
+"""Passes requests that the sidecar does not serve to the agent.
+
+Three things change on the way back: cards and redirects lead to the sidecar instead of the agent, and the answer
+to what may be an A2A call is marked ``DHP-Unjournalled``. Everything else streams through as it came.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import zlib
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+from urllib.parse import urlsplit
+
+from bridge import jsontext
+from bridge.a2a import addresses
+from bridge.a2a.dialect import OPERATIONS
+from bridge.a2a.faults import A2AFault
+from bridge.a2a.routes import ANY_PATH
+from bridge.a2a.shapes import settle_request
+from bridge.errors import MalformedJson
+from sidecar.errors import AgentError
+from sidecar.front.asgi import BodyTooLarge, ClientGone, Headers, Message, Receive, Scope, Send, problem, read_body
+from sidecar.front.card import CardDesk, Served
+from sidecar.front.keepalive import while_there
+from sidecar.front.ports import AgentSide
+from sidecar.front.responses import UNJOURNALLED
+from sidecar.front.routes import Places
+from sidecar.ports import Tasks
+
+# -----------------------------------------------------------------------------------------------------------------
+# Passes requests that the sidecar does not serve to the agent.
+
+
+CARD_BYTES_MAX = 2**20
+CARD_WITHIN_S = 2.0
+"""How long the agent may take over a card that the sidecar could serve itself."""
+
+_AWAY = frozenset({502, 503, 504})
+_OPERATION = re.compile(f"(?:{ANY_PATH})/?\\Z")
+_JSONRPC = b'"jsonrpc"'
+_WITH_URLS = frozenset({b"location", b"content-location", b"link", b"refresh", b"www-authenticate"})
+#: Would make the agent answer with less than the whole card in plain text.
+_PARTIAL = frozenset({b"accept-encoding", b"if-none-match", b"if-modified-since", b"range", b"if-range"})
+#: Describe the card as the agent wrote it.
+_OF_THE_BODY = frozenset(
+    {b"content-length", b"content-encoding", b"etag", b"digest", b"content-digest", b"repr-digest"}
+)
+
+
+class Passage:
+    """The way through to the agent.
+
+    Args:
+        agent: takes the requests.
+        desk: rewrites cards.
+    """
+
+    def __init__(self, agent: AgentSide, desk: CardDesk) -> None:
+        self._agent, self._desk = agent, desk
+
+    async def forward(
+        self, places: Places, scope: Scope, receive: Receive, send: Send, *, call: bool = False
+    ) -> None:
+        """Pass a request through until it is answered or its client leaves.
+
+        Args:
+            places: the paths of A2A.
+            scope: of the request.
+            receive: of the request, of which nothing has been read.
+            send: of the request.
+            call: the request is known to be a call; otherwise its path and body tell.
+        """
+        exchange = _Exchange(self._desk, places, scope, send, call=call)
+        await while_there(partial(exchange.run, self._agent, places.at_agent(scope)), scope, receive)
+
+    async def card(self, places: Places, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer GET or HEAD at one of the card's paths.
+
+        The agent is asked where its answer may depend on the request: on a query, which may select another agent,
+        or on the caller.
+        """
+        if not self._desk.depends_on(scope):
+            await self._desk.serve(scope, send)
+            return
+        asked, found = places.at_agent(scope), self._agent.source.path
+        at_source = {**asked, "path": found, "raw_path": found.encode()}
+        tries: list[Scope] = [at_source]
+        if scope["query_string"] and asked["path"] != found:
+            beside = asked["path"].rstrip("/").rpartition("/")[0] == found.rpartition("/")[0]
+            tries = [asked, at_source] if beside else [asked]
+        stands_in = self._desk.stands_in(scope)
+
+        async def answer(body: Receive) -> None:
+            exchange = _Exchange(self._desk, places, scope, send, own_card=True)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CARD_WITHIN_S if stands_in else None):
+                    for each in tries:
+                        ignored = {*(_AWAY if stands_in else ()), *(() if each is tries[-1] else (404,))}
+                        await exchange.run(self._agent, each, body, ignored)
+                        if exchange.begun:
+                            break
+            if not exchange.begun:
+                await self._desk.serve(scope, send)
+
+        await while_there(answer, scope, receive)
+
+
+class _Exchange:
+    """One request that is passed through, and its response.
+
+    Attributes:
+        begun: the client has been sent the response's head.
+    """
+
+    def __init__(
+        self,
+        desk: CardDesk,
+        places: Places,
+        scope: Scope,
+        send: Send,
+        *,
+        call: bool = False,
+        own_card: bool = False,
+    ) -> None:
+        self._desk, self._places, self._scope, self._send = desk, places, scope, send
+        self._call = call or _OPERATION.search(scope["path"]) is not None
+        self._own_card = own_card
+        self._for_card = own_card or (scope["method"] in ("GET", "HEAD") and addresses.is_card_path(scope["path"]))
+        self._origin = ""
+        self._head: Message | None = None
+        self._held = bytearray()
+        self.begun = False
+
+    async def run(self, agent: AgentSide, asked: Scope, receive: Receive, ignored: Collection[int] = ()) -> None:
+        """Send the request; a response with one of the ``ignored`` statuses is dropped."""
+        if self._for_card:
+            whole = [pair for pair in asked["headers"] if pair[0] not in _PARTIAL]
+            asked = {**asked, "method": "GET", "headers": whole}
+        dropped, tail = False, b""
+
+        async def request() -> Message:
+            nonlocal tail
+            message = await receive()
+            if not self._call:
+                seen = tail + message.get("body", b"")
+                self._call, tail = _JSONRPC in seen, seen[-len(_JSONRPC) :]
+            return message
+
+        async def response(message: Message) -> None:
+            nonlocal dropped
+            if message["type"] != "http.response.start":
+                if not dropped:
+                    await self._body(message)
+            elif not (dropped := message["status"] in ignored):
+                await self._start(message)
+
+        try:
+            await agent.forward(asked, request, response)
+        except AgentError:
+            await self._release(more=True)  # the client sees the response break off where the agent's did
+            raise
+
+    async def _start(self, message: Message) -> None:
+        self._origin = message.get("agent_origin", "")
+        headers = [
+            (name, self._readdressed(name.lower(), value) if name.lower() in _WITH_URLS else value)
+            for name, value in message.get("headers", ())
+        ]
+        if self._call and not _value(headers, UNJOURNALLED[0]):
+            headers.append(UNJOURNALLED)
+        self._head = {"type": "http.response.start", "status": message["status"], "headers": headers}
+        media = _value(headers, b"content-type").partition(b";")[0].strip().lower()
+        is_json = media == b"application/json" or media.endswith(b"+json")
+        length = _value(headers, b"content-length")
+        small = not length.isdigit() or int(length) <= CARD_BYTES_MAX
+        may_be_card = is_json or (self._for_card and media != b"text/event-stream")
+        if not (message["status"] == 200 and small and may_be_card):
+            await self._release(more=True)
+
+    async def _body(self, message: Message) -> None:
+        if self._head is None:
+            await self._send(message)
+            return
+        self._held += message.get("body", b"")
+        headers = self._head["headers"]
+        if not message.get("more_body"):
+            if not await self._cards(headers):
+                await self._release(more=False)
+        elif len(self._held) > CARD_BYTES_MAX:
+            await self._release(more=True)
+        elif not (self._for_card or _value(headers, b"content-length")):
+            # It may be a stream of JSON, which must not wait for its end.
+            text = _decoded(headers, self._held)
+            if text is None or (text and not addresses.may_hold_card(text)):
+                await self._release(more=True)
+
+    async def _release(self, *, more: bool) -> None:
+        """Send what was held back, unchanged."""
+        head, self._head = self._head, None
+        if head is not None:
+            self.begun = True
+            await self._send(head)
+            if self._held or not more:
+                await self._send({"type": "http.response.body", "body": bytes(self._held), "more_body": more})
+
+    async def _cards(self, headers: Headers) -> bool:
+        """Answer with the held body's cards rewritten; False if it has none that change."""
+        text = _decoded(headers, self._held)
+        if text is None or not (self._for_card or addresses.may_hold_card(text)):
+            return False
+        try:
+            value = jsontext.parse(text.decode(json.detect_encoding(text)))  # it may have a byte order mark
+        except (MalformedJson, UnicodeDecodeError):
+            return False
+        convert = partial(self._desk.passed, self._scope, self._origin)
+        served = convert(value) if self._for_card and isinstance(value, dict) else value
+        if served == value:
+            served = addresses.with_cards(value, convert)
+        if served == value and not self._own_card:
+            return False
+        kept = [(name, each) for name, each in headers if name.lower() not in _OF_THE_BODY]
+        if self._own_card and not _value(kept, b"cache-control"):
+            kept.append((b"cache-control", self._desk.cache_control(self._scope)))
+        self._head, self.begun = None, True
+        await Served.of(jsontext.write(served)).send(self._scope, self._send, kept)
+        return True
+
+    def _readdressed(self, name: bytes, value: bytes) -> bytes:
+        text = value.decode("latin-1")
+        if name == b"location" and text.startswith("/") and not text.startswith("//"):
+            return self._places.own_prefix.encode() + value
+        relative = name == b"location" and text.startswith("//")  # to the scheme
+        absolute = f"{urlsplit(self._origin).scheme or 'http'}:{text}" if relative else text
+        changed = self._desk.readdresser(self._scope, self._origin).text(absolute)
+        return value if changed == absolute else changed.encode("latin-1", "replace")
+
+
+def replayed(body: bytes, receive: Receive) -> Receive:
+    """A request's body once more, and then whatever else the client does."""
+    left = [body]
+
+    async def once_more() -> Message:
+        if left:
+            return {"type": "http.request", "body": left.pop(), "more_body": False}
+        return await receive()
+
+    return once_more
+
+
+def _value(headers: Headers, name: bytes) -> bytes:
+    return next((value for key, value in headers if key.lower() == name), b"")
+
+
+def _decoded(headers: Headers, body: bytearray) -> bytes | None:
+    """As much of a body as has arrived, uncompressed; None if it cannot be read."""
+    encoding = _value(headers, b"content-encoding").lower()
+    if encoding in (b"", b"identity"):
+        return bytes(body)
+    try:
+        return zlib.decompressobj(zlib.MAX_WBITS | 32).decompress(body, CARD_BYTES_MAX)  # gzip or deflate
+    except zlib.error:
+        return None
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Proxying of A2A requests straight to the agent while the journal is bypassed.
+#
+# This applies only while the journal cannot be written and the operator allows a bypass. The response is marked as
+# unjournalled. A request that the agent would not understand unchanged, because of its version or binding, is
+# translated instead: see ``Operations.whose``.
+
+
+class BypassGate:
+    """Proxies the requests that bypass the journal.
+
+    Args:
+        tasks: decides which requests bypass it.
+        agent: reports the bindings that the agent supports.
+        passage: the proxy.
+        bytes_max: the size limit of a request.
+    """
+
+    def __init__(self, tasks: Tasks, agent: AgentSide, passage: Passage, bytes_max: int) -> None:
+        self._tasks, self._agent, self._passage, self._bytes_max = tasks, agent, passage, bytes_max
+
+    async def take(self, places: Places, scope: Scope, receive: Receive, send: Send) -> Receive | None:
+        """Proxies a request to the agent if it bypasses the journal.
+
+        Returns:
+            None if the request was handled; otherwise an ASGI receive that replays its body for the normal path.
+        """
+        try:
+            body = bytes(await read_body(scope, receive, self._bytes_max))
+        except ClientGone:
+            return None
+        except BodyTooLarge:
+            await problem(send, 413, "Payload too large", f"a request may have at most {self._bytes_max} bytes")
+            return None
+        again = replayed(body, receive)
+        named = self._named(places, scope, body)
+        if named is None or not await self._tasks.passes(named[0]):
+            return again
+        await self._passage.forward(places, scope, again, send, call=True)
+        return None
+
+    def _named(self, places: Places, scope: Scope, body: bytes) -> tuple[str | None] | None:
+        """Returns ``(task id,)``, or ``(None,)`` for a new task; None if the request cannot be proxied."""
+        try:
+            found = jsontext.parse(body) if body else {}
+            if type(found) is not dict or places.legacy_rest.find(scope["method"], scope["path"]):
+                return None
+            if scope["path"] in places.rpc and self._agent.speaks("JSONRPC"):
+                operation, params = OPERATIONS.get(str(found.get("method"))), found.get("params")
+            elif self._agent.speaks("HTTP+JSON") and (match := places.rest.find(scope["method"], scope["path"])):
+                operation, params = match.operation, found | match.variables
+            else:
+                return None
+            if operation is None or type(params) is not dict:
+                return None
+            settle_request(operation.name, params)
+        except (MalformedJson, A2AFault):
+            return None
+        if operation.kind == "send":
+            return (params.get("message", {}).get("taskId") or None,)
+        about_one = operation.kind in ("read", "cancel") and params.get("id")
+        return (params["id"],) if about_one else None

@@ -1,0 +1,285 @@
+"""HTTP responses to operations, for any binding: immediate, blocking or streamed.
+
+The table of operations determines the kind of response, and the binding's ``Wording`` its encoding. A client's
+disconnect ends only its response, never its task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from typing import NamedTuple
+
+from bridge.a2a.dialect import Operation
+from sidecar.errors import RpcError
+from sidecar.front.asgi import JSON, Headers, Receive, Send, merged, respond
+from sidecar.front.errors import Failure, is_answer
+from sidecar.front.keepalive import Attendance, Outcome
+from sidecar.front.operations import Call, Operations
+from sidecar.front.request import echoed, keep_alive
+from sidecar.front.settings import FrontSettings
+from sidecar.front.sse import EventStream
+from sidecar.ports import Observer
+from sidecar.records import Frame, Sent
+
+# -----------------------------------------------------------------------------------------------------------------
+# A blocking JSON response that is kept alive with leading white space.
+#
+# Stock clients time out after five silent seconds. JSON allows leading white space, so sending spaces lets a
+# blocking call outlast long work or a takeover. The first space commits the status 200; ``fail`` makes sure that a
+# later error is not mistaken for a result.
+
+
+class BlockingAnswer:
+    """One JSON response.
+
+    Args:
+        send: the request's ASGI send.
+        keep_alive_s: the silence before the first space, and between spaces.
+        media: the content type of the value; errors are ``application/json``.
+        headers: further response headers; read when the response starts.
+    """
+
+    __slots__ = (
+        "_ended",
+        "_headers",
+        "_keep_alive_s",
+        "_loop",
+        "_media",
+        "_send",
+        "_started",
+        "_writing",
+        "_written_at",
+    )
+
+    def __init__(
+        self,
+        send: Send,
+        *,
+        keep_alive_s: float,
+        media: tuple[bytes, bytes] = JSON,
+        headers: Iterable[tuple[bytes, bytes]] = (),
+    ) -> None:
+        self._send = send
+        self._keep_alive_s = keep_alive_s
+        self._media = media
+        self._headers = headers
+        self._loop = asyncio.get_running_loop()
+        self._written_at = self._loop.time()
+        self._writing = asyncio.Lock()
+        self._started = self._ended = False
+
+    async def pulse(self) -> float:
+        """Writes a space if one is due, and returns the seconds until the next check."""
+        if self._writing.locked():
+            return self._keep_alive_s
+        due_s = self._written_at + self._keep_alive_s - self._loop.time()
+        if due_s > 0:
+            return due_s
+        async with self._writing:
+            if self._ended:
+                return self._keep_alive_s
+            if not self._started:
+                self._started = True
+                own = [self._media, (b"cache-control", b"no-cache"), (b"x-accel-buffering", b"no")]
+                headers = merged(own, self._headers)
+                await self._send({"type": "http.response.start", "status": 200, "headers": headers})
+            await self._send({"type": "http.response.body", "body": b" ", "more_body": True})
+            self._written_at = self._loop.time()
+        return self._keep_alive_s
+
+    async def finish(self, body: bytes) -> None:
+        """Writes the value and ends the response."""
+        async with self._writing:
+            self._ended = True
+            if self._started:
+                await self._send({"type": "http.response.body", "body": body})
+            else:
+                await respond(self._send, 200, body, (self._media, *self._headers))
+
+    async def fail(self, failure: Failure) -> bool:
+        """Writes an error and ends the response.
+
+        If the status 200 has been sent and the body alone does not mark an error, the response is left unfinished.
+        No client can then take it for a result, and the error is still readable in it (decision 0005).
+
+        Returns:
+            Whether the client received a well-formed error.
+        """
+        async with self._writing:
+            self._ended = True
+            if not self._started:
+                await respond(self._send, *failure.response(self._headers))
+                return True
+            whole = failure.complete
+            await self._send({"type": "http.response.body", "body": failure.body, "more_body": not whole})
+            return whole
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# HTTP responses to operations, for any binding: immediate, blocking or streamed.
+
+
+DRAINED = RpcError(
+    -32603,
+    "The sidecar is shutting down and the outcome is unknown: send the same messageId again to another sidecar",
+)
+
+
+STALE = (b"dhp-stale", b"?1")
+UNJOURNALLED = (b"dhp-unjournalled", b"?1")
+"""The header values are RFC 9651 booleans."""
+
+Retold = Callable[[bytes], Awaitable[bytes]]
+
+
+class Wording(NamedTuple):
+    """The encoding of one request's answers in its binding.
+
+    Attributes:
+        before: the bytes before a result or a stream event.
+        after: the bytes after it.
+        media: the content type of a result.
+        failure: encodes an error.
+        nothing: the result of an operation that returns nothing.
+        retold: converts a result or event to another A2A version; None for 1.0.
+        framed: an error is sent as a stream frame, even if it is the first.
+    """
+
+    before: bytes
+    after: bytes
+    media: tuple[bytes, bytes]
+    failure: Callable[[Exception], Failure]
+    nothing: bytes
+    retold: Retold | None = None
+    framed: bool = False
+
+
+class Answers:
+    """Writes the responses to parsed requests.
+
+    Args:
+        operations: the A2A operations.
+        attendance: tracks the front's long-running responses.
+        settings: limits and intervals.
+        observer: records metrics.
+    """
+
+    def __init__(
+        self, operations: Operations, attendance: Attendance, settings: FrontSettings, observer: Observer
+    ) -> None:
+        self._operations = operations
+        self._attendance = attendance
+        self._keep_alive_s = settings.keep_alive_s
+        self._observer = observer
+
+    async def give(self, operation: Operation, call: Call, wording: Wording, receive: Receive, send: Send) -> None:
+        """Runs an operation and writes its response.
+
+        Raises:
+            Exception: only before the response has started; pass it to ``refuse``.
+        """
+        asked = await self._operations.whose(operation, call.params)
+        unary = asked.unary.get(operation.name)
+        if unary is not None:
+            value = await _told(wording, await unary(call)) or wording.nothing
+            body = b"%b%b%b" % (wording.before, value, wording.after)
+            await respond(send, 200, body, (wording.media, *echoed(call), *self._age(asked)))
+        elif operation.streaming:
+            await self._stream(asked, operation, call, wording, receive, send)
+        else:
+            await self._block(asked, operation, call, wording, receive, send)
+
+    async def refuse(self, error: Exception, wording: Wording, send: Send) -> None:
+        """Writes an error response."""
+        failure = self._failure(error, wording)
+        await respond(send, *failure.response())
+
+    async def _stream(
+        self, asked: Operations, operation: Operation, call: Call, wording: Wording, receive: Receive, send: Send
+    ) -> None:
+        keep_alive_s, applied = keep_alive(call, self._keep_alive_s)
+        stream = EventStream(
+            send,
+            before=wording.before,
+            after=wording.after,
+            keep_alive_s=keep_alive_s,
+            headers=call.response_headers.add(*echoed(call), *applied, *self._age(asked)),
+            framed=wording.framed,
+        )
+
+        async def work() -> None:
+            sent: Sent | None = None
+            try:
+                frames: AsyncIterator[list[Frame]]
+                if operation.kind == "send":
+                    sent = await asked.send(call)
+                    frames = asked.follow(sent, call)
+                else:
+                    frames = asked.subscribe(call)
+                async for batch in frames:
+                    await stream.frames(batch if wording.retold is None else await _retold(wording.retold, batch))
+                await stream.close()
+            except Exception as error:  # noqa: BLE001 - a client is always answered
+                await stream.fail(self._failure(error, wording))
+                if not is_answer(error):
+                    return
+            if sent is not None:
+                asked.answered(sent)
+
+        outcome = await self._attendance.attend(work(), receive, stream.pulse)
+        if outcome is Outcome.DRAINED:
+            await stream.fail(wording.failure(DRAINED))
+        self._observer.count("front.streams", outcome=outcome.value)
+
+    async def _block(
+        self, asked: Operations, operation: Operation, call: Call, wording: Wording, receive: Receive, send: Send
+    ) -> None:
+        keep_alive_s, applied = keep_alive(call, self._keep_alive_s)
+        headers = call.response_headers.add(*echoed(call), *applied, *self._age(asked))
+        response = BlockingAnswer(send, keep_alive_s=keep_alive_s, media=wording.media, headers=headers)
+
+        async def work() -> None:
+            sent: Sent | None = None
+            told = True
+            try:
+                if operation.kind == "send":
+                    sent = await asked.send(call, unary=True)
+                    value = await asked.conclude(sent, call)
+                else:
+                    value = await asked.blocking[operation.name](call)
+                value = await _told(wording, value)
+            except Exception as error:  # noqa: BLE001 - a client is always answered
+                told = await response.fail(self._failure(error, wording)) and is_answer(error)
+            else:
+                await response.finish(b"%b%b%b" % (wording.before, value, wording.after))
+            if sent is not None and told:
+                asked.answered(sent)
+
+        outcome = await self._attendance.attend(work(), receive, response.pulse)
+        if outcome is Outcome.DRAINED:
+            await response.fail(wording.failure(DRAINED))
+        self._observer.count("front.answers", outcome=outcome.value)
+
+    def _age(self, asked: Operations) -> Headers:
+        """Returns the header that marks an answer as stale or unjournalled, as of this call."""
+        if not asked.kept:
+            return [UNJOURNALLED]
+        if not asked.stale:
+            return []
+        self._observer.count("front.stale")
+        return [STALE]
+
+    def _failure(self, error: Exception, wording: Wording) -> Failure:
+        self._observer.count("front.errors", kind=type(error).__name__)
+        return wording.failure(error)
+
+
+async def _retold(retold: Retold, batch: list[Frame]) -> list[Frame]:
+    """Converts events to the client's A2A version."""
+    return [each._replace(event=await retold(each.event)) for each in batch]
+
+
+async def _told(wording: Wording, value: bytes) -> bytes:
+    """Converts a result to the client's A2A version."""
+    return value if wording.retold is None else await wording.retold(value)

@@ -1,0 +1,1 @@
+"""Network helpers that several packages share: HTTP servers, the DNS cache and the egress policy."""

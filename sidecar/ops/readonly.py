@@ -1,0 +1,174 @@
+"""Dispatch of the read-only commands. The store is opened only if the command needs it."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from heapq import merge
+from pathlib import Path
+from typing import BinaryIO
+
+from bridge.errors import BrokenChain
+from bridge.journal import NO_FENCE, Entry, Tip, tip_of
+from sidecar.config import Config
+from sidecar.errors import ConfigError, StoreCorrupt
+from sidecar.ops import inspect
+from sidecar.ops.evidence import evidence, replay
+from sidecar.ops.inspect import Screen, untold
+from sidecar.ports import StoreInspector
+from sidecar.records import Caller, ListQuery, TaskView
+from sidecar.store.backends import backend_for
+
+# -----------------------------------------------------------------------------------------------------------------
+# A ``Shelf`` backed by a store: blocking wrappers around its asynchronous reads, for the command line.
+#
+# The store is opened read-only, so a command never creates, migrates or locks it.
+
+
+_PAGE = 1000
+
+
+class StoreShelf:
+    """The journals of one store.
+
+    Args:
+        reads: the store's readers.
+        runner: runs their coroutines.
+    """
+
+    def __init__(self, reads: StoreInspector, runner: asyncio.Runner) -> None:
+        self._reads, self._runner = reads, runner
+
+    def views(self) -> Iterator[TaskView]:
+        """Yields all callers' task views: first those on no client's list, then the listed ones, newest first."""
+        for row in self._runner.run(self._reads.open_handoffs()):
+            view = self._runner.run(self._reads.view(row.task))
+            if view is not None and not view.listed:
+                yield view
+        for task in self._runner.run(self._reads.ended_work()):
+            if (view := self.view(task)) is not None:
+                yield view
+        everybody = [self._listed(caller) for caller in self._runner.run(self._reads.callers())]
+        yield from merge(*everybody, key=lambda view: (view.status_at, view.task_id), reverse=True)
+
+    def _listed(self, caller: Caller) -> Iterator[TaskView]:
+        query: ListQuery | None = ListQuery(page_size=100)
+        while query is not None:
+            views, _, after = self._runner.run(self._reads.list_tasks(query, caller))
+            yield from views
+            query = ListQuery(page_size=100, page_after=after) if after is not None else None
+
+    def find(self, prefix: str) -> Sequence[str]:
+        """Returns the task ids that start with a prefix, sorted."""
+        found: list[str] = []
+        if not prefix.isascii() or not prefix.isprintable():
+            return found
+        # Ids are sorted: everything that begins with the prefix follows the largest string before it.
+        after = prefix[:-1] + chr(ord(prefix[-1]) - 1) + chr(0x10FFFF) if prefix else ""
+        while True:
+            page = self._runner.run(self._reads.task_ids(after, _PAGE))
+            found.extend(task for task in page if task.startswith(prefix))
+            if len(page) < _PAGE or page[-1] > prefix + chr(0x10FFFF):
+                return found
+            after = page[-1]
+
+    def told(self) -> Iterator[str]:
+        """Yields the ids of all tasks that have or had a push notification receiver."""
+        after = ""
+        while page := self._runner.run(self._reads.task_ids(after, _PAGE, told=True)):
+            yield from page
+            after = page[-1]
+
+    def view(self, task: str) -> TaskView | None:
+        """Returns a task's view, or None."""
+        return self._runner.run(self._reads.view(task))
+
+    def tip(self, task: str) -> Tip | None:
+        """Returns the end of the journal's committed part as the store recorded it."""
+        row = self._runner.run(self._reads.handoff_row(task))
+        if row is None or row.voter.committed >= row.voter.tip.seq:
+            return None if row is None else row.voter.tip
+        committed = row.voter.committed
+        last = self._runner.run(self._reads.entries(task, committed - 1, 1)) if committed else []
+        if row.voter.purged:  # erased before this replica learned that its last entry was committed
+            last = list(self._runner.run(self._reads.erased_entries(task)))[-1:]
+        return tip_of(task, last) if last or not committed else Tip(NO_FENCE, committed, "")
+
+    def shown_seq(self, task: str) -> int:
+        """Returns the journal position of a task's view, or 0 if unknown."""
+        row = self._runner.run(self._reads.handoff_row(task))
+        return row.shown_seq if row is not None else 0
+
+    def entries(self, task: str) -> Sequence[Entry]:
+        """Returns a task's whole committed journal, or the remaining entries if it was erased.
+
+        Raises:
+            BrokenChain: a stored row is not a valid entry.
+        """
+        entries: list[Entry] = []
+        while True:
+            after = entries[-1].seq if entries else 0
+            try:
+                page = self._runner.run(self._reads.entries(task, after, _PAGE))
+            except StoreCorrupt as error:
+                raise BrokenChain(
+                    after + 1, f"this entry or a later one cannot be read: {error.message}"
+                ) from error
+            entries.extend(page)
+            if len(page) < _PAGE:
+                return entries or self._runner.run(self._reads.erased_entries(task))
+
+
+@contextmanager
+def open_shelf(url: str | Path) -> Iterator[StoreShelf]:
+    """Opens a store read-only for the duration of the block.
+
+    Raises:
+        StoreError: the store does not exist or cannot be read.
+    """
+    with asyncio.Runner() as runner:
+        reads = backend_for(url).open_inspector(url)
+        try:
+            yield StoreShelf(reads, runner)
+        finally:
+            runner.run(reads.close())
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Dispatch of the read-only commands. The store is opened only if the command needs it.
+
+
+_ABOUT_ONE = {"export": inspect.export, "evidence": evidence, "replay": replay}
+
+
+def read(screen: Screen, config: Config, given: argparse.Namespace) -> int:
+    """Runs a read-only command and returns its exit status."""
+    if given.command == "verify" and given.file:
+        if given.task:
+            raise ConfigError("verify takes a TASK or --file, not both")
+        if given.file == "-":
+            return inspect.verify_export(screen, sys.stdin.buffer)
+        with _opened(given.file) as lines:
+            return inspect.verify_export(screen, lines)
+    with open_shelf(config.store.url) as shelf:
+        if given.command in _ABOUT_ONE:
+            return _ABOUT_ONE[given.command](shelf, screen, given.task)
+        if given.command == "tasks" and given.untold:
+            return untold(shelf, screen)
+        if given.command == "tasks":
+            before = int((time.time() - config.front.idle_limit_s) * 1000) if given.idle else None
+            return inspect.tasks(shelf, screen, limit=given.limit, state=given.state, idle_before=before)
+        if given.command == "show":
+            return inspect.show(shelf, screen, given.task, everything=given.all)
+        return inspect.verify_store(shelf, screen, given.task or "")
+
+
+def _opened(file: str) -> BinaryIO:
+    try:
+        return Path(file).open("rb")
+    except OSError as error:
+        raise ConfigError(f"{file} cannot be read: {error.strerror}") from error

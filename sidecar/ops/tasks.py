@@ -1,0 +1,249 @@
+"""The ``dhp-sidecar review``, ``dlq`` and ``purge`` commands, and the orders about a single task.
+
+Lists are read from the store. An order goes to a running sidecar, which forwards it to the task's owner. No
+sidecar owns a worker's handoff, so orders about those are executed directly by a function that the caller
+supplies.
+"""
+
+from __future__ import annotations
+
+import argparse
+import http.client
+import shlex
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+import orjson
+
+from bridge import approval
+from bridge.deadletter import given_up, settled_by
+from bridge.erasure import erased
+from bridge.errors import BridgeError
+from bridge.journal import Entry, Kind
+from bridge.jsontext import parse_stored, write
+from bridge.states import FINAL, State
+from bridge.work import PRINCIPAL, of_a_worker
+from sidecar.config import Config
+from sidecar.errors import ConfigError, OrderRefused, StoreCorrupt
+from sidecar.ops import inspect
+from sidecar.ops.client import not_done, ordered, whoever
+from sidecar.ops.inspect import OK, WRONG, Screen, Shelf
+from sidecar.ops.readonly import open_shelf
+from sidecar.ops.task_orders import TASKS
+from sidecar.ops.timeline import day, paint, visible
+from sidecar.records import TaskOrder, TaskView
+
+Json = dict[str, Any]
+Direct = Callable[[TaskOrder], Json]
+_SAID = ("why", "to", "force", "not_done", "deadline")
+_DAY_S = 86_400
+_SHORT = 8
+_WIDEST = 500
+_GREEN, _RED = "32", "31"
+
+
+def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct: Direct) -> int:
+    """Runs one of the commands defined in ``arguments`` and returns its exit status.
+
+    Args:
+        screen: the output streams.
+        config: selects the store and the sidecar to contact.
+        given: the parsed command line.
+        direct: executes an order about a worker's handoff.
+    """
+    action = getattr(given, "action", given.command)
+    with open_shelf(config.store.url) as shelf:
+        if action == "list":
+            return reviews(shelf, screen) if given.command == "review" else letters(shelf, screen)
+        if action == "show":
+            return inspect.show(shelf, screen, given.task)
+        task = inspect.resolve(shelf, given.task)
+        try:
+            entries = shelf.entries(task)
+            workers, review = of_a_worker(entries), _in_review(entries) or {}
+        except BridgeError as error:
+            raise StoreCorrupt(f"task {task}: {error}", "restore the store from a backup") from error
+    if action == "erase" and not given.yes:
+        asked = f"task {task}: this would permanently erase its content on all hosts"
+        unsure = {"code": "not_sure", "detail": asked, "hint": "add --yes to confirm", "changed": False}
+        return _answer(screen, task, http.client.CONFLICT, unsure)
+    said = {name: value for name in _SAID if (value := getattr(given, name, None))}
+    if done := getattr(given, "done", None):
+        said["done"] = results(done, [each["step"] for each in review.get("effects") or ()])
+    if workers:
+        return _directly(
+            screen, TaskOrder(action, task, whoever(), **said), _of_erased if erased(entries) else direct
+        )
+    if "deadline" in said:
+        raise ConfigError(
+            "--deadline applies only to workers' handoffs, not to a client's task", "remove --deadline"
+        )
+    return order(screen, config, action, task, said)
+
+
+def purge(screen: Screen, config: Config, days: float, delete: Callable[[int], tuple[int, int]]) -> int:
+    """Deletes the worker handoffs that ended more than ``days`` ago and prints the counts.
+
+    Args:
+        screen: the output streams.
+        config: selects the store.
+        days: the retention period.
+        delete: deletes the handoffs that ended before a time (ms). Returns the number deleted and the number of
+            dead letters kept.
+    """
+    with open_shelf(config.store.url):
+        pass  # fail if the store does not exist, instead of creating it
+    gone, waiting = delete(int((time.time() - days * _DAY_S) * 1000))
+    if screen.json:
+        screen.object({"purged": gone, "waiting": waiting})
+        return OK
+    screen.line(f"{paint('done', _GREEN, on=screen.colour)}  finished handoffs deleted: {gone}")
+    if waiting:
+        screen.line(f"  unresolved dead letters kept: {waiting} (dhp-sidecar dlq list)")
+    return OK
+
+
+def reviews(shelf: Shelf, screen: Screen) -> int:
+    """Lists the tasks in review with their open questions, and open worker handoffs that fail verification."""
+    return _list(shelf, screen, {State.REVIEW}, _in_review, "no task waits for a review")
+
+
+def letters(shelf: Shelf, screen: Screen) -> int:
+    """Lists the dead letters that have been neither retried nor discarded."""
+    return _list(shelf, screen, {State.FAILED, State.EXPIRED}, _dead_letter, "no unresolved dead letters")
+
+
+def order(screen: Screen, config: Config, action: str, task: str, said: Mapping[str, Any]) -> int:
+    """Sends an order about a task to a running sidecar and prints the result.
+
+    Returns:
+        ``OK`` if the order was executed; ``WRONG`` if it was not or the outcome is unknown.
+
+    Raises:
+        ConfigError: no sidecar answers at the control port.
+    """
+    status, answer = ordered(config, TASKS, {"action": action, "task": task, **said})
+    return _answer(screen, task, status, answer)
+
+
+def _directly(screen: Screen, given: TaskOrder, direct: Direct) -> int:
+    try:
+        return _answer(screen, given.task, http.client.OK, direct(given))
+    except OrderRefused as why:
+        refused = {"code": why.why, "detail": why.message, "hint": why.hint, "changed": False}
+        return _answer(screen, given.task, http.client.CONFLICT, refused)
+
+
+def _of_erased(given: TaskOrder) -> Json:
+    """Handles an order about an erased worker handoff: ``erase`` succeeds, and every other order is refused."""
+    if given.action != "erase":
+        text = f"task {given.task}: it has ended and its content was erased"
+        raise OrderRefused("ended", text, "dhp-sidecar show prints the remaining entries")
+    return {"task": given.task, "state": "erased"}
+
+
+def _answer(screen: Screen, task: str, status: int, answer: Json) -> int:
+    if screen.json:
+        screen.object(answer)
+    elif status != http.client.OK:
+        not_done(screen, status, answer)
+    else:
+        again = f", sent again as task {answer['retried']}" if answer.get("retried") else ""
+        done = paint("done", _GREEN, on=screen.colour)
+        screen.line(f"{done}  task {task} is {visible(str(answer.get('state')))}{again}")
+        for host in answer.get("away") or ():
+            screen.line(f"  {visible(str(host))} does not answer: it will erase its copy when it returns")
+    return OK if status == http.client.OK else WRONG
+
+
+def results(given: Sequence[str], asked: Iterable[str]) -> Json:
+    """Parses ``--done`` arguments (``STEP`` or ``STEP=JSON``) into results by step.
+
+    Args:
+        given: the arguments as typed.
+        asked: the steps under review. A step's name may contain ``=``, so the longest matching name wins.
+
+    Raises:
+        ConfigError: a result is not JSON, or a step is given twice.
+    """
+    found: Json = {}
+    for each in given:
+        meant = max((step for step in asked if f"{each}=".startswith(f"{step}=")), key=len, default="")
+        step = meant or each.partition("=")[0]
+        equals, text = each[len(step) :][:1], each[len(step) + 1 :]
+        if step in found:
+            raise ConfigError(f"--done gives the result of {step} twice", "give it once")
+        try:
+            found[step] = orjson.loads(text) if equals else None
+        except orjson.JSONDecodeError:
+            hint = f"""put a string in double quotes: --done '{step}="{text}"'"""
+            raise ConfigError(f"the result of {step} is not JSON: {text}", hint) from None
+    return found
+
+
+def _list(
+    shelf: Shelf, screen: Screen, states: set[State], of: Callable[[Sequence[Entry]], Json | None], none: str
+) -> int:
+    found = 0
+    for view in shelf.views():
+        said = _said(shelf, view, of) if view.state in states else None
+        if said is not None or (State.REVIEW in states and view.state not in FINAL):
+            said = _bad_evidence(shelf, view) or said
+        if said is None:
+            continue
+        found += 1
+        if screen.json:
+            screen.object({"task": view.task_id, "context": view.context_id, **said})
+            continue
+        since = day(said["since"]) if "since" in said else ""
+        word = paint(visible(str(said["reason"])), _RED, on=screen.colour)
+        screen.line(f"{view.task_id}  {since}  {word}".rstrip())
+        if said.get("detail"):
+            screen.line(f"    {visible(str(said['detail']), _WIDEST)}")
+        for line in _questions(said):
+            screen.line(f"    {line}")
+    if not found and not screen.json:
+        screen.line(none)
+    return OK
+
+
+def _said(shelf: Shelf, view: TaskView, of: Callable[[Sequence[Entry]], Json | None]) -> Json | None:
+    try:
+        return of(shelf.entries(view.task_id))
+    except BridgeError as error:
+        return {"reason": "unreadable", "detail": f"see dhp-sidecar verify {view.task_id[:_SHORT]}: {error}"}
+
+
+def _bad_evidence(shelf: Shelf, view: TaskView) -> Json | None:
+    """Returns a review item if a worker's journal fails verification.
+
+    The journal cannot record this itself, because no entry may follow a broken one.
+    """
+    if view.principal != PRINCIPAL or not (wrong := inspect.verdict_of(shelf, view.task_id).wrong):
+        return None
+    return {"reason": "bad_evidence", "detail": f"{wrong[0]}; restore the store from a backup"}
+
+
+def _in_review(entries: Sequence[Entry]) -> Json | None:
+    for entry in reversed(entries):
+        if entry.kind is Kind.REVIEW and entry.body is not None:
+            return {"since": entry.at, "detail": "", **parse_stored(entry.body)}
+        if entry.kind is Kind.RESOLVED:
+            return None
+    return None
+
+
+def _dead_letter(entries: Sequence[Entry]) -> Json | None:
+    return None if settled_by(entries) is not None else given_up(entries)
+
+
+def _questions(said: Json) -> Iterator[str]:
+    for effect in said.get("effects") or ():
+        step = visible(str(effect["step"]), _WIDEST)
+        if said["reason"] == approval.REASON:
+            yield f"with {visible(write(said.get('asked')).decode(), _WIDEST)}"
+            yield f"to allow it: --done {shlex.quote(step)}; to deny it: --not-done"
+        else:
+            key = f" (key {visible(str(effect['key']), _WIDEST)})" if effect.get("key") else ""
+            yield f"did {step} happen?{key}"

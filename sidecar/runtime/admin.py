@@ -1,0 +1,178 @@
+"""Operator orders for one task: validated against the journal, sent to the owner, and awaited.
+
+An order is reported as done only once its result is in the journal, which also records the operator's name. The
+owner's side is in ``ownership.inbox``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from uuid import uuid4
+
+from bridge.deadletter import settled_by
+from bridge.erasure import word
+from bridge.errors import Unsettled
+from bridge.handoff import Handoff
+from bridge.journal import TERMINAL, Entry, Kind, tip_of
+from bridge.review import resolution
+from bridge.states import FINAL, State
+from bridge.tombstone import Tombstone
+from sidecar.errors import OrderRefused, StoreUnavailable
+from sidecar.ports import Tasks
+from sidecar.records import Json, SendCall, TaskOrder
+from sidecar.runtime.execution.calls import KeptHeaders
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.inbox import obey
+from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.views import whose
+
+WAIT_S = 10.0
+LOOK_S = 0.1
+_SEEN: dict[str, Collection[Kind]] = {
+    "resolve": {Kind.RESOLVED}, "settle": {Kind.RESOLVED}, "release": {Kind.ORPHANED}, "cancel": TERMINAL,
+    "fail": TERMINAL,
+}  # fmt: skip
+_HELD = (State.CLAIMED, State.RUNNING, State.SUSPENDED)
+
+
+class Orders:
+    """Carries out operators' orders.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: claims and drives handoffs.
+        tasks: accepts the message of a retry.
+        look: triggers a supervisor sweep that includes this session's handoffs.
+        erase: removes a task's content from every file that holds it (``Store.erase``).
+    """
+
+    def __init__(
+        self, node: Node, ownership: Ownership, tasks: Tasks, look: Callable[[], None],
+        erase: Callable[[Tombstone], Awaitable[Sequence[str]]],
+    ) -> None:  # fmt: skip
+        self._node, self._ownership, self._tasks, self._look = node, ownership, tasks, look
+        self._erase = erase
+
+    async def carry_out(self, order: TaskOrder) -> Json:
+        """Carries out an order and returns ``{task, state}``; for a retry also ``retried``, the new task's id.
+
+        Raises:
+            OrderRefused: the order is not possible; nothing was changed.
+            StoreError: the outcome is unknown.
+        """
+        entries = await self._ownership.journal(order.task)
+        if order.action == "erase" and (done := await self._erased(order, entries)) is not None:
+            return done
+        if not entries:
+            raise OrderRefused("no_such_task", f"this store has no journal for task {order.task}", _TASKS)
+        handoff = Handoff.fold(order.task, entries)
+        if order.action in ("retry", "discard"):
+            return await self._dead_letter(order, handoff, entries)
+        return await self._done(handoff, await self._word(order, handoff))
+
+    async def _erased(self, order: TaskOrder, entries: Sequence[Entry]) -> Json | None:
+        """Erases a finished task's content. Returns None if the task is unknown."""
+        task, row = order.task, await self._node.store.handoff_row(order.task)
+        if entries:
+            handoff = Handoff.fold(task, entries)
+            if handoff.state not in FINAL:
+                hint = f"end it first: dhp-sidecar cancel {task[:8]}"
+                raise OrderRefused("not_ended", f"task {task} has not ended (state: {handoff.state})", hint)
+            # Record the operator's name in the journal before anything is erased.
+            await self._done(handoff, {"action": "settle", "by": order.by, "resolution": word(order.by)})
+            tip = tip_of(task, (await self._ownership.journal(task))[-1:])
+        elif row is not None and row.voter.purged:
+            tip = row.voter.tip  # erase again, for hosts that were down
+        else:
+            return None
+        return {"task": task, "state": "erased", "away": list(await self._erase(Tombstone(task, tip)))}
+
+    async def _word(self, order: TaskOrder, handoff: Handoff) -> Json:
+        """Validates an order and returns the message for the owner."""
+        word: Json = {"action": order.action, "by": order.by, "fence": handoff.fence.n}
+        state, task = handoff.state, order.task
+        if state in FINAL:
+            raise OrderRefused(
+                "ended", f"task {task} has already ended (state: {state})", f"dhp-sidecar show {task[:8]}"
+            )
+        if order.action == "resolve":
+            if handoff.review is None:
+                raise OrderRefused("no_review", f"task {task} is not in review (state: {state})", _REVIEWS)
+            try:
+                return {**word, "resolution": resolution(handoff.review, order.by, order.done, {*order.not_done})}
+            except Unsettled as error:
+                hint = "for each effect under review, give --done STEP=RESULT or --not-done STEP"
+                raise OrderRefused("unsettled", f"task {task}: {error}", hint) from error
+        if order.action in ("cancel", "fail"):
+            return {**word, "force": order.force, "why": order.why}
+        if state not in _HELD:
+            raise OrderRefused("not_owned", f"cannot release task {task}: it has no owner (state: {state})")
+        return {**word, "action": "release", "to": await self._taker(order, handoff) if order.to else ""}
+
+    async def _taker(self, order: TaskOrder, handoff: Handoff) -> str:
+        living = [each for each in await self._node.living() if each.group == self._node.group]
+        fit = sorted({each.name for each in living if each.ready and not each.draining} - {handoff.owner})
+        if order.to not in fit:
+            text = f"sidecar {order.to} cannot take over task {order.task}"
+            raise OrderRefused("no_such_host", text, f"eligible sidecars: {', '.join(fit) or 'none'}")
+        return order.to
+
+    async def _dead_letter(self, order: TaskOrder, handoff: Handoff, entries: Sequence[Entry]) -> Json:
+        task = order.task
+        if handoff.terminal not in (Kind.FAILED, Kind.EXPIRED):
+            raise OrderRefused("no_dead_letter", f"task {task} has not failed (state: {handoff.state})", _LETTERS)
+        if (said := settled_by(entries)) is not None:
+            what = f"retried as {said['retried']}" if "retried" in said else "discarded"
+            raise OrderRefused("settled", f"task {task} was {what} by {said['by']}", _LETTERS)
+        found: Json = {"by": order.by}
+        if order.action == "retry":
+            found["retried"] = await self._retry(handoff, entries)
+        done = await self._done(handoff, {"action": "settle", "by": order.by, "resolution": found})
+        return {**done, **found}
+
+    async def _retry(self, handoff: Handoff, entries: Sequence[Entry]) -> str:
+        """Sends the first message again as a new task in the same context, and returns that task's id."""
+        caller, context, _ = whose(handoff, entries)
+        said, params = handoff.dispatched, handoff.dispatched["intent"]["inputs"]
+        message = params.get("message")
+        if not message:
+            raise OrderRefused("no_message", f"the message that began task {handoff.task_id} is not known")
+        references = [*(message.get("referenceTaskIds") or ()), handoff.task_id]
+        again = {**message, "messageId": str(uuid4()), "referenceTaskIds": references}
+        if context:
+            again["contextId"] = context
+        protocol, said_of_client = said.get("protocol") or "1.0", KeptHeaders(self._node, handoff).headers()
+        extensions = tuple(said.get("extensions") or ())
+        sent = await self._tasks.send(
+            SendCall({**params, "message": again}, caller, extensions, said_of_client, protocol=protocol)
+        )
+        await self._tasks.answered(sent)  # no client is waiting for the response
+        return sent.task_id
+
+    async def _done(self, handoff: Handoff, word: Json) -> Json:
+        """Gives the order to the owner, local or remote, and waits until its result is in the journal."""
+        task, wanted = handoff.task_id, _SEEN[word["action"]]
+        owner = await self._ownership.own(task, "" if word["action"] == "release" else "order")
+        if owner is not None:
+            await obey(owner, word)
+            self._look()
+        else:
+            await self._ownership.leave(task, "order", word)
+        try:
+            async with asyncio.timeout(WAIT_S):
+                # Poll, because another process may write the entry.
+                while not any(each.kind in wanted for each in await self._since(handoff)):  # noqa: ASYNC110
+                    await asyncio.sleep(LOOK_S)
+        except TimeoutError:
+            text = f"task {task}: its owner was sent the command but has not carried it out yet"
+            raise StoreUnavailable(text, f"check progress with dhp-sidecar show {task[:8]}") from None
+        return {"task": task, "state": str(Handoff.fold(task, await self._ownership.journal(task)).state)}
+
+    async def _since(self, handoff: Handoff) -> Sequence[Entry]:
+        return await self._node.store.entries(handoff.task_id, handoff.tip.seq)
+
+
+_TASKS = "list tasks with dhp-sidecar tasks"
+_REVIEWS = "dhp-sidecar review list shows the tasks in review"
+_LETTERS = "dhp-sidecar dlq list shows the unresolved dead letters"

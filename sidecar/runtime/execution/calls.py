@@ -1,0 +1,444 @@
+"""Calls to the agent for a handoff: the request, the client's credentials and the ids that the agent knows."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from enum import StrEnum
+from pathlib import Path
+from typing import NamedTuple
+
+from bridge.a2a.dialect import AUTH_REQUIRED, EXTENSIONS_HEADER, TERMINAL_STATES
+from bridge.a2a.ids import IdMap
+from bridge.a2a.reconcile import Run
+from bridge.a2a.resume import (
+    Attempt,
+    Progress,
+    delivered,
+    first_message,
+    followup_message,
+    resume_message,
+    unary_message,
+)
+from bridge.a2a.shown import Shown
+from bridge.envelope import MessageKey, digest_of_message, key_hash
+from bridge.handoff import Handoff
+from bridge.jsontext import write
+from bridge.push import setting
+from bridge.states import State
+from sidecar.errors import AgentBusy, SecretUnreadable, StoreError
+from sidecar.ports import AgentRun
+from sidecar.records import Caller, Json, KeyRow, ListQuery, TaskView
+from sidecar.responses import QUERY
+from sidecar.runtime.execution.relay import Relay
+from sidecar.runtime.execution.responses import TaskResponses
+from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.node import Node
+from sidecar.runtime.views import Viewer
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Construction of one handoff's requests to the agent, and of the relay for their events.
+#
+# Applies ``bridge.a2a.resume`` to the handoff's journal.
+
+
+class Ask(StrEnum):
+    """The kind of the next request to the agent."""
+
+    BEGIN = "begin"  # the client's message, for the first time
+    RESUME = "resume"  # a new run after another one was lost
+    FOLLOW = "follow"  # a later message, or the replay of a recorded one
+    REATTACH = "reattach"  # no message: follow the existing run
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """The next request to the agent.
+
+    Attributes:
+        ask: its kind.
+        input: for FOLLOW, the body of the ``input`` entry.
+        headers: the headers of the connected caller, if there is one.
+        position: the journal position of the ``input`` entry, or 0 for a replay.
+        since: for a takeover, the monotonic time at which the task was first seen without an owner.
+        unasked: it replays a message that the client sent to an earlier run unprompted.
+    """
+
+    ask: Ask
+    input: Json = field(default_factory=dict)
+    headers: Mapping[str, str] = field(default_factory=dict)
+    position: int = 0
+    since: float | None = None
+    unasked: bool = False
+
+
+def asked_by(relay: Relay, *, waited: bool) -> Ask:
+    """Returns the kind of request to make for a client's later message.
+
+    Args:
+        relay: the relay of the current or last run.
+        waited: the task was suspended when the message arrived.
+    """
+    if waited and relay.viewer.fold.state == AUTH_REQUIRED:
+        # The task needed only the credentials that this message brought: reattach or rerun.
+        return Ask.REATTACH if relay.ids.agent_task else Ask.RESUME
+    return Ask.FOLLOW
+
+
+class Requests:
+    """Builds the messages for the agent.
+
+    Args:
+        node: the sidecar's shared state.
+        shown: the output that clients have seen so far.
+    """
+
+    def __init__(self, node: Node, shown: Shown) -> None:
+        self._node, self._shown = node, shown
+
+    def relay(self, journal: OwnedJournal, viewer: Viewer, *, again: bool = False) -> Relay:
+        """Returns a relay for the existing run or, with ``again``, for a new run from the last checkpoint."""
+        handoff = journal.handoff
+        bound = handoff.bound or {}
+        known = ("", "") if again else (bound.get("task", ""), bound.get("context", ""))
+        ids = IdMap(handoff.task_id, viewer.context_id, *known)
+        seed = self._seed(journal, viewer)
+        fresh = not again and handoff.attempts <= 1
+        run = Run(self._shown, fresh=fresh, reattached=not again, seed=seed)
+        return Relay(journal, run, ids, viewer, self._node.endpoint, self._node.observer)
+
+    def opening(self, journal: OwnedJournal, relay: Relay, *, again: bool) -> Json:
+        """Returns the message that starts a run: the client's own or, with ``again``, that plus the progress."""
+        request = journal.handoff.dispatched["intent"]["inputs"]
+        if not again:
+            return _in_tenant(first_message(request, relay.ids, self._attempt(journal)), relay)
+        message = resume_message(request, relay.ids, self._attempt(journal), self._progress(relay))
+        relay.run.answer_sent()
+        return _in_tenant(message, relay)
+
+    def follow_up(self, entry: Json, journal: OwnedJournal, relay: Relay) -> Json:
+        """Returns the message for the existing run: a later message, or the replay of a recorded one."""
+        message = followup_message(entry, relay.ids, self._attempt(journal), self._progress(relay))
+        relay.run.answer_sent()
+        return _in_tenant(message, relay)
+
+    def again(self, journal: OwnedJournal) -> Request | None:
+        """Returns the request for a rerun, or None if reruns are not allowed or the attempts are used up."""
+        handoff, most = journal.handoff, self._node.config.takeover.attempts_max
+        return Request(Ask.RESUME) if self._node.may_repeat(handoff) and handoff.charged < most else None
+
+    def recorded(self, journal: OwnedJournal, ask: Ask) -> bool:
+        """Returns whether the request's binding was committed with the dispatch or claim. Call it only once."""
+        ahead = journal.use_binding()
+        return journal.handoff.state is State.RUNNING and (ask is Ask.BEGIN or (ask is Ask.RESUME and ahead))
+
+    def going(self, journal: OwnedJournal, request: Request) -> None:
+        """Records the takeover metrics if this is the first request after a claim."""
+        if journal.claim:
+            self._node.observer.count("takeovers", reason=journal.claim)
+            journal.claim = ""
+            if request.since is not None:
+                self._node.observer.observe("takeover", self._node.clock.monotonic() - request.since)
+
+    def _attempt(self, journal: OwnedJournal) -> Attempt:
+        return Attempt(journal.handoff.attempts, journal.fence.n, self._node.link.durable)
+
+    def _progress(self, relay: Relay) -> Progress:
+        shown, cut = self._shown, self._shown.cut
+        return Progress(
+            checkpoint=None if cut is None else cut.state,
+            receipts=tuple(shown.receipts),
+            delivered=delivered(relay.viewer.fold.task(), len(shown.statuses)),
+            answer=relay.run.owed,
+        )
+
+    def _seed(self, journal: OwnedJournal, viewer: Viewer) -> Json:
+        message = journal.handoff.dispatched["intent"]["inputs"].get("message") or {}
+        return {
+            "id": journal.task_id,
+            "contextId": viewer.context_id,
+            "status": {"state": "TASK_STATE_SUBMITTED"},
+            "history": [{**message, "taskId": journal.task_id, "contextId": viewer.context_id}],
+        }
+
+
+def _in_tenant(message: Json, relay: Relay) -> Json:
+    """Adds the tenant to the parameters. It is stored in the task's key, not in the intent."""
+    tenant = relay.viewer.caller.tenant
+    return {**message, "tenant": tenant} if tenant else message
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Calls to the agent with the client's credentials, even when the client is not connected.
+#
+# An agent may authenticate every request, including status reads and requests after a takeover. The headers of the
+# client's newest request are therefore stored in the journal, encrypted, for any owner to use. An operator can
+# turn this off (``agent.keep_credentials``) or give the sidecar its own credentials
+# (``agent.authorization_file``).
+
+
+BUSY_LOOK_S = 0.2
+
+HEADERS = "headers"
+"""The entry field that holds a request's encrypted headers."""
+
+_OF_EVERY_CLIENT = frozenset({"user-agent", "a2a-extensions", "x-a2a-extensions"})
+"""Headers that do not identify the caller. If a request has no others, nothing is stored."""
+
+
+def kept(node: Node, headers: Mapping[str, str]) -> Json:
+    """Returns the entry field with a request's encrypted headers, or {} if none need storing.
+
+    Args:
+        node: the sidecar's shared state.
+        headers: the request's end-to-end headers.
+    """
+    if not node.config.agent.keep_credentials or headers.keys() <= _OF_EVERY_CLIENT:
+        return {}
+    return {HEADERS: node.courier.seal({**headers})}
+
+
+class KeptHeaders:
+    """Reads the client's headers back from a handoff's journal.
+
+    Args:
+        node: the sidecar's shared state.
+        handoff: the fold of the journal.
+    """
+
+    def __init__(self, node: Node, handoff: Handoff) -> None:
+        self._node, self._handoff = node, handoff
+        self._read: dict[str, Mapping[str, str]] = {"": {}}
+
+    def headers(self, only: Json | None = None) -> Mapping[str, str]:
+        """Returns the client's newest stored headers, or those of the entry body ``only`` if it is given."""
+        handoff = self._handoff
+        bodies = (only,) if only else (handoff.cancel or {}, *reversed(handoff.inputs), handoff.dispatched)
+        sealed = next((each[HEADERS] for each in bodies if each.get(HEADERS)), "")
+        extensions = ", ".join(handoff.dispatched.get("extensions") or ())
+        said = {**({EXTENSIONS_HEADER.lower(): extensions} if extensions else {}), **self._unsealed(sealed)}
+        if not only and (query := self._unsealed(handoff.dispatched.get(HEADERS, "")).get(QUERY)):
+            said.setdefault(QUERY, query)  # the query may select the agent, and a cancel need not repeat it
+        agent = self._node.config.agent
+        own = "" if only and agent.keep_credentials else agent.authorization_file
+        if own and "authorization" not in said and (text := _authorization(Path(own))):
+            said["authorization"] = text
+        return said
+
+    def _unsealed(self, sealed: str) -> Mapping[str, str]:
+        if sealed not in self._read:
+            try:
+                self._read[sealed] = self._node.courier.unseal(sealed)
+            except SecretUnreadable as error:
+                told = "task %s: calling the agent without the client's credentials: %s"
+                log.warning(told, self._handoff.task_id, error, extra={"task": self._handoff.task_id})
+                self._read[sealed] = {}
+        return self._read[sealed]
+
+
+class OnBehalf(KeptHeaders):
+    """Calls the agent for one handoff, with its client's credentials.
+
+    Args:
+        node: the sidecar's shared state.
+        journal: the handoff's journal, owned by this session.
+        tenant: the task's tenant.
+    """
+
+    def __init__(self, node: Node, journal: OwnedJournal, tenant: str) -> None:
+        super().__init__(node, journal.handoff)
+        self._tenant = tenant
+        self._responses = TaskResponses(node, journal)
+        self._busy_until = 0.0
+
+    async def start(self, params: Json, request: Request, *, begun: bool = True) -> AgentRun:
+        """Sends a message to the agent.
+
+        Args:
+            params: the message's parameters.
+            request: the request that they were built from.
+            begun: an agent has accepted the task's first message.
+        """
+        # A message that no agent has accepted yet goes out with its own headers only. Otherwise any caller could
+        # get in with another caller's credentials.
+        later = request.ask is Ask.FOLLOW and (request.position or request.unasked)
+        new = request.input if later else None if begun else self._handoff.dispatched
+        position = request.position or (None if begun else 0)
+        headers = self._responses.for_message(
+            request.headers or self.headers(new), position, new_run=request.ask is not Ask.FOLLOW
+        )
+        dispatched = self._handoff.dispatched
+        source = request.input if request.ask is Ask.FOLLOW else dispatched["intent"]["inputs"]
+        unary = unary_message(params, source) if dispatched.get("unary") else None
+        return await self._node.link.start(params, headers, unary)
+
+    async def subscribe(self, agent_task: str) -> AgentRun:
+        """Subscribes to an existing run."""
+        return await self._node.link.subscribe(agent_task, self._about_task(), tenant=self._tenant)
+
+    async def get(self, agent_task: str) -> Json | None:
+        """Returns the agent's Task, or None if it has none with that id. Raises the link's errors.
+
+        After ``AgentBusy`` the next call first waits for as long as the agent asked, unless the agent goes away.
+        """
+        link, now = self._node.link, self._node.clock.monotonic
+        while link.ready and (left := self._busy_until - now()) > 0:  # noqa: ASYNC110 - readiness has no event
+            await asyncio.sleep(min(left, BUSY_LOOK_S))
+        try:
+            return await link.get(agent_task, self._about_task(), tenant=self._tenant)
+        except AgentBusy as busy:
+            self._busy_until = now() + busy.retry_after_s
+            raise
+
+    async def cancel(self, agent_task: str) -> Json | None:
+        """Cancels a run. Returns None if it is unknown or not cancelable. Raises the link's errors."""
+        metadata = (self._handoff.cancel or {}).get("metadata")
+        return await self._node.link.cancel(agent_task, self._about_task(), tenant=self._tenant, metadata=metadata)
+
+    def _about_task(self) -> Mapping[str, str]:
+        return self._responses.for_task(self.headers())
+
+
+def _authorization(path: Path) -> str:
+    """Reads the token file. It is read on every use, because tokens rotate while the process runs."""
+    try:
+        return path.read_text(encoding="utf-8").strip()
+    except (OSError, UnicodeDecodeError) as error:
+        log.warning("agent.authorization_file cannot be read: %s", error)
+        return ""
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Lookup of the agent's ids for the context and the other tasks that a message refers to.
+#
+# When a message names only a context, the agent decides whether it starts a task or continues one that waits in
+# that context, and its first event shows which. If the agent continues a task that the client already knows, the
+# message is moved to that task's journal and the client's stream is redirected there.
+
+
+KNOWN_MOST = 20
+HOMES_MOST = 3
+LOOK_S = 5.0
+"""Timeout of a lookup. Only an overloaded machine reaches it, and even there a wrong id is worse than a wait."""
+
+
+class Context(NamedTuple):
+    """The local agent's view of a client's context.
+
+    Attributes:
+        name: the agent's own context id; "" if it has none or uses the client's.
+        tasks: maps the agent's id to the public id, for the context's unfinished tasks.
+        known: maps the public id to the agent's id, for all tasks that were looked up.
+        views: the newest tasks of the context, wherever they ran; None if the store did not answer.
+    """
+
+    name: str = ""
+    tasks: Mapping[str, str] = {}
+    known: Mapping[str, str] = {}
+    views: Sequence[TaskView] | None = ()
+
+
+async def context_of(node: Node, handoff: Handoff, caller: Caller) -> Context:
+    """Looks up the other tasks in the first message's context. Returns an empty result on a timeout or error."""
+    named = handoff.dispatched.get("context")
+    if not named:
+        return Context()
+    try:
+        async with asyncio.timeout(LOOK_S):
+            views, _, _ = await node.store.list_tasks(ListQuery(named, page_size=KNOWN_MOST), caller, 0)
+            name, tasks, known = "", dict[str, str](), dict[str, str]()
+            for view in views:
+                ended = view.task_state in TERMINAL_STATES
+                if view.task_id == handoff.task_id or (ended and name):
+                    continue
+                bound = await node.bindings.of(node.store, view.task_id, ended=ended)
+                if bound.task and bound.endpoint == node.endpoint:
+                    name, known[view.task_id] = name or bound.context, bound.task
+                    if not ended:
+                        tasks[bound.task] = view.task_id
+            return Context(name, tasks, known, views)
+    except (StoreError, TimeoutError):
+        return Context(views=None)
+
+
+async def home_of(node: Node, context: str | None, caller: Caller) -> str:
+    """Returns the name of the other ready sidecar whose agent ran the context's newest task.
+
+    An agent may keep a conversation in memory, so it should get the next task too. Returns "" if that sidecar is
+    this one, if there is none, or if the lookup fails. Any agent will do then, as after a crash.
+    """
+    if not context or node.observes:
+        return ""
+    try:
+        async with asyncio.timeout(LOOK_S):
+            sessions = await node.store.sessions.list()
+            living = node.alive(sessions)
+            fit = {row.name for row in living if row.ready and not row.draining and row.group == node.group}
+            if not fit - {node.name}:
+                return ""
+            names = {row.session: row.name for row in sessions}
+            views, _, _ = await node.store.list_tasks(ListQuery(context, page_size=HOMES_MOST), caller, 0)
+            for view in views:
+                row = await node.store.handoff_row(view.task_id)
+                if row is not None and (name := names.get(row.owner, "")) in fit:
+                    return "" if name == node.name else name
+    except (StoreError, TimeoutError):
+        pass
+    return ""
+
+
+async def referred(node: Node, handoff: Handoff, caller: Caller) -> Mapping[str, str]:
+    """Maps the public ids in the messages' ``referenceTaskIds`` to the local agent's ids.
+
+    Omits tasks that this agent did not run, tasks of other callers, and lookups that time out.
+    """
+    bodies = (*reversed(handoff.inputs), handoff.dispatched["intent"]["inputs"])
+    said = [(body.get("message") or {}).get("referenceTaskIds") or () for body in bodies]
+    named = dict.fromkeys(task for each in said for task in each if task != handoff.task_id)
+    known: dict[str, str] = {}
+    with suppress(TimeoutError):
+        async with asyncio.timeout(LOOK_S):
+            for task in [*named][:KNOWN_MOST]:
+                with suppress(StoreError):
+                    known |= await _here(node, task, caller)
+    return known
+
+
+async def _here(node: Node, task: str, caller: Caller) -> Mapping[str, str]:
+    view = await node.store.view(task)
+    if view is None or (view.tenant, view.principal) != (caller.tenant, caller.principal):
+        return {}
+    bound = await node.bindings.of(node.store, task, ended=view.task_state in TERMINAL_STATES)
+    return {task: bound.task} if bound.task and bound.endpoint == node.endpoint else {}
+
+
+async def hand_on(node: Node, handoff: Handoff, caller: Caller, task: str) -> Json:
+    """Moves a handoff's first message to another task, whose run at the agent has already received it.
+
+    Returns:
+        The task and position at which the answer continues, for the handoff's last entry.
+
+    Raises:
+        StoreError: the other task's inbox could not be written.
+    """
+    params = handoff.dispatched["intent"]["inputs"]
+    message, digest = params["message"], digest_of_message(params)
+    row = await node.store.handoff_row(task)
+    key = key_hash(MessageKey(caller.tenant, caller.principal, task, message["messageId"]))
+    body: Json = {**params, "id": message["messageId"], "digest": digest}
+    if said := handoff.dispatched.get(HEADERS):
+        body[HEADERS] = said
+    given = {"input": body, "key": asdict(KeyRow(key, 0, task, digest, False)), "given": True}
+    for receiver in handoff.push.receivers.values() if handoff.push else ():
+        id_ = task if receiver.id == handoff.task_id else receiver.id
+        await node.store.inbox_put(task, "push", write(setting(id_, receiver.host, receiver.sealed)))
+    await node.store.inbox_put(task, "input", write(given))
+    node.kick.set()
+    # Nothing follows the tip of a task that has ended meanwhile, so it is shown from its beginning.
+    return {"task": task, "after": row.voter.tip.seq if row and not row.terminal else 0}

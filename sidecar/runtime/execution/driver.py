@@ -1,0 +1,586 @@
+"""The driver loop that sends requests to the agent and follows their streams.
+
+Each request is committed to the journal and then sent. Its events go through the relay, and the way it ends
+determines the next request, if any. A stream that ends does not mean that the run died: before any rerun the
+driver asks the agent (``_reattach``), so that a live run is not started twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+
+from bridge.a2a.aside import Aside
+from bridge.a2a.dialect import AUTH_REQUIRED, ENDS_STREAM, FAILED, INPUT_REQUIRED, state_of, task_id_of
+from bridge.a2a.faults import ERRORS
+from bridge.a2a.overlap import Overlap
+from bridge.a2a.shown import tells_of
+from bridge.a2a.stored import take_status_message
+from bridge.a2a.turn_end import INTERIM, TurnEnd
+from sidecar.errors import AgentError, AgentLacksOperation, AgentRefuses, AgentTooLarge, AgentUnavailable
+from sidecar.failpoints import reach
+from sidecar.ports import AgentRun, EndKind, Probe, RunEnd
+from sidecar.records import Json
+from sidecar.runtime.concurrency import Asides
+from sidecar.runtime.execution.calls import Ask, OnBehalf, Request, Requests, context_of, hand_on, referred
+from sidecar.runtime.execution.endings import LATE_EVENTS_S, Endings, read_out
+from sidecar.runtime.execution.relay import Relay
+from sidecar.runtime.execution.turns import ConversationCheck, TurnReader, stored_task
+from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.node import Node
+from sidecar.runtime.views import Viewer
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Waiting and backoff for an agent that is down or still starting.
+#
+# The total wait is shorter than a client's timeout, and ends as soon as another sidecar of the group has an agent.
+# Waiting keeps a task from using up its attempts while the agent starts.
+
+
+AGENT_POLL_S = 0.02
+AGAIN_FIRST_S = 0.1
+AGAIN_MOST_S = 2.0
+
+
+class Patience:
+    """The wait deadline and backoff of one handoff."""
+
+    def __init__(self, node: Node, journal: OwnedJournal) -> None:
+        self._node, self._journal = node, journal
+        self._due: float | None = None
+
+    def renew(self) -> None:
+        """Resets the deadline for a new request."""
+        self._due = None
+
+    async def agent(self) -> bool:
+        """Waits for an absent agent and returns whether it is ready."""
+        now, link = self._node.clock.monotonic, self._node.link
+        self._due = self._due or now() + self._node.config.agent.absent_timeout_s
+        while not link.ready and now() < self._due and not self._journal.lost.is_set():
+            if await self._node.others_ready():
+                break
+            await asyncio.sleep(AGENT_POLL_S)
+        return link.ready
+
+    async def before_again(self, end: RunEnd) -> None:
+        """Backs off after the agent refused a request. Other sidecars may try at once."""
+        # Refusals of a busy agent use no attempts; each claim raises the fence, which counts them instead.
+        tries = self._journal.fence.n if end.busy else self._journal.handoff.charged
+        await asyncio.sleep(max(min(AGAIN_FIRST_S * 2 ** min(tries, 10), AGAIN_MOST_S), end.retry_after_s))
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Forwarding of later messages to a running task, on a request separate from the stream being followed.
+#
+# The agent answers either within the run or with another task of its own, whose events the relay also journals.
+# Each message is delivered once, and the run's end is held back briefly while an answer may be starting.
+
+
+LATER_POLL_S = 1.0
+ANSWER_BEGINS_S = 1.0
+
+
+class LaterMessages:
+    """Forwards the later messages of one handoff.
+
+    Args:
+        agent: calls the agent with the client's credentials.
+        journal: the handoff's journal, owned by this session.
+        endings: records a message that the agent refuses.
+        asides: holds the background tasks.
+    """
+
+    def __init__(self, agent: OnBehalf, journal: OwnedJournal, endings: Endings, asides: Asides) -> None:
+        self._agent, self._journal, self._endings, self._asides = agent, journal, endings, asides
+        self._forwarded: set[int] = set()
+        self._unanswered: set[asyncio.Event] = set()
+        self._given: list[Json] = []
+
+    def owed_to(self, relay: Relay) -> list[Request]:
+        """Returns the client's unprompted messages that a new run must be sent again, oldest first."""
+        self._given = []
+        return [Request(Ask.FOLLOW, body, unasked=True) for body in relay.run.shown.unasked]
+
+    async def forward(self, request: Request, relay: Relay, message: Callable[[Request], Awaitable[Json]]) -> None:
+        """Sends one message to the agent and journals the answer."""
+        if any(each is request.input for each in self._given):
+            return  # it arrived while this run was starting, and was also queued for replay
+        self._given.append(request.input)
+        self._forwarded.add(request.position)
+        aside, answered = relay.beside(), asyncio.Event()
+        earlier = [*self._unanswered] if request.unasked else []  # concurrent replays must keep their order
+        self._unanswered.add(answered)
+        try:
+            await _begin(earlier)
+            if earlier and (relay.over or relay.suspended):
+                return  # the run has ended, or would mistake this message for an answer
+            agent_run = await self._agent.start(await message(request), request)
+            reading = self._asides.start(_read(agent_run, relay, aside, answered))
+            await self._read_out(reading, relay)
+        finally:
+            answered.set()
+            self._unanswered.discard(answered)
+        await agent_run.close()
+        end, waited_for = agent_run.end, not request.unasked and not relay.over
+        if waited_for and end is not None and (end.error is not None or end.response is not None):
+            self._endings.refuse_input(relay, request, self._endings.error(end), "")
+
+    async def begun(self, batch: Sequence[Json]) -> None:
+        """If the batch may end the run, waits briefly for the answers to forwarded messages to start."""
+        if self._unanswered and _may_end(batch):
+            await _begin([*self._unanswered])
+
+    async def _read_out(self, reading: asyncio.Task[None], relay: Relay) -> None:
+        while not (reading.done() or relay.over or self._journal.lost.is_set()):
+            await asyncio.wait([reading], timeout=LATER_POLL_S)
+        await asyncio.wait([reading], timeout=LATE_EVENTS_S)
+
+    def unheard(self, task: Json, due: Mapping[int, Json]) -> list[Request]:
+        """Returns the due messages that the agent's Task does not show: the last owner may not have sent them."""
+        return [
+            Request(Ask.FOLLOW, body, {}, position)
+            for position, body in due.items()
+            if position not in self._forwarded and not tells_of(task, body)
+        ]
+
+
+def may_hear(relay: Relay, request: Request) -> bool:
+    """Returns whether a later message can be sent to the run now."""
+    # Without the agent's task id, the message would start another task. A run that is still repeating an earlier
+    # one would mistake the message for a recorded answer.
+    if not relay.ids.agent_task or relay.run.recalls:
+        return False
+    # A replayed unprompted message answers no question, so the run must not be waiting for an answer.
+    return not request.unasked or (relay.heard > 0 and not relay.settled)
+
+
+async def _begin(answers: Sequence[asyncio.Event]) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ANSWER_BEGINS_S):
+            for each in answers:
+                await each.wait()
+
+
+async def _read(agent_run: AgentRun, relay: Relay, aside: Aside, answered: asyncio.Event) -> None:
+    try:
+        async for batch in agent_run.batches():
+            relay.take_aside(aside, batch)
+            answered.set()
+    finally:
+        answered.set()
+
+
+def _may_end(batch: Sequence[Json]) -> bool:
+    try:
+        return any(state_of(event) in ENDS_STREAM for event in batch)
+    except (AttributeError, TypeError):  # not an A2A event: the relay drops it
+        return True
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The driver loop that sends requests to the agent and follows their streams.
+
+
+PAUSE_FIRST_S = 0.02
+PAUSE_MOST_S = 2.0
+FAULT_PAUSE_S = 1.0
+BROKEN_MAX = 2
+IDLE_AFTER_RESULT_S = 3.0
+_TASK_NOT_FOUND = ERRORS["TaskNotFound"].jsonrpc
+
+
+class Pursuit:
+    """Drives the agent for one handoff.
+
+    Args:
+        node: the sidecar's shared state.
+        journal: the handoff's journal, owned by this session.
+        requests: builds the messages for the agent.
+        viewer: builds the task's view row.
+        asides: holds the background tasks.
+
+    Attributes:
+        agent: calls the agent with the client's credentials.
+        relay: journals the agent's events; each run gets a new one.
+        progress_at: the monotonic time of the run's last progress, in seconds.
+        on_rerun: receives the later messages to replay to a new run once its task id is known.
+    """
+
+    def __init__(
+        self, node: Node, journal: OwnedJournal, requests: Requests, viewer: Viewer, asides: Asides
+    ) -> None:
+        self._node, self._journal, self._requests, self._viewer = node, journal, requests, viewer
+        self._asides, self.agent = asides, OnBehalf(node, journal, viewer.caller.tenant)
+        self._endings = Endings(node, journal, viewer)
+        self._agent_run: AgentRun | None = None
+        self._interrupt: Callable[[], None] | None = None
+        self.relay: Relay = requests.relay(journal, viewer)
+        self.progress_at = node.clock.monotonic()
+        self.on_rerun: Callable[[list[Request]], object] = lambda _: None
+        self._patience = Patience(node, journal)
+        self._later = LaterMessages(self.agent, journal, self._endings, asides)
+        self._broken = 0
+        self._turn: TurnEnd | None = None
+        self._closed_early = False
+        self._conversation: ConversationCheck | None = None
+
+    async def run(self, request: Request | None) -> None:
+        """Carries out a request and all requests that follow from it."""
+        self._interrupt = None
+        self._patience.renew()
+        try:
+            while request is not None and not self._journal.lost.is_set():
+                request = await self._carry_out(request)
+        except Exception:
+            log.exception("task %s: following its agent failed", self._journal.task_id, extra=self._extra())
+            self._node.observer.count("owner_failures")
+            self._endings.orphan("owner_failed")
+            # Other sidecars may try at once. This one pauses, or it would hit the same fault in a tight loop.
+            await asyncio.sleep(FAULT_PAUSE_S)
+
+    def interrupt(self, ending: Callable[[Endings], None]) -> None:
+        """Stops following the run, and then applies ``ending``."""
+        self._interrupt = lambda: ending(self._endings)
+        self.stop_following()
+
+    def stop_following(self) -> None:
+        """Closes the connection to the run without cancelling it."""
+        if self._agent_run is not None:
+            self._asides.start(self._agent_run.close())
+
+    async def tell_to_stop(self) -> None:
+        """Asks the agent to cancel the run. A failure is only logged."""
+        try:
+            for agent_task in self.relay.at_work:
+                await self.agent.cancel(agent_task)
+        except AgentError as error:
+            told = "task %s: could not cancel its run at the agent: %s"
+            log.info(told, self._journal.task_id, error, extra=self._extra())
+
+    async def forward(self, request: Request) -> None:
+        """Sends a message to the running task, separately from the stream being followed."""
+        await self._later.forward(request, self.relay, self._message)
+
+    async def _carry_out(self, request: Request) -> Request | None:
+        ask = request.ask
+        if ask is Ask.RESUME:
+            self.relay = self._requests.relay(self._journal, self._viewer, again=True)
+            self.on_rerun(self._later.owed_to(self.relay))
+        begins = ask in (Ask.BEGIN, Ask.RESUME)
+        absent = begins and not self._node.link.ready and not await self._patience.agent()
+        if absent and await self._endings.elsewhere(self.relay, first=ask is Ask.BEGIN):
+            return None
+        # Read the due messages before the binding is written, because it marks them as delivered.
+        due = {at: body for at, body in self._journal.handoff.due.items() if at != request.position}
+        recorded = self._requests.recorded(self._journal, ask)
+        if ask is Ask.FOLLOW:
+            self.relay.ids.rebind()
+        bound = self.relay.expect(fresh=begins)
+        if not recorded:
+            self._journal.write([bound], self._viewer.row)
+        if begins:
+            await self._open_context(request)
+        # The agent is called only after the request is committed.
+        if not await self._journal.written():
+            return None
+        self._requests.going(self._journal, request)
+        reach("request.before_send")
+        self.progress_at = self._node.clock.monotonic()
+        if ask is Ask.REATTACH:
+            return await self._reattach(due)
+        message = await self._message(request)
+        end = await self._follow(await self.agent.start(message, request, begun=self.relay.run.shown.begun))
+        if self._settled():
+            return await self._after_settling()
+        if end.kind is EndKind.TOO_LARGE and (self.relay.heard or self.relay.run.shown.begun):
+            self._too_large(end.detail)
+            return None
+        if self.relay.heard == 0:
+            return await self._nothing_heard(request, end, due)
+        self._broken = 0
+        return await self._ended_early(end)
+
+    async def _ended_early(self, end: RunEnd) -> Request | None:
+        """Handles a stream that carried events and ended before the task did."""
+        if not self.relay.ids.agent_task or not self.relay.run.shown.begun:
+            return await self._unnamed_run_ended(end)
+        complete = self._turn is not None and self._turn.looks_complete
+        if end.kind is not EndKind.CLEAN or not (complete or self._viewer.fold.state == AUTH_REQUIRED):
+            return await self._reattach(end=end)
+        releasing = self._asides.start(self._release_clients_if_idle())
+        try:
+            return await self._reattach(end=end)
+        finally:
+            releasing.cancel()
+
+    async def _release_clients_if_idle(self) -> None:
+        """Answers the client of an agent that closed its stream after a result or a request for credentials."""
+        moved = self.relay.moved
+        await asyncio.sleep(IDLE_AFTER_RESULT_S)
+        if self.relay.moved == moved and not self._settled():
+            self._endings.release_clients()
+
+    def _too_large(self, excess: str) -> None:
+        """Fails the task, because a retry or rerun would hit the same size limit."""
+        self._asides.start(self.tell_to_stop())
+        self.relay.say(FAILED, f"The agent's output is above the limit: {excess}")
+
+    async def _open_context(self, request: Request) -> None:
+        """Finds out what the agent knows of the context that the first message names, if it names one."""
+        if not self._journal.handoff.dispatched.get("context"):
+            return
+        context = await context_of(self._node, self._journal.handoff, self._viewer.caller)
+        self.relay.opens_in(context.name, context.tasks, context.known)
+        self._conversation = ConversationCheck(self._node, self.relay, request.headers or self.agent.headers())
+        await self._conversation.before_run(context.views, rerun=request.ask is Ask.RESUME)
+
+    async def _unnamed_run_ended(self, end: RunEnd) -> Request | None:
+        """Handles a stream that ended early without naming a task that the agent could be asked about."""
+        if end.error is None and await self._node.link.probe() is Probe.REFUSED:
+            self._endings.orphan("agent_gone")
+            return None
+        return await self._run_is_gone(end, keeps_tasks=False)
+
+    async def _run_is_gone(self, end: RunEnd | None, *, keeps_tasks: bool) -> Request | None:
+        """The agent lives but cannot show the run: ends the task as its stream ended, or else runs it again.
+
+        Args:
+            end: how the run's own stream ended; None if this sidecar did not read it.
+            keeps_tasks: the agent implements GetTask. It may then be a new process that has forgotten the run.
+        """
+        turn = self._turn
+        if end is not None and end.error is not None:
+            self._endings.failed_by_agent(self.relay, end.error)
+            return None
+        if end is not None and end.kind is EndKind.CLEAN and turn is not None:
+            if self._viewer.fold.state == AUTH_REQUIRED:
+                self._endings.wait_again(AUTH_REQUIRED)
+                self._endings.release_clients()
+                return None
+            if turn.looks_complete or not keeps_tasks or (turn.has_result and self._closed_early):
+                self.relay.close_turn()
+                return None
+            self._closed_early = True  # if the next run ends the same way, that is how this agent ends
+        return await self._again()
+
+    async def _message(self, request: Request) -> Json:
+        await self._look_around()
+        if request.ask is Ask.FOLLOW:
+            return self._requests.follow_up(request.input, self._journal, self.relay)
+        return self._requests.opening(self._journal, self.relay, again=request.ask is Ask.RESUME)
+
+    async def _look_around(self) -> None:
+        """Looks up the agent's ids for the tasks that the messages refer to."""
+        known = await referred(self._node, self._journal.handoff, self._viewer.caller)
+        self.relay.ids.others.update(known)
+
+    async def _follow(self, agent_run: AgentRun, overlap: Overlap | None = None) -> RunEnd:
+        relay = self.relay
+        self._agent_run = agent_run
+        if self._journal.lost.is_set() or self._interrupt is not None:
+            await agent_run.close()
+        subscribed_to = "" if overlap is None else relay.ids.agent_task
+        turn = TurnEnd(has_task=relay.run.shown.begun, public_task=relay.ids.public_task, agent_task=subscribed_to)
+        self._turn, reader = turn, TurnReader(agent_run, turn)
+        try:
+            while not reader.done:
+                batch, moved = await reader.read(), relay.moved
+                taken = batch if batch is None or overlap is None else batch[: overlap.safe(batch)]
+                ready = turn.feed(taken or ())
+                if len(taken or ()) < len(batch or ()):
+                    await reader.close()
+                elif turn.holds:
+                    await reader.look_ahead()
+                last = turn.release(closed=reader.closed) if batch is None or reader.done else None
+                await self._take(ready, last, turn)
+                if relay.elsewhere:
+                    await reader.close()
+                # A subscription repeats the Task, so only new content counts as progress.
+                if overlap is None or relay.moved > moved:
+                    self.progress_at = self._node.clock.monotonic()
+                if relay.over or relay.unsure is not None or relay.replay is not None or relay.next is not None:
+                    if not reader.done:  # drain the stream, so that the connection can be reused
+                        self._asides.start(read_out(agent_run, reader.rest(), self._node.observer))
+                    return RunEnd(EndKind.CLEAN)
+                await self._journal.room()
+        except BaseException:
+            await reader.close()
+            raise
+        end = agent_run.end or RunEnd(EndKind.CLOSED)
+        return RunEnd(EndKind.CLEAN) if reader.closed and end.kind is EndKind.CLOSED else end
+
+    async def _take(self, events: list[Json], last: Json | None, turn: TurnEnd) -> None:
+        """Journals events, and after them the one that was held back, if it has been released."""
+        if last is not None and turn.dropped:
+            self._node.observer.count("events_after_terminal", turn.dropped)
+        if last is not None and self._conversation is not None and not self._journal.handoff.cancel_pending:
+            await self._conversation.before_end(task_id_of(last) or self.relay.ids.agent_task)
+        reads = last is not None and self._should_read_task(last, turn)
+        batch = events if last is None or reads else [*events, last]
+        if batch:
+            await self._later.begun(batch)
+            self.relay.take(batch)
+        if reads and last is not None and not self.relay.elsewhere:
+            await self._take_with_stored_task(last, turn)
+
+    def _should_read_task(self, last: Json, turn: TurnEnd) -> bool:
+        if last.get(INTERIM) or not turn.has_task or self._journal.handoff.cancel_pending:
+            return False
+        if self.relay.over or self._journal.lost.is_set():
+            return False
+        return self._node.task_reads.should_read(self._node.clock.monotonic(), has_result=turn.has_result)
+
+    async def _take_with_stored_task(self, last: Json, turn: TurnEnd) -> None:
+        """Journals the event that ends the turn, together with what only the agent's stored Task has."""
+        relay, stored = self.relay, None
+        try:
+            stored = await stored_task(self.agent, relay.ids.agent_task, last, has_result=turn.has_result)
+        except AgentError as error:
+            if self._endings.result_unread(relay, error, may_rerun=bool(self._requests.again(self._journal))):
+                self._interrupt = lambda: self._endings.orphan("agent_gone")
+                return
+        if stored is not None and not relay.ids.may_name(stored):
+            stored = None
+        if stored is not None:
+            take_status_message(last, stored, has_result=turn.has_result)
+        await self._later.begun([last])
+        relay.take([last], stored)
+        self._node.task_reads.note(added=relay.stored_added)
+
+    def _settled(self) -> bool:
+        """Returns whether the request's outcome is known, so that the agent need not be asked."""
+        return self.relay.settled or self._interrupt is not None or self._journal.lost.is_set()
+
+    async def _after_settling(self) -> Request | None:
+        if self.relay.elsewhere and not self.relay.over:
+            to = self.relay.elsewhere
+            self.relay.go_on_elsewhere(await hand_on(self._node, self._journal.handoff, self._viewer.caller, to))
+        elif self._interrupt is not None and not self.relay.over:
+            self._interrupt()
+        elif (unsure := self.relay.unsure) is not None and not self._journal.lost.is_set():
+            self._endings.review(unsure["reason"], unsure)
+        elif self.relay.replay is not None and not self._journal.lost.is_set():
+            return Request(Ask.FOLLOW, self.relay.replay)
+        elif self.relay.next is not None and not self._journal.lost.is_set():
+            return Request(Ask.REATTACH)
+        return None
+
+    async def _nothing_heard(self, request: Request, end: RunEnd, due: Mapping[int, Json]) -> Request | None:
+        """Handles a request that produced no event."""
+        unreachable = end.kind is EndKind.REFUSED
+        if unreachable or await self._node.link.probe() is Probe.REFUSED:
+            if request.ask is Ask.BEGIN and unreachable and not await self._node.others_ready():
+                if await self._patience.agent():
+                    return request
+                text = f"The agent of sidecar {self._node.name} is not reachable: send the message again later."
+                self._endings.not_begun(self.relay, text)
+                return None
+            # If an earlier try broke its connection, the agent may have received that one.
+            unsent = unreachable and not self._broken and request.ask in (Ask.BEGIN, Ask.RESUME)
+            self._endings.orphan("agent_gone", said={"unsent": True} if unsent else None)
+            return None
+        if end.kind is EndKind.BROKEN and request.ask is not Ask.RESUME and self._broken < BROKEN_MAX:
+            # No response: the process that got the request may have been replaced by a new one.
+            self._broken += 1
+            return request if request.ask is Ask.BEGIN else await self._reattach(due)
+        error = self._endings.error(end)
+        if request.ask is Ask.BEGIN or self._is_first_answer(end):
+            self.relay.answer_error(error)
+        elif request.ask is Ask.RESUME:
+            if self._endings.not_resumed(self.relay, end):
+                await self._patience.before_again(end)
+        elif end.busy and not request.position:  # a recorded answer: no client is there to send it again
+            await self._patience.before_again(end)
+            return request if self._interrupt is None and not self.relay.over else await self._after_settling()
+        elif error.get("code") == _TASK_NOT_FOUND and not end.busy:
+            return await self._again()
+        else:
+            self._endings.refuse_input(self.relay, request, error, INPUT_REQUIRED)
+        return None
+
+    def _is_first_answer(self, end: RunEnd) -> bool:
+        """Returns whether the failure is the agent's answer to a first message that another sidecar accepted.
+
+        The client then gets it as if this sidecar had accepted the message.
+        """
+        answered = end.error is not None or (
+            end.kind is not EndKind.BROKEN and self._journal.handoff.attempts <= 1
+        )
+        return answered and not self.relay.run.shown.begun
+
+    async def _reattach(self, due: Mapping[int, Json] | None = None, end: RunEnd | None = None) -> Request | None:
+        """Asks the agent for a task whose stream ended early, and follows the run if it still exists.
+
+        Args:
+            due: after a takeover, the later messages that the previous owner may not have delivered.
+            end: how the stream ended, if this sidecar has just read it.
+        """
+        await self._look_around()
+        pause, agent_task = PAUSE_FIRST_S, self.relay.ids.agent_task
+        while not self._settled():
+            moved = self.relay.moved
+            try:
+                task = await self.agent.get(agent_task)
+            except (AgentUnavailable, AgentRefuses, AgentTooLarge) as error:
+                self._not_readable(error)
+                return None
+            except AgentLacksOperation:
+                return await self._run_is_gone(end, keeps_tasks=False)
+            except AgentError as error:
+                told = "task %s: its agent does not answer: %s"
+                log.info(told, self._journal.task_id, error, extra=self._extra())
+            else:
+                if task is None or not self.relay.ids.may_name(task):
+                    return await self._run_is_gone(end, keeps_tasks=True)
+                end, overlap = None, Overlap(task)
+                await self._snapshot(task)
+                if due is not None and not self._settled():
+                    answer = self.relay.run.owes(task)
+                    if answer is not None:
+                        return Request(Ask.FOLLOW, answer)
+                    if not self._forward_unheard(task, due) and self.relay.run.shown.awaits(task):
+                        self._endings.wait_again()
+                        return None
+                    due = None
+                if not self._settled():
+                    await self._follow(await self.agent.subscribe(agent_task), overlap)
+            if not self._settled():
+                pause = PAUSE_FIRST_S if self.relay.moved > moved else min(pause * 2, PAUSE_MOST_S)
+                await asyncio.sleep(pause)
+        return await self._after_settling()
+
+    async def _snapshot(self, task: Json) -> None:
+        if self._conversation is not None:
+            await self._conversation.before_end(self.relay.ids.agent_task)
+        moved = self.relay.moved
+        self.relay.snapshot(task)
+        if self.relay.moved > moved:
+            self.progress_at = self._node.clock.monotonic()
+
+    def _not_readable(self, error: AgentError) -> None:
+        if isinstance(error, AgentTooLarge):
+            self._too_large(error.message)
+        else:
+            self._endings.not_answered(self.relay, error)
+
+    def _forward_unheard(self, task: Json, due: Mapping[int, Json]) -> bool:
+        unheard = self._later.unheard(task, due)
+        for request in unheard:
+            self._asides.start(self.forward(request))
+        return bool(unheard)
+
+    async def _again(self) -> Request | None:
+        """Returns the request to rerun a task that the agent forgot, or dead-letters it if no rerun is allowed."""
+        again = self._requests.again(self._journal)
+        if again is None:
+            await self._endings.dead_letter(self.relay, "run_forgotten")
+        return again
+
+    def _extra(self) -> dict[str, object]:
+        return {"task": self._journal.task_id, "fence": self._journal.fence.n}

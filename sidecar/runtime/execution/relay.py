@@ -1,0 +1,378 @@
+"""Conversion of one run's agent events to journal entries.
+
+For each event the relay strips the durability extension's marks, maps the agent's ids to public ids, reconciles
+the event with what clients have already seen, and journals the result in one append.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from bridge.a2a import extension
+from bridge.a2a.aside import Aside, on_the_way
+from bridge.a2a.dialect import (
+    CANCELED,
+    ENDS_STREAM,
+    INPUT_REQUIRED,
+    body_of,
+    context_id_of,
+    state_of,
+    status_of,
+    task_id_of,
+)
+from bridge.a2a.ids import IdMap
+from bridge.a2a.lenient import FINAL
+from bridge.a2a.notices import ASKED_AGAIN_TEXT, Notices
+from bridge.a2a.reconcile import Finish, Outcome, Replay, Reply, Run, Show, Suspend, drafts
+from bridge.a2a.shapes import settle_task
+from bridge.a2a.stored import patch_for
+from bridge.a2a.unnamed import UnnamedArtifacts
+from bridge.errors import BridgeError
+from bridge.journal import Draft, Kind
+from bridge.jsontext import write
+from bridge.review import open_question
+from bridge.states import TRANSITIONS, State
+from sidecar.ports import Observer
+from sidecar.records import Json
+from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.views import Viewer
+
+log = logging.getLogger(__name__)
+
+
+class Relay:
+    """Journals the events of one run.
+
+    Args:
+        journal: the handoff's journal, owned by this session.
+        run: reconciles this run with the events already shown.
+        ids: maps public and agent ids; the agent's are unknown until its first event.
+        viewer: builds the task's view row.
+        endpoint: the agent's address, for the ``bound`` entry.
+        observer: counts dropped events.
+
+    Attributes:
+        over: a terminal entry was journalled.
+        suspended: the agent asked a question and waits for input.
+        replay: the recorded input that answers the question that this run has just repeated.
+        unsure: the body of a ``review`` entry, if the run cannot tell whether an effect happened. Its later events
+            are dropped.
+        next: the agent task that is still answering a later message after the run ended; it is followed next.
+        elsewhere: the id of another task, if the agent treated the first message as input to it.
+        moved: the number of entries that this run has produced, as a measure of progress.
+        stored_added: the agent's stored Task held something that its stream lacked.
+    """
+
+    def __init__(
+        self, journal: OwnedJournal, run: Run, ids: IdMap, viewer: Viewer, endpoint: str, observer: Observer
+    ) -> None:
+        self.journal, self.run, self.ids, self.viewer = journal, run, ids, viewer
+        self._endpoint, self._observer = endpoint, observer
+        self.over = self.suspended = self._answered = False
+        self.replay: Json | None = None
+        self.unsure: Json | None = None
+        self.next: Aside | None = None
+        self._asides: list[Aside] = []
+        self._context: Mapping[str, str] = {}
+        self.elsewhere = ""
+        self.moved = self.heard = 0
+        self.stored_added = False
+        self._known: tuple[str, str] = ("", "")
+        self._opening = False
+        self._unnamed = UnnamedArtifacts(run.shown.own.values())
+        self._notices = Notices(viewer.fold.metadata, journal.handoff.bound or {})
+        self._forgotten_unrecorded = False
+
+    @property
+    def settled(self) -> bool:
+        """Whether the request has reached an outcome, so that the way its stream ends does not matter."""
+        goes_on = self.replay is not None or self.next is not None or bool(self.elsewhere)
+        return self.over or self.suspended or self.unsure is not None or goes_on
+
+    def expect(self, *, fresh: bool) -> Draft:
+        """Prepares for a request to the agent.
+
+        Args:
+            fresh: the request starts a new run, as opposed to a follow-up or a reattachment.
+
+        Returns:
+            The ``bound`` entry to commit before the request is sent. Attempts are counted before they start, so
+            that a task that crashes its agent at once cannot do so for ever.
+        """
+        self.suspended = self._answered = False
+        self.replay = None
+        if self.next is not None:
+            self.next.follow()
+            self.next = None
+        self.heard = 0
+        self._opening = True
+        self._known = self.ids.bound()
+        if fresh:
+            self._notices.forgotten = None
+        return self._bound(fresh=fresh)
+
+    def opens_in(self, name: str, tasks: Mapping[str, str], known: Mapping[str, str]) -> None:
+        """Sets the agent's ids for the context that the first message names (see ``calls.Context``)."""
+        self.ids.agent_context, self._context = name, tasks
+        self.ids.others.update(known)
+
+    def note_forgotten(self, reason: str) -> None:
+        """Notes that the agent lacks the context's earlier turns. This is reported once it accepts the message."""
+        self._notices.forget(reason, self.journal.handoff.attempts)
+        self._forgotten_unrecorded = True
+
+    def take(self, batch: Sequence[Json], stored: Json | None = None) -> None:
+        """Journals a batch of the agent's StreamResponse objects.
+
+        Args:
+            batch: the events.
+            stored: the agent's own Task, if the batch is the one event that ends the turn.
+        """
+        if self._opening and self._context:
+            self.elsewhere = self._context.get(task_id_of(batch[0]), "")
+            if self.elsewhere:
+                return
+        outcomes: list[Outcome] = []
+        binding: list[Draft] = []
+        for event in batch:
+            self.heard += 1
+            if self.over or self.next is not None:
+                self._observer.count("events_after_terminal")
+                continue
+            if self.unsure is not None:
+                self._observer.count("events_dropped", reason="review")
+                continue
+            try:
+                more = self._receive(event, binding, stored)
+            except BridgeError as error:
+                self._drop(error)
+                continue
+            outcomes.extend(more)
+            self.over = bool(more) and isinstance(more[-1], Finish | Reply)
+        self._journal(binding, outcomes, (stored or batch[-1].get("task")) if outcomes else None)
+
+    def close_turn(self) -> None:
+        """Completes a task whose stream closed after its result, without a terminal status."""
+        if not self.over:
+            self._journal([], self.run.close_turn())
+
+    def beside(self) -> Aside:
+        """Returns an ``Aside`` for a message sent during the run. Pass it to ``take_aside`` with the answer."""
+        self._asides.append(aside := Aside(self.ids))
+        return aside
+
+    def take_aside(self, aside: Aside, batch: Sequence[Json]) -> None:
+        """Journals the agent's answer to a message that was sent during the run."""
+        outcomes: list[Outcome] = []
+        for event in batch if not self.over else ():
+            try:
+                body_of(event).pop(FINAL, None)
+                self._unnamed.name(event)
+                _, event = extension.take(event)  # noqa: PLW2901
+                told = aside.take(event)
+                outcomes.extend([] if told is None else self.run.receive(told))
+            except BridgeError as error:
+                self._drop(error)
+        self._journal([], outcomes)
+
+    @property
+    def at_work(self) -> list[str]:
+        """The ids of all agent tasks that are working for this task, starting with the followed one."""
+        return [each for each in (self.ids.agent_task, *(aside.at_work for aside in self._asides)) if each]
+
+    def snapshot(self, task: Json) -> None:
+        """Journals the parts of the agent's Task that clients have not seen yet."""
+        if self.over:
+            return
+        binding: list[Draft] = []
+        try:
+            settle_task(task)
+            self._adopt_context(task.get("contextId") or "")
+            self._to_public(task)
+            self._settle(binding)
+            ended = self._ended_by_wish({"task": task})
+            outcomes = self.run.snapshot(self._ended_first({"task": task})["task"]) if ended is None else ended
+        except BridgeError as error:
+            self._drop(error)
+            return
+        self._journal(binding, outcomes, task)
+
+    def say(self, state: str, text: str) -> None:
+        """Ends or suspends the task with a status written by the sidecar, such as after a cancel or a fault."""
+        if not self.over:
+            message = {
+                "messageId": f"{self.journal.task_id}-{self.journal.handoff.tip.seq}",
+                "role": "ROLE_AGENT",
+                "taskId": self.journal.task_id,
+                "contextId": self.ids.public_context,
+                "parts": [{"text": text}],
+            }
+            self._journal([], self.run.said_by_sidecar(state, message, reason=text))
+
+    def note_input(self, body: Json) -> None:
+        """Applies a client's later message, just journalled, to the in-memory state."""
+        self._answered = self.suspended
+        self.run.shown.apply(Kind.INPUT, body)
+        self.viewer.fold.add_message(body["message"])
+
+    def go_on_elsewhere(self, there: Json) -> None:
+        """Ends the handoff with a redirect to the task that its first message belonged to."""
+        self.over = True
+        self._write([Draft(Kind.REPLY, write({"elsewhere": there}))])
+
+    def answer_error(self, error: Json, kind: Kind = Kind.REPLY) -> None:
+        """Answers a message that never became a task with an error."""
+        if not self.over:
+            self.over = True
+            self._write([Draft(kind, write({"error": error}))])
+
+    def _receive(self, event: Json, binding: list[Draft], stored: Json | None) -> list[Outcome]:
+        self._unnamed.name(event)
+        marks, event = extension.take(event)
+        for problem in marks.problems:
+            told = "task %s: ignoring an invalid extension field from the agent: %s"
+            log.warning(told, self.journal.task_id, problem, extra=self._extra())
+        if self._opening:
+            self._adopt_context(context_id_of(event))
+        elif self.ids.agent_context:
+            self._ignore_new_context(event)
+        self.ids.to_public(event)
+        if self._opening and "message" not in event:
+            self._settle(binding)
+        self.unsure = open_question(self.journal.handoff.attempts, marks.effects)
+        ended = self._ended_by_wish(event)
+        if ended is not None:
+            return ended
+        missed = [] if stored is None else self.run.stored_artifacts(self._to_public({**stored, "contextId": ""}))
+        self.stored_added = self.stored_added or bool(missed)
+        return [*missed, *self.run.receive(self._ended_first(event), marks)]
+
+    def _to_public(self, task: Json) -> Json:
+        event = {"task": task}
+        extension.take(event)
+        self._unnamed.name(event)
+        return self.ids.task_to_public(task)
+
+    def _ignore_new_context(self, event: Json) -> None:
+        # Some agents make up a context id for every event. The task id alone says whose event it is.
+        body = body_of(event)
+        if body.get("contextId") != self.ids.agent_context and task_id_of(event) in ("", self.ids.agent_task):
+            body.pop("contextId", None)
+
+    def _ended_first(self, event: Json) -> Json:
+        # A later message may have been answered with another task, which is still at work when this one ends.
+        if self._asides and not self.journal.handoff.cancel_pending and state_of(event) in ENDS_STREAM:
+            self.next = next((each for each in self._asides if each.at_work), None)
+        # If the run repeats a question that the client has already answered, that must not end the turn.
+        asked = self._answered and state_of(event) == INPUT_REQUIRED
+        return on_the_way(event) if asked or self.next is not None else event
+
+    def _ended_by_wish(self, event: Json) -> list[Outcome] | None:
+        # When the client cancels a rerun, the output already shown stays and nothing is superseded.
+        if self.run.fresh or not self.journal.handoff.cancel_pending or state_of(event) != CANCELED:
+            return None
+        message = (status_of(event) or {}).get("message")
+        return self.run.said_by_sidecar(CANCELED, message)
+
+    def _adopt_context(self, agent_context: str) -> None:
+        # A client that named no context gets the one that its agent opened.
+        if not self.ids.public_context and not self.run.shown.begun:
+            self.ids.public_context = agent_context
+            self.viewer.context_id = agent_context
+
+    def _settle(self, binding: list[Draft]) -> None:
+        # A request's first event names the agent's task. Record it, so that a later owner can reattach.
+        self._opening = False
+        if self.ids.bound() != self._known:
+            self._known = self.ids.bound()
+            binding.append(self._bound(fresh=False))
+
+    def _bound(self, *, fresh: bool) -> Draft:
+        task, context = self._known
+        body = {"endpoint": self._endpoint, "task": task, "context": context, "fresh": fresh}
+        if self._notices.forgotten is not None:
+            body["forgotten"] = self._notices.forgotten
+        return Draft(Kind.BOUND, write(body))
+
+    def _journal(self, binding: list[Draft], outcomes: list[Outcome], stored: Json | None = None) -> None:
+        fold = self.viewer.fold
+        if self._forgotten_unrecorded and (binding or outcomes):
+            binding = binding or [self._bound(fresh=False)]
+            self._report_forgotten()
+        if self._notices.note_question(outcomes, self.run, self.journal.handoff.attempts):
+            log.warning(
+                "task %s: question asked again. %s", self.journal.task_id, ASKED_AGAIN_TEXT, extra=self._extra()
+            )
+            self._observer.count("questions_asked_again")
+        self._notices.attach(outcomes)
+        for outcome in outcomes:
+            if isinstance(outcome, Show):
+                fold.apply(outcome.event)
+            elif isinstance(outcome, Finish):
+                fold.apply(outcome.event)
+                self.over = True
+            elif isinstance(outcome, Reply):
+                self.over = True
+            elif isinstance(outcome, Suspend):
+                self.suspended = True
+            elif isinstance(outcome, Replay):
+                self.replay = outcome.message
+        if stored is not None and outcomes and isinstance(outcomes[-1], Finish | Suspend):
+            self._patch(outcomes, stored)
+        written = [*self._going_on([*binding, *drafts(outcomes)])]
+        if written:
+            # Mid-stream events may wait to share a disk write. Entries that end a turn may not.
+            self._write(written, may_wait=not (self.over or self.suspended or self.replay))
+
+    def _report_forgotten(self) -> None:
+        notice = self._notices.forgotten or {}
+        self._forgotten_unrecorded = False
+        self.viewer.fold.patch({"metadata": {extension.FORGOTTEN: notice}})  # as ``refold`` reads the binding
+        text = (
+            "task %s: conversation forgotten (%s). %s Its answer may be wrong unless agents share their sessions."
+        )
+        log.warning(text, self.journal.task_id, notice["reason"], notice["message"], extra=self._extra())
+        self._observer.count("conversations_forgotten", reason=notice["reason"])
+
+    def _patch(self, outcomes: list[Outcome], stored: Json) -> None:
+        """Adds what only the agent's Task has to the last event of the turn."""
+        for at in reversed(range(len(outcomes))):
+            if isinstance(last := outcomes[at], Show | Finish):
+                if patch := patch_for(self.viewer.fold.task(), stored):
+                    self.stored_added = True
+                    self.viewer.fold.patch(patch)
+                    outcomes[at] = replace(last, stored=patch)
+                return
+
+    def _going_on(self, written: Sequence[Draft]) -> Iterator[Draft]:
+        """Yields the drafts, adding a ``bound`` entry where a suspended run resumes without a client's message.
+
+        Events do not change a handoff's state, so without it a sweep could not tell that the task is running again
+        (``bridge.gist``).
+        """
+        state = self.journal.handoff.state
+        for draft in written:
+            if state is State.SUSPENDED and draft.kind not in TRANSITIONS[state]:
+                state = State.RUNNING
+                yield self._bound(fresh=False)
+            state = TRANSITIONS[state].get(draft.kind, state)
+            yield draft
+
+    def _write(self, written: Sequence[Draft], *, may_wait: bool = False) -> None:
+        if self.journal.handoff.state is State.ORPHANED:
+            # The task has just been orphaned, for example by a drain: drop the run's remaining events.
+            self._observer.count("events_dropped", len(written), reason="given_up")
+            return
+        self.moved += len(written)
+        self.journal.write(written, view_of=self.viewer.row, may_wait=may_wait)
+
+    def _drop(self, error: BridgeError) -> None:
+        log.warning(
+            "task %s: an event of its agent was dropped: %s", self.journal.task_id, error, extra=self._extra()
+        )
+        self._observer.count("events_dropped", reason=error.code)
+
+    def _extra(self) -> Json:
+        return {"task": self.journal.task_id, "fence": self.journal.fence.n}

@@ -1,0 +1,112 @@
+"""An agent's HTTP responses in the journal, from where any sidecar or gateway can give them to the client.
+
+Headers and cookies are secrets, so they are encrypted. They are optional members of existing entries:
+
+- ``error.http`` of a ``reply`` or ``answered`` entry is the response that refused a message;
+- ``response`` of an ``answered`` entry is the response that accepted the message at position ``input``;
+- ``cookies`` of an ``answered`` entry is the task's cookie jar.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from dataclasses import asdict, replace
+from functools import partial
+
+from bridge.journal import Draft, Kind
+from bridge.jsontext import write
+from bridge.states import State
+from sidecar.errors import ConfigError, SecretUnreadable
+from sidecar.ports import Courier
+from sidecar.records import Json
+from sidecar.responses import AgentResponse, CookieJar, TaskHeaders
+from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.node import Node
+
+log = logging.getLogger(__name__)
+
+ROTATION_KEPT_S = 5.0
+"""Some load balancers renew their cookie with every poll; a new value is journalled at most this often."""
+
+
+def sealed(node: Node, response: AgentResponse) -> Json:
+    """A response as the journal holds it: the status in clear, the rest encrypted."""
+    if not node.config.agent.keep_credentials:
+        response = replace(response, headers=tuple(pair for pair in response.headers if pair[0] != "set-cookie"))
+    return {"status": response.status, "sealed": _seal(node.courier, response.to_json())}
+
+
+def unsealed(courier: Courier, kept: Json) -> AgentResponse:
+    """The inverse of ``sealed``; the status alone where this sidecar lacks the key."""
+    return AgentResponse.from_json(_unseal(courier, kept.get("sealed", "")) or kept)
+
+
+class TaskResponses:
+    """Journals the response headers and the cookies of one task.
+
+    Args:
+        node: the sidecar's shared state.
+        journal: the task's journal, owned by this session.
+    """
+
+    def __init__(self, node: Node, journal: OwnedJournal) -> None:
+        self._node, self._journal = node, journal
+        self._jar = CookieJar(**_unseal(node.courier, journal.handoff.cookies))
+        self._kept = dict(self._jar.cookies)
+        self._kept_at = float("-inf")
+
+    def for_task(self, request: Mapping[str, str]) -> TaskHeaders:
+        """Headers for a request that reads, follows or cancels the task."""
+        return TaskHeaders(request, self._jar, partial(self._received, self._jar, None))
+
+    def for_message(self, request: Mapping[str, str], position: int | None, *, new_run: bool) -> TaskHeaders:
+        """Headers for a message.
+
+        Args:
+            request: those of its client.
+            position: of the message in the journal, 0 for the first; None where no client waits for the response.
+            new_run: the message begins a task at the agent, which must not be pinned to the lost run's process.
+        """
+        if new_run:
+            self._jar = CookieJar()
+        # A cookie may be a session: it must not let a caller with other credentials in.
+        jar = self._jar if not position or self._jar.belongs_to(request) else CookieJar()
+        return TaskHeaders(request, jar, partial(self._received, jar, position))
+
+    def _received(self, jar: CookieJar, position: int | None, response: AgentResponse, to_message: bool) -> None:
+        handoff = self._journal.handoff
+        if response.status >= 300 or handoff.terminal is not None or handoff.state is State.ORPHANED:
+            return
+        body: Json = {}
+        if to_message and jar.cookies:
+            self._jar = jar
+        if to_message and position is not None and response.headers:
+            body |= {"input": position, "response": sealed(self._node, response)}
+        if self._jar.cookies != self._kept and self._node.config.agent.keep_credentials:
+            now = self._node.clock.monotonic()
+            if (
+                to_message
+                or self._jar.cookies.keys() != self._kept.keys()
+                or now - self._kept_at > ROTATION_KEPT_S
+            ):
+                self._kept, self._kept_at = dict(self._jar.cookies), now
+                body["cookies"] = _seal(self._node.courier, asdict(self._jar))
+        if body:
+            self._journal.write([Draft(Kind.ANSWERED, write({"messageId": "response", **body}))], may_wait=True)
+
+
+def _seal(courier: Courier, value: Json) -> str:
+    try:
+        return courier.seal(value)
+    except ConfigError as error:
+        log.warning("the agent's response headers cannot be encrypted and are left out: %s", error)
+        return ""
+
+
+def _unseal(courier: Courier, text: str) -> Json:
+    try:
+        return courier.unseal(text) if text else {}
+    except (SecretUnreadable, ConfigError) as error:
+        log.warning("the agent's response headers cannot be decrypted and are left out: %s", error)
+        return {}

@@ -1,0 +1,250 @@
+"""Turns of a conversation: reading one to its end, and checking that the agent has seen the earlier ones."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Mapping, Sequence
+from enum import Enum, auto
+from time import monotonic
+
+from bridge.a2a.dialect import COMPLETED, TERMINAL_STATES, state_of, task_id_of
+from bridge.a2a.ids import IdMap
+from bridge.a2a.notices import AGENT_RESTARTED, OTHER_AGENT
+from bridge.a2a.turn_end import TurnEnd
+from sidecar.errors import AgentError, AgentLacksOperation, AgentRefuses, AgentUnavailable, StoreError
+from sidecar.ports import AgentRun, EndKind
+from sidecar.records import Json, TaskView
+from sidecar.runtime.execution.calls import LOOK_S, OnBehalf, context_of
+from sidecar.runtime.execution.relay import Relay
+from sidecar.runtime.node import Binding, Node
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Reads one turn of the agent to its real end: past the terminal event of its stream, then in its stored Task.
+
+
+AFTER_END_S = 5.0
+"""How long a stream is read after its terminal event, however much more it carries."""
+
+STORE_PAUSES_S = (0.05, 0.25, 1.0)
+"""Between attempts to read a result that the stream lacked: an agent may announce the end before it stores it."""
+
+
+class TurnReader:
+    """Reads a run's batches with the time limits that ``TurnEnd`` asks for.
+
+    Args:
+        run: the request to the agent.
+        turn: holds back the event that would end the turn.
+
+    Attributes:
+        done: nothing more will be read.
+    """
+
+    def __init__(self, run: AgentRun, turn: TurnEnd) -> None:
+        self._run, self._turn = run, turn
+        self._batches = run.batches()
+        self._pending: asyncio.Future[list[Json] | None] | None = None
+        self._deadline: float | None = None
+        self._gave_up = self.done = False
+
+    @property
+    def closed(self) -> bool:
+        """Whether the stream has ended in an orderly way, or counts as ended after a long silence."""
+        return self._gave_up or (self._run.end is not None and self._run.end.kind is EndKind.CLEAN)
+
+    async def read(self) -> list[Json] | None:
+        """Returns the next batch, or None if the stream has ended or the time limit has passed."""
+        limit = self._turn.wait_s
+        if self._turn.ended and limit is not None:
+            self._deadline = self._deadline or monotonic() + AFTER_END_S
+            limit = min(limit, self._deadline - monotonic())
+        if limit is None and self._pending is None:
+            batch = await anext(self._batches, None)
+        else:
+            # A timeout must not cancel the read: that would close the stream.
+            self._pending = self._pending or asyncio.ensure_future(anext(self._batches, None))
+            if (limit is not None and limit <= 0) or not (await asyncio.wait({self._pending}, timeout=limit))[0]:
+                if self._turn.ended or not self._turn.holds:
+                    self._gave_up = True
+                    await self.close()
+                return None
+            batch, self._pending = self._pending.result(), None
+        self.done = batch is None
+        return batch
+
+    async def look_ahead(self) -> None:
+        """Sets ``done`` if the end of the stream has already arrived: one append then holds the whole turn."""
+        if not self.done:
+            self._pending = self._pending or asyncio.ensure_future(anext(self._batches, None))
+            await asyncio.sleep(0)
+            self.done = self._pending.done() and self._pending.result() is None
+
+    async def rest(self) -> AsyncIterator[list[Json]]:
+        """Yields the batches that have not been read."""
+        if self._pending is not None and (batch := await self._pending) is not None:
+            yield batch
+        async for batch in self._batches:
+            yield batch
+
+    async def close(self) -> None:
+        """Stops reading and closes the connection."""
+        self.done = True
+        await self._run.close()
+        if self._pending is not None:
+            await asyncio.wait({self._pending})
+
+
+async def stored_task(agent: OnBehalf, agent_task: str, end: Json, *, has_result: bool) -> Json | None:
+    """Returns the agent's own Task for a turn that has ended, or None if it has none in the same state.
+
+    Args:
+        agent: asked on behalf of the task's client.
+        agent_task: the agent's id of the task, if earlier events have named it.
+        end: the event that ends the turn, with the agent's ids.
+        has_result: the stream has carried a result.
+
+    Raises:
+        AgentError: the task completed without a result in its stream, and the agent's Task cannot be read.
+    """
+    agent_task, state = task_id_of(end) or agent_task, state_of(end) or COMPLETED
+    if not agent_task or (has_result and "task" in end):
+        return None
+    needed = state == COMPLETED and not has_result
+    for pause in (*(STORE_PAUSES_S if needed else ()), None):
+        try:
+            task = await agent.get(agent_task)
+        except AgentError as error:
+            lasting = isinstance(error, AgentUnavailable | AgentLacksOperation | AgentRefuses)
+            if needed and (pause is None or lasting):
+                raise
+        else:
+            if task is None or task.get("id", agent_task) != agent_task:
+                return None
+            if state_of({"task": task}) == state:
+                return task
+        if pause is not None:
+            await asyncio.sleep(pause)
+    return None
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Finds out whether the agent process that runs a turn has seen the earlier turns of its context.
+#
+# A2A gives a process no identity. The evidence is the address at which earlier turns ran, a refused connection at
+# this address since then, and whether the agent still knows the previous turn's task. Each turn journals its
+# result, so the next one looks back only as far as the newest finished turn.
+
+
+ASK_S = 2.0
+"""How long a turn waits for the agent to say whether it knows a task."""
+
+
+class _Open(Enum):
+    """What is left to find out when the turn ends."""
+
+    KEEPS_TASKS = auto()  # the previous task is missing, which proves nothing if the agent keeps none
+    EARLIER_TURNS = auto()  # the store could not be read
+
+
+class ConversationCheck:
+    """Checks one run, and reports the result to its relay.
+
+    Args:
+        node: the sidecar's shared state.
+        relay: of the run.
+        headers: with which the agent is asked.
+    """
+
+    def __init__(self, node: Node, relay: Relay, headers: Mapping[str, str]) -> None:
+        self._node, self._relay, self._headers = node, relay, headers
+        self._open: _Open | None = None
+
+    async def before_run(self, tasks: Sequence[TaskView] | None, *, rerun: bool) -> None:
+        """Checks before the agent gets the message: an agent that counts its tasks may reuse an id afterwards.
+
+        Args:
+            tasks: of the context, newest first; None if they could not be read.
+            rerun: an earlier run of this task was lost.
+        """
+        turns = await self._earlier_turns(tasks, started_since=rerun)
+        if turns is None:
+            self._open = _Open.EARLIER_TURNS
+        elif await self._is_missing(turns):
+            if rerun:  # two tasks are lost, not one
+                self._relay.note_forgotten(AGENT_RESTARTED)
+            else:
+                self._open = _Open.KEEPS_TASKS
+
+    async def before_end(self, agent_task: str) -> None:
+        """Settles what was left open, before the event that ends the turn is journalled."""
+        left, self._open = self._open, None
+        if left is _Open.EARLIER_TURNS:
+            context = await context_of(self._node, self._relay.journal.handoff, self._relay.viewer.caller)
+            turns = await self._earlier_turns(context.views, started_since=True)
+            if turns is None:
+                task, fence = self._relay.journal.task_id, self._relay.journal.fence.n
+                text = (
+                    "task %s: cannot tell whether its agent has seen the earlier turns: the store did not answer"
+                )
+                log.warning(text, task, extra={"task": task, "fence": fence})
+            elif await self._is_missing(turns):
+                left = _Open.KEEPS_TASKS
+        if left is _Open.KEEPS_TASKS and not (agent_task and await self._lacks(agent_task)):
+            self._relay.note_forgotten(AGENT_RESTARTED)
+
+    async def _is_missing(self, turns: Sequence[Binding]) -> bool:
+        """Reports what the journal proves. Failing that, returns whether the agent lacks the previous task."""
+        if not turns:
+            return False
+        previous = max(turns, key=lambda turn: turn.at)
+        if any(turn.endpoint != self._node.endpoint for turn in turns):
+            reason = OTHER_AGENT
+        elif any(turn.at < self._node.link.refused_at for turn in turns):
+            reason = AGENT_RESTARTED
+        elif not (reason := next((turn.forgotten for turn in turns if turn.forgotten), "")):
+            return bool(previous.task) and await self._lacks(previous.task, previous.context)
+        self._relay.note_forgotten(reason)
+        return False
+
+    async def _earlier_turns(
+        self, tasks: Sequence[TaskView] | None, *, started_since: bool
+    ) -> list[Binding] | None:
+        """Returns where the unfinished turns and the newest finished one ran; None if the store fails."""
+        if not tasks:
+            return None if tasks is None else []
+        node, own = self._node, self._relay.journal.task_id
+        turns, has_finished = list[Binding](), False
+        try:
+            async with asyncio.timeout(LOOK_S):
+                for view in tasks:
+                    ended = view.task_state in TERMINAL_STATES
+                    if view.task_id == own or (ended and has_finished):
+                        continue
+                    if started_since and await self._accepted_at(view.task_id) > await self._accepted_at(own):
+                        continue
+                    bound = await node.bindings.of(node.store, view.task_id, ended=ended)
+                    if bound.task or view.task_state == COMPLETED:  # otherwise no agent is known to have had it
+                        turns.append(bound)
+                        has_finished = has_finished or ended
+        except (StoreError, TimeoutError):
+            return None
+        return turns
+
+    async def _accepted_at(self, task: str) -> int:
+        first = await self._node.store.entries(task, 0, 1, 1)
+        return first[0].at if first else 0
+
+    async def _lacks(self, agent_task: str, agent_context: str = "") -> bool:
+        """Whether the agent says that it has no such task. An error or silence is no evidence."""
+        try:
+            async with asyncio.timeout(ASK_S):
+                task = await self._node.link.get(
+                    agent_task, self._headers, tenant=self._relay.viewer.caller.tenant
+                )
+        except (AgentError, TimeoutError):
+            return False
+        return task is None or not IdMap("", self._relay.ids.public_context, "", agent_context).may_name(task)

@@ -1,0 +1,129 @@
+"""Periodic jobs: purging finished tasks and reporting idle ones."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection
+
+from sidecar.errors import StoreError
+from sidecar.ports import Gauge
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.registry import Ownership
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Deletion of finished tasks after ``journal.retention_days``, in small batches.
+#
+# Every sidecar purges its own store. Sidecars that share a store need no coordination: the first to find a task
+# deletes it.
+
+
+DAY_MS = 86_400_000
+PURGE_INTERVAL_S = 600.0
+PURGE_BATCH = 100
+
+
+class Retention:
+    """Purges old finished tasks."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._kept_ms = int(node.config.journal.retention_days * DAY_MS)
+
+    async def run_forever(self) -> None:
+        """Purges periodically until cancelled."""
+        while True:
+            try:
+                gone = await self.look() if self._kept_ms else 0
+            except StoreError as error:
+                log.warning("could not delete finished tasks from the store; will retry: %s", error)
+            else:
+                if gone:
+                    log.info("deleted %d finished tasks whose retention period had passed", gone)
+            await asyncio.sleep(min(PURGE_INTERVAL_S, max(1.0, self._kept_ms / 10_000)))
+
+    async def look(self) -> int:
+        """Deletes the finished tasks that are old enough, and returns their number."""
+        node, gone = self._node, 0
+        while tasks := await node.store.over(node.clock.wall_ms() - self._kept_ms, PURGE_BATCH):
+            done = [task for task in tasks if await node.store.purge(task)]
+            gone += len(done)
+            node.observer.count("purged", len(done))
+            if len(done) < len(tasks):
+                break  # the others still have webhook events to deliver: retry in a later pass
+        return gone
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Reporting of tasks that have waited too long for their client.
+#
+# Some clients start a new task with every message and never answer a question. Such a task looks the same as one
+# whose user is merely slow, so it is reported once and never ended.
+
+
+IDLE_INTERVAL_S, IDLE_INTERVAL_MIN_S = 60.0, 0.5
+IDLE_BATCH = 100
+
+
+class Idle:
+    """Counts and logs idle tasks.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: supplies fence numbers for the log.
+    """
+
+    def __init__(self, node: Node, ownership: Ownership) -> None:
+        self._node, self._ownership = node, ownership
+        self._limit_s = node.config.front.idle_limit_s
+        self._count = 0
+
+    def gauges(self) -> list[Gauge]:
+        """Returns the ``tasks_idle`` gauge."""
+        told = "tasks in this sidecar's store that have waited for their client longer than front.idle_limit_s"
+        return [Gauge("tasks_idle", told, lambda: self._count)]
+
+    async def run_forever(self) -> None:
+        """Checks periodically until cancelled."""
+        while True:
+            try:
+                if self._limit_s:
+                    await self.look()
+            except StoreError as error:
+                log.warning("could not check for idle tasks; will retry: %s", error)
+            await asyncio.sleep(
+                min(IDLE_INTERVAL_S, max(IDLE_INTERVAL_MIN_S, self._limit_s / 10 or IDLE_INTERVAL_S))
+            )
+
+    async def look(self) -> None:
+        """Counts the idle tasks and logs those that have not been reported yet."""
+        node = self._node
+        before_ms = node.clock.wall_ms() - int(self._limit_s * 1000)
+        self._count, found = await node.store.idling(before_ms, IDLE_BATCH)
+        while found:
+            living = {row.name for row in await node.living()}
+            mine = {each.task for each in found if self._tells(each.task, living)}
+            for each in await node.store.report_idle(found):
+                if each.task in mine:
+                    self._tell(each.task, each.context_id, (node.clock.wall_ms() - each.since) // 1000)
+            _, found = await node.store.idling(before_ms, IDLE_BATCH)
+
+    def _tells(self, task: str, living: Collection[str]) -> bool:
+        """Returns whether this sidecar logs the task: of the live hosts that store it, the first by name does."""
+        name = self._node.name
+        return name == min({name, *living} & {*self._node.store.keepers(task, all_too=True)}, default=name)
+
+    def _tell(self, task: str, context: str, seconds: int) -> None:
+        owner = self._ownership.owners.get(task)
+        told = (
+            "task %s: idle, its client has not answered for %d s; it keeps waiting; see dhp-sidecar tasks --idle"
+        )
+        log.warning(
+            told,
+            task,
+            seconds,
+            extra={"task": task, "fence": owner.journal.fence.n if owner else 0, "context": context},
+        )

@@ -1,0 +1,274 @@
+"""The writer of a journal that this session owns: appends in order, under one fence.
+
+Appends are pipelined, and entries are published in order after their commit. No event reaches a client, and no
+request reaches the agent, before the entry that records it is durable.
+
+During a store outage, entries wait in a bounded buffer and are retried; nothing is published meanwhile. If another
+session turns out to own the handoff, the journal is marked as lost and writes nothing more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from bridge.handoff import Handoff
+from bridge.journal import TERMINAL, Draft, Entry, Fence, Tip, chain
+from bridge.quorum import Append, Appended, Refusal, Refused
+from sidecar import failpoints
+from sidecar.errors import StoreError, StoreUnavailable
+from sidecar.ports import Voter
+from sidecar.records import KeyRow, TaskView
+from sidecar.runtime.concurrency import InTime
+from sidecar.runtime.node import Node
+from sidecar.runtime.notices import tell_end
+from sidecar.runtime.streams import notes_of
+
+log = logging.getLogger(__name__)
+
+OUTAGE_TOLD_AFTER_S = 3.0
+PIPELINED_BYTES = 256 << 10
+RETRY_FIRST_S = 0.05
+TOLD_AFTER_S = 0.001
+RETRY_MOST_S = 1.0
+
+
+@dataclass(slots=True)
+class _Batch:
+    entries: list[Entry]
+    view: TaskView | None
+    keys: Sequence[KeyRow]
+    inbox: Sequence[int]
+    size: int
+    offered: float
+
+
+class OwnedJournal:
+    """Appends to one handoff's journal.
+
+    Args:
+        node: the sidecar's shared state.
+        handoff: the fold of the journal so far; advanced with every write.
+        fence: the fence under which this session owns the handoff.
+
+    Attributes:
+        lost: set once this session no longer owns the handoff; nothing is written after that.
+        committed: the position up to which the journal is known to be durable.
+        in_time: the client operations that are waiting for this journal.
+        on_lost: called when ``lost`` is set.
+        on_commit: called after each commit if the task has webhooks.
+        claim: the reason for the claim; cleared at the first request to the agent.
+        bound_ahead: a new run's binding was committed with the claim, and its request has not been sent yet.
+    """
+
+    def __init__(self, node: Node, handoff: Handoff, fence: Fence) -> None:
+        self.handoff = handoff
+        self.fence = fence
+        self.lost = asyncio.Event()
+        self.in_time = InTime()
+        self.on_lost: Callable[[], None] | None = None
+        self.on_commit: Callable[[OwnedJournal], None] | None = None
+        self.claim, self.bound_ahead = "", False
+        self._voter: Voter = node.store.voter
+        self._hub, self._clock, self._observer = node.hub, node.clock, node.observer
+        self._buffer_bytes_max = node.config.journal.buffered_bytes_max
+        self._waiting: deque[_Batch] = deque()
+        self._waiting_bytes = 0
+        self._sent: Tip = handoff.tip
+        self.committed = handoff.tip.seq
+        self._offering: asyncio.Task[None] | None = None
+        self._progress: asyncio.Future[None] | None = None
+
+    @property
+    def task_id(self) -> str:
+        """The public task id."""
+        return self.handoff.task_id
+
+    @property
+    def settled(self) -> bool:
+        """Whether all writes are committed or the journal is lost."""
+        return not self._waiting or self.lost.is_set()
+
+    @property
+    def flowing(self) -> bool:
+        """Whether a write goes to the store at once, with no outage backlog ahead of it."""
+        return self._offering is None and not self.lost.is_set()
+
+    def claimed(self, reason: str, *, bound: bool) -> None:
+        """Records and logs that this session has just claimed the handoff."""
+        self.claim, self.bound_ahead = reason, bound
+        told = "task %s: claimed under fence %d (%s)"
+        log.info(told, self.task_id, self.fence.n, reason, extra=self._extra())
+
+    def write(
+        self,
+        drafts: Sequence[Draft],
+        view_of: Callable[[Handoff], TaskView | None] | None = None,
+        keys: Sequence[KeyRow] = (),
+        inbox: Sequence[int] = (),
+        *,
+        may_wait: bool = False,
+    ) -> int:
+        """Appends drafts and returns the position of the last one, without waiting for the commit.
+
+        Args:
+            drafts: the entries to append. An illegal one raises and changes nothing.
+            view_of: builds the new view row once the drafts are applied, or returns None if it is unchanged.
+            keys: message keys that these entries establish or answer.
+            inbox: ids of inbox rows that these entries consume.
+            may_wait: see ``ports.Voter.append_soon``.
+
+        Raises:
+            IllegalTransition: a draft is not allowed in the handoff's state.
+        """
+        if self.lost.is_set():
+            self._observer.count("writes_refused", len(drafts))
+            return self.handoff.tip.seq
+        entries = chain(self.handoff.tip, self.fence, self._clock.wall_ms(), drafts)
+        for entry in entries:
+            self.handoff.apply(entry, trusted=True)
+        view = view_of(self.handoff) if view_of is not None else None
+        size = sum(len(draft.body) for draft in drafts)
+        batch = _Batch(entries, view, keys, inbox, size, self._clock.monotonic())
+        _pass(entries, "before_commit")
+        self._waiting.append(batch)
+        self._waiting_bytes += batch.size
+        if self._offering is None:
+            self._offer(batch, may_wait=may_wait)
+        return self.handoff.tip.seq
+
+    def use_binding(self) -> bool:
+        """Returns whether the next request's binding was committed with the claim. True at most once."""
+        ahead, self.bound_ahead = self.bound_ahead, False
+        return ahead
+
+    async def written(self, seq: int | None = None) -> bool:
+        """Waits until a position (default: the newest) is committed. Returns False if the journal is lost."""
+        goal = self.handoff.tip.seq if seq is None else seq
+        while self.committed < goal and not self.lost.is_set():
+            await self._moved()
+        return self.committed >= goal
+
+    async def room(self) -> None:
+        """Yields to the event loop, then waits while too many bytes are uncommitted.
+
+        During an outage the limit is ``journal.buffered_bytes_max``. Above it, the agent gets backpressure.
+        """
+        await asyncio.sleep(0)
+        while not self.lost.is_set():
+            bound = PIPELINED_BYTES if self._offering is None else self._buffer_bytes_max
+            if self._waiting_bytes <= bound:
+                return
+            await self._moved()
+
+    def abandon(self) -> None:
+        """Stops all writing, because another session owns the handoff or this one gives it up."""
+        if not self.lost.is_set():
+            self.lost.set()
+            self._hub.release(self.task_id)
+            self._wake()
+            if self.on_lost is not None:
+                self.on_lost()
+
+    def _moved(self) -> asyncio.Future[None]:
+        if self._progress is None or self._progress.done():
+            self._progress = asyncio.get_running_loop().create_future()
+        return asyncio.shield(self._progress)
+
+    def _wake(self) -> None:
+        if self._progress is not None and not self._progress.done():
+            self._progress.set_result(None)
+
+    def _offer(self, batch: _Batch, *, may_wait: bool) -> None:
+        """Sends one pipelined append. Batches are sent and acknowledged in order."""
+        sent, last = self._sent, batch.entries[-1]
+        append = Append(self.task_id, self.fence, sent.seq, sent.hash, batch.entries, sent.seq)
+        self._sent = Tip(last.fence, last.seq, last.hash)
+        answer = self._voter.append_soon(append, batch.view, batch.keys, batch.inbox, may_wait=may_wait)
+        answer.add_done_callback(partial(self._answered, batch))
+
+    def _answered(self, batch: _Batch, future: asyncio.Future[Appended | Refused]) -> None:
+        if future.cancelled():
+            return
+        error = future.exception()
+        if isinstance(error, StoreError):
+            self._begin_outage(error)
+        elif error is not None:
+            log.error("task %s: an append failed", self.task_id, exc_info=error, extra=self._extra())
+            self.abandon()
+        elif isinstance(answer := future.result(), Appended):
+            self._commit(batch)
+        elif answer.reason is Refusal.GAP and self._offering is not None:
+            pass  # an earlier append failed: the retry loop resends everything in order
+        else:
+            self._refused(answer)
+
+    def _commit(self, batch: _Batch) -> None:
+        if not self._waiting or self._waiting[0] is not batch:
+            return  # the retry loop has already committed it
+        self._waiting.popleft()
+        self._waiting_bytes -= batch.size
+        self.committed = batch.entries[-1].seq
+        self._observer.observe("append", self._clock.monotonic() - batch.offered)
+        _pass(batch.entries, "after_commit")
+        self._hub.publish(self.task_id, notes_of(batch.entries), self.committed)
+        self._wake()
+        _pass(batch.entries, "after_publish")
+        if self.handoff.push is not None and self.on_commit is not None:
+            self.on_commit(self)
+        if self.handoff.terminal is not None:
+            # Delay the log line, so that waiting clients are answered first.
+            asyncio.get_running_loop().call_later(TOLD_AFTER_S, tell_end, self.handoff, batch.entries)
+
+    def _refused(self, answer: Refused) -> None:
+        log.warning(
+            "task %s: a write under fence %d was refused (%s): another session owns it under fence %d",
+            self.task_id, self.fence.n, answer.reason, answer.promised.n,
+            extra={"task": self.task_id, "fence": self.fence.n},
+        )  # fmt: skip
+        self._observer.count("writes_refused", sum(len(batch.entries) for batch in self._waiting))
+        self._waiting.clear()
+        self.abandon()
+
+    def _begin_outage(self, error: StoreError) -> None:
+        if self._offering is None and not self.lost.is_set():
+            log.error("task %s: %s; its events are held back", self.task_id, error, extra=self._extra())
+            self._observer.count("store_outages")
+            self._offering = asyncio.get_running_loop().create_task(self._offer_again())
+
+    async def _offer_again(self) -> None:
+        """Retries the buffered batches in order until the store accepts them. Pipelining then resumes."""
+        pause, began = RETRY_FIRST_S, self._clock.monotonic()
+        while self._waiting and not self.lost.is_set():
+            batch = self._waiting[0]
+            first = batch.entries[0]
+            append = Append(self.task_id, self.fence, first.seq - 1, first.prev, batch.entries, first.seq - 1)
+            try:
+                answer = await self._voter.append(append, batch.view, batch.keys, batch.inbox)
+            except StoreError as error:
+                if not self.in_time.outage.is_set() and self._clock.monotonic() - began > OUTAGE_TOLD_AFTER_S:
+                    self.in_time.outage.set()
+                    self._hub.fail(self.task_id, StoreUnavailable(f"The journal cannot be written: {error}"))
+                await asyncio.sleep(pause)
+                pause = min(pause * 2, RETRY_MOST_S)
+                continue
+            if isinstance(answer, Appended):
+                self._commit(batch)
+                self._sent = Tip(batch.entries[-1].fence, batch.entries[-1].seq, batch.entries[-1].hash)
+            else:
+                self._refused(answer)
+        self.in_time.outage.clear()
+        self._offering = None
+
+    def _extra(self) -> dict[str, object]:
+        return {"task": self.task_id, "fence": self.fence.n}
+
+
+def _pass(entries: Sequence[Entry], moment: str) -> None:
+    if failpoints.ARMED:
+        kinds = ["terminal" if entry.kind in TERMINAL else entry.kind.value for entry in entries]
+        failpoints.reach_each(kinds, moment)

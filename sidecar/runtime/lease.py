@@ -1,0 +1,237 @@
+"""This sidecar's session: renewal of its lease, and draining at shutdown."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any
+
+from bridge.lease import Lease, may_write
+from sidecar.errors import StoreError
+from sidecar.records import RenewalResult, Session
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.registry import Ownership
+from sidecar.telemetry.context import Trouble
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Renewal of this sidecar's session, which covers all handoffs of the process.
+#
+# A failed renewal has an unknown outcome and is retried. The sidecar stops claiming only when the store confirms
+# that a newer session has the same name. It then keeps serving reads and reports why it is not ready, so that two
+# sidecars with one name do not fence each other for ever.
+
+
+STILL_S = 1.0
+"""A timer that fires this late is logged as a process stall."""
+
+
+class Membership:
+    """Keeps the session alive.
+
+    Args:
+        node: the sidecar's shared state.
+        session: the registered session.
+        ownership: its handoffs are abandoned if the session is superseded.
+
+    Attributes:
+        problem: why the last renewal failed, or "" if it succeeded.
+    """
+
+    def __init__(self, node: Node, session: Session, ownership: Ownership) -> None:
+        self._node, self._session, self._ownership = node, session, ownership
+        lease = node.config.lease
+        self._lease = Lease(session.session, self._now_ms(), lease.ttl_ms, lease.margin_ms)
+        self.problem = ""
+        self._due = asyncio.Event()
+        self._doubt_until_ms = 0
+        self._trouble = Trouble(after_s=lease.ttl_ms / 2000)
+        self._told_lapse = self._lapse_counted = False
+        self._tick: asyncio.TimerHandle | None = None
+
+    @property
+    def superseded(self) -> bool:
+        """A newer sidecar of this name has started."""
+        return self._node.superseded
+
+    @property
+    def lapsed(self) -> bool:
+        """Whether the lease has run out, so that another sidecar may have taken over and reads may be stale."""
+        return not may_write(self._lease, self._now_ms())
+
+    def renew_now(self) -> None:
+        """Triggers a renewal at once, to publish a change of state."""
+        self._due.set()
+
+    async def run_forever(self) -> None:
+        """Renews every quarter of the TTL until cancelled. A superseded sidecar only idles here."""
+        pause = self._node.config.lease.ttl_ms / 4000
+        self._expect(pause)
+        try:
+            while True:
+                await self._once(pause)
+        finally:
+            if self._tick is not None:
+                self._tick.cancel()
+
+    async def _once(self, pause: float) -> None:
+        try:
+            if not self.superseded:
+                await self._renew()
+        except Exception as error:
+            self._failed(error)
+            log.exception("renewing the session failed and will be tried again")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(pause):
+                await self._due.wait()
+        self._due.clear()
+
+    def _expect(self, pause: float) -> None:
+        """Schedules a timer that detects a process stall by firing late."""
+        due = self._node.clock.monotonic() + pause
+        self._tick = asyncio.get_running_loop().call_later(pause, self._ticked, due, pause)
+
+    def _ticked(self, due: float, pause: float) -> None:
+        self._expect(pause)
+        still = self._node.clock.monotonic() - due
+        if still > STILL_S:
+            log.warning(
+                ("this process stood still for %.1f s: it was stopped, or its machine slept or was "
+                "overloaded; other sidecars may have taken over its tasks"), still,
+            )  # fmt: skip
+
+    async def _renew(self) -> None:
+        node = self._node
+        sent_ms = self._now_ms()
+        if self.lapsed:
+            if not self._lapse_counted:
+                self._lapse_counted = True
+                node.observer.count("lapses")
+            # Other sidecars may have claimed this session's handoffs during the lapse, and a claim in flight can
+            # still commit after the renewal that ends it.
+            self._doubt_until_ms = sent_ms + self._lease.ttl_ms
+        try:
+            answer = await node.store.sessions.renew(
+                self._session,
+                ready=node.link.ready and not node.observes,
+                draining=node.draining,
+                group=node.group,
+            )
+            if answer is RenewalResult.RENEWED and sent_ms <= self._doubt_until_ms:
+                await self._ownership.yield_claimed()
+        except StoreError as error:
+            self._failed(error)
+            self._tell(error)
+            if self.lapsed:
+                await self._follow_who_claimed()
+            return
+        self.problem = ""
+        self._tell(None)
+        if answer is RenewalResult.RENEWED:
+            lease = self._lease
+            self._lease = Lease(lease.session, sent_ms, lease.ttl_ms, lease.margin_ms)
+            self._lapse_counted = self.lapsed  # the reply may be too late to end the lapse
+            return
+        node.superseded = True
+        log.critical(
+            ("another sidecar named %r has started: this one no longer owns tasks and only serves reads; "
+            "stop one of them or give it another --name"), node.name,
+        )  # fmt: skip
+        for owner in list(self._ownership.owners.values()):
+            owner.journal.abandon()
+
+    def _tell(self, error: StoreError | None) -> None:
+        """Logs persistent renewal failures, a lapse, and recovery from either."""
+        now = self._node.clock.monotonic()
+        if error is None:
+            lasted = self._trouble.over(now)
+            if lasted is not None or self._told_lapse:
+                log.info("the session is renewed again%s", "" if lasted is None else f", after {lasted:.1f} s")
+            self._told_lapse = False
+            return
+        failing = self._trouble.wrong(str(error), now)
+        if failing is not None:
+            log.warning("the session could not be renewed for %.1f s; still retrying: %s", failing, error)
+        if self.lapsed and not self._told_lapse:
+            self._told_lapse = True
+            log.warning(
+                "the session has lapsed: until it is renewed, other sidecars may take over this sidecar's "
+                "tasks, and its reads may be stale"
+            )
+
+    async def _follow_who_claimed(self) -> None:
+        """Abandons handoffs that another session has claimed. Reads may work even when renewals fail."""
+        with suppress(StoreError):  # safe to skip: writes wait or are refused meanwhile
+            await self._ownership.yield_claimed()
+
+    def _failed(self, error: Exception) -> None:
+        node = self._node
+        self.problem = str(error) or type(error).__name__
+        node.judges_from = node.clock.monotonic() + node.patience_s
+        node.observer.count("renewal_failures")
+
+    def _now_ms(self) -> int:
+        return int(self._node.clock.monotonic() * 1000)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Graceful shutdown: stop starting work, hand over running tasks, and let open responses finish.
+
+
+LOOK_S = 0.05
+LAST_WORDS_S = 1.0
+
+
+async def drain(node: Node, ownership: Ownership, membership: Membership, responses: Callable[[], int]) -> None:
+    """Hands running tasks over as soon as a standby is ready, and keeps serving open responses meanwhile.
+
+    Without a standby, tasks keep running here until they end or ``drain_s`` expires. The next sidecar to start
+    claims the rest and reattaches to the runs that are still alive.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: the handoffs to hand over.
+        membership: announces the drain to the other sidecars.
+        responses: returns the number of open responses.
+    """
+    node.draining = True
+    membership.renew_now()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(node.config.drain_s):
+            while await _goes_on(node, ownership, responses):  # noqa: ASYNC110 - also polls the store
+                await asyncio.sleep(LOOK_S)
+            async with asyncio.timeout(LAST_WORDS_S):  # only responses of ended tasks can still finish
+                while responses():  # noqa: ASYNC110 - they end by themselves
+                    await asyncio.sleep(LOOK_S)
+    if responses():
+        log.warning("the drain has ended: cutting off %d open responses", responses())
+
+
+async def _goes_on(node: Node, ownership: Ownership, responses: Callable[[], int]) -> bool:
+    """Hands over tasks if a standby is ready. Returns whether anything is left to wait for."""
+    try:
+        if not node.superseded:
+            if not await node.others_ready():
+                for owner in list(ownership.owners.values()):
+                    owner.note_stopping()
+                return node.link.ready and any(each.working for each in ownership.owners.values())
+            await ownership.release_all("drain")
+    except StoreError as error:
+        log.warning("handing over tasks failed; will retry: %s", error)
+        return True
+    return responses() > 0
+
+
+async def unless(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
+    """Runs ``work`` until it finishes or the event is set."""
+    working, waiting = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
+    await asyncio.wait((working, waiting), return_when=asyncio.FIRST_COMPLETED)
+    for each in (working, waiting):
+        each.cancel()
+    said, _ = await asyncio.gather(working, waiting, return_exceptions=True)
+    if isinstance(said, Exception):
+        log.error("draining failed; shutting down anyway", exc_info=said)

@@ -1,0 +1,220 @@
+"""The owner's inbox: messages, cancellations and operators' orders that other sidecars received."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Sequence
+
+from bridge.a2a.dialect import CANCELED, FAILED
+from bridge.handoff import Handoff
+from bridge.journal import Draft, Kind
+from bridge.jsontext import parse_stored, write
+from bridge.push import forgetting
+from bridge.states import State
+from sidecar.errors import Fenced
+from sidecar.records import InboxRow, Json, KeyRow
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.owner import Owner
+from sidecar.runtime.ownership.registry import Ownership
+
+# -----------------------------------------------------------------------------------------------------------------
+# Execution of an operator's order by the task's owner.
+#
+# An order arrives directly or through the inbox, possibly twice or late. An order about an earlier ownership or an
+# earlier review is ignored.
+
+
+_ENDING = ("cancel", "fail", "settle")
+
+
+def ends(body: bytes) -> bool:
+    """Returns whether an order needs no agent, so that any sidecar may claim the task to carry it out."""
+    return parse_stored(body)["action"] in _ENDING
+
+
+async def obey(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> None:
+    """Carries out an order if it still applies.
+
+    Args:
+        owner: the task's owner.
+        order: ``{action, by, fence, ...}``, as built by ``runtime.admin``.
+        inbox: ids of the inbox rows that carried it.
+    """
+    handoff = owner.journal.handoff
+    if not _stands(handoff, order):
+        _taken(owner, inbox)
+        return
+    by = order["by"]
+    match order["action"]:
+        case "resolve":
+            await owner.tell_to_stop()
+            owner.write([Draft(Kind.RESOLVED, write(order["resolution"]))], (), inbox)
+            if await owner.journal.written():
+                owner.journal.abandon()  # any sidecar that can run it claims it again, including this one
+        case "settle":
+            said = order["resolution"]
+            gone = said.get("erased") is True
+            owner.write([*(_untold(handoff) if gone else ()), Draft(Kind.RESOLVED, write(said))], (), inbox)
+            if gone and await owner.journal.written():
+                owner.journal.abandon()  # stops reads from this session's in-memory copy
+        case "cancel" if not order["force"]:
+            await owner.cancel({"by": by, "metadata": {}}, inbox)
+        case "cancel":
+            owner.write([Draft(Kind.CANCEL, write({"by": by, "metadata": {}}))], (), inbox)
+            await _end(owner, CANCELED, "Canceled by an operator.")
+        case "fail":
+            await _end(owner, FAILED, order["why"])
+            _taken(owner, inbox)
+        case _:
+            _taken(owner, inbox)
+            await owner.hand_over("operator", {"order": by, "to": order["to"]})
+    await owner.journal.written()
+
+
+def _stands(handoff: Handoff, order: Json) -> bool:
+    action = order["action"]
+    if action == "settle":
+        return handoff.terminal is not None
+    if action == "resolve":
+        attempt = order["resolution"]["attempt"]
+        return handoff.state is State.REVIEW and (handoff.review or {}).get("attempt", 0) == attempt
+    if action == "release":
+        return handoff.terminal is None and handoff.fence.n == order["fence"]
+    return handoff.terminal is None
+
+
+async def _end(owner: Owner, state: str, text: str) -> None:
+    # End the task first, so that a hung agent cannot delay the client.
+    await owner.end(state, text)
+    await owner.tell_to_stop()
+
+
+def _untold(handoff: Handoff) -> list[Draft]:
+    """Returns the entry that removes the task's webhooks before an erase, stopping deliveries in flight."""
+    outbox = handoff.push
+    return [outbox.draft(handoff.tip.seq + 1, forgetting())] if outbox is not None else []
+
+
+def _taken(owner: Owner, inbox: Sequence[int]) -> None:
+    if inbox:
+        owner.write([Draft(Kind.ANSWERED, write({"messageId": "order"}))], (), inbox)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Inbox processing: messages, cancels, orders, webhook changes and answer records from other sidecars.
+#
+# A sidecar that does not own a handoff leaves these in the store's inbox. The owner journals each row and deletes
+# it in one transaction. It rereads the inbox after it has become the owner, so that it does not journal a row that
+# the previous owner has already taken.
+
+
+WISHES_MAX = 10_000
+
+
+class Mail:
+    """Moves inbox rows into journals.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: claims handoffs and finds their local owners.
+    """
+
+    def __init__(self, node: Node, ownership: Ownership) -> None:
+        self._node, self._ownership = node, ownership
+        self._wishes: OrderedDict[str, InboxRow] = OrderedDict()
+
+    async def cancels(self, task: str) -> bool:
+        """Returns whether a cancel is pending. If so, the handoff is claimed to cancel it, not to resume it."""
+        return any(row.kind == "cancel" for row in await self._waiting(task))
+
+    @property
+    def wished(self) -> set[str]:
+        """Tasks with a cancel that another sidecar forwarded while they could not be claimed here."""
+        return set(self._wishes)
+
+    async def _waiting(self, task: str) -> list[InboxRow]:
+        wish = self._wishes.get(task)
+        return [*await self._node.store.inbox_take(task), *([wish] if wish else [])]
+
+    async def take_in(self, task: str) -> bool:
+        """Journals the pending rows of a handoff that is owned here or has no live owner.
+
+        Returns:
+            Whether the handoff is now owned here and has work due that is not running yet.
+        """
+        waiting = await self._waiting(task)
+        if not waiting:
+            return False
+        owner = await self._ownership.own(task)
+        if owner is None and not any(row.id for row in waiting) and await self._over(task):
+            self._wishes.pop(task, None)  # the task has ended without this cancel
+            return False
+        owner = owner or await self._claim_for(task, waiting)
+        if owner is None:
+            return False
+        # Only the owner consumes rows, so reread the inbox now that this session is the owner.
+        await owner.journal.written()
+        for row in await self._waiting(task):
+            await self._take(owner, row)
+        self._wishes.pop(task, None)
+        await owner.journal.written()
+        return not owner.working and not owner.rests
+
+    async def _over(self, task: str) -> bool:
+        row = await self._node.store.handoff_row(task)
+        return row is None or row.terminal
+
+    async def brought(self, task: str, kind: str, body: bytes) -> int:
+        """Journals an item forwarded by another sidecar, if this session owns the handoff or should claim it.
+
+        Returns:
+            The resulting journal position.
+
+        Raises:
+            Fenced: the handoff is not owned here.
+            StoreError: the outcome is unknown.
+        """
+        row = InboxRow(0, task, kind, body)
+        owner = await self._ownership.own(task) or await self._claim_for(task, [row])
+        if owner is None and kind == "cancel":
+            # The sender keeps the cancel, but remember it here too: this sidecar may become the owner while the
+            # sender is down, and must not rerun the task then.
+            self._wishes[task] = row
+            if len(self._wishes) > WISHES_MAX:
+                self._wishes.popitem(last=False)
+        position = 0 if owner is None else await self._take(owner, row)
+        if owner is None or not await owner.journal.written(position or None):
+            raise Fenced(f"task {task} is not owned by sidecar {self._node.name}", "look up its current owner")
+        return position or owner.journal.committed
+
+    async def _take(self, owner: Owner, row: InboxRow) -> int:
+        body, inbox = parse_stored(row.body), [row.id] if row.id else []
+        if row.kind == "answered":
+            owner.note_answered(body["answered"]["messageId"], KeyRow(**body["key"]), inbox)
+        elif row.kind == "order":
+            await obey(owner, body, inbox)
+        elif row.kind == "push":  # webhooks can be changed after the task's end too
+            return self._ownership.outboxes.change(owner.journal, body, inbox)
+        elif owner.over:
+            # The task ended meanwhile. The sender follows the journal and sees that.
+            if inbox:
+                owner.write([Draft(Kind.ANSWERED, write({"messageId": "late"}))], (), inbox)
+        elif row.kind == "input":
+            given = body.get("given") is True
+            return await owner.take_input(body["input"], KeyRow(**body["key"]), {}, inbox, given=given) or 0
+        else:
+            await owner.cancel(body, inbox)
+        return 0
+
+    async def _claim_for(self, task: str, waiting: Sequence[InboxRow]) -> Owner | None:
+        """Claims a handoff to process its inbox, unless the sidecar that will run it can do that."""
+        row = await self._node.store.handoff_row(task)
+        if row is None:
+            return None
+        at_rest = row.terminal or row.state in (State.SUSPENDED, State.REVIEW)
+        to_cancel = any(each.kind == "cancel" or (each.kind == "order" and ends(each.body)) for each in waiting)
+        # No other sidecar claims a handoff that this session owns, even if it is unloaded from memory.
+        mine = self._ownership.has(row)
+        if to_cancel or (at_rest and (mine or await self._ownership.may_run())):
+            return await self._ownership.own(task, "inbox")
+        return None

@@ -1,0 +1,323 @@
+"""The owner's outbox: delivery of each task's push notifications to its webhooks."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import NamedTuple, Protocol
+
+from bridge import push
+from bridge.a2a.fold import TaskFold, task_json
+from bridge.a2a.refold import refold
+from bridge.push import Body, Outbox, Receiver, Standing
+from sidecar.errors import StoreError, StoreUnavailable
+from sidecar.failpoints import reach
+from sidecar.ports import Notice, Posted, Store
+from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.owner import Owner
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The Task as it was at a given journal position, which A2A 0.3 webhooks receive after each event.
+#
+# It is folded from the journal, never taken from the owner's fold, which runs ahead. A redelivery after a restart
+# or takeover therefore sends the same Task.
+
+
+READ_ENTRIES = 500
+READ_BYTES = 1 << 20
+
+
+class Past:
+    """Folds one task's journal incrementally. Requested positions must not decrease.
+
+    Args:
+        store: holds the journal.
+        task: the public task id.
+    """
+
+    def __init__(self, store: Store, task: str) -> None:
+        self._store, self._task = store, task
+        self._fold, self._seq = TaskFold(), 0
+
+    async def task(self, seq: int) -> bytes:
+        """Returns the Task as JSON text, as of the committed position ``seq``.
+
+        Raises:
+            StoreError: the journal cannot be read.
+        """
+        while self._seq < seq:
+            limit = min(seq - self._seq, READ_ENTRIES)
+            entries = await self._store.entries(self._task, self._seq, limit, READ_BYTES)
+            if not entries:
+                raise StoreUnavailable(f"task {self._task}: the reachable replicas are behind the other voters")
+            self._fold, self._seq = refold(entries, self._fold), entries[-1].seq
+        return task_json(self._fold)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Delivery of one task's events to one webhook receiver, in order and with retries.
+#
+# Each event is posted and then recorded in the journal before the next one is posted. The next owner therefore
+# repeats at most one event, under the same id. A receiver that keeps failing is given up, and it delays no other
+# receiver.
+
+
+PAUSE_FIRST_S = 0.5
+PAUSE_MOST_S = 300.0
+SPREAD = 0.2
+
+
+class Stands(NamedTuple):
+    """This session's relation to a task.
+
+    Attributes:
+        owned: this session owns the task, as far as it knows.
+        over: the task has ended.
+    """
+
+    owned: bool
+    over: bool
+
+
+class Owning(Protocol):
+    """The operations that a delivery needs on the task's journal."""
+
+    async def stands(self, task: str) -> Stands:
+        """Returns whether this session owns the task, and whether the task has ended."""
+        ...
+
+    async def note(self, task: str, body: Body) -> bool:
+        """Commits a change to a receiver. Returns False if another session owns the task."""
+        ...
+
+
+class Delivery:
+    """Posts all pending events of a task to one receiver.
+
+    Args:
+        node: the sidecar's shared state.
+        owning: gives access to the journal.
+        task: the public task id.
+        receiver: the receiver as recorded in the journal.
+
+    Attributes:
+        fence: the fence number under which this session owns the task.
+        again: new events may have been committed since the last read.
+        pausing: the delivery is waiting to retry.
+    """
+
+    def __init__(self, node: Node, owning: Owning, task: str, receiver: Receiver) -> None:
+        self.receiver = receiver
+        self.fence = 0
+        self.again = self.pausing = False
+        self._node, self._owning, self._task = node, owning, task
+        self._after, self._past = receiver.after, Past(node.store, task)
+        self._failing_since: float | None = None
+        self._pause_s = PAUSE_FIRST_S
+
+    async def run(self) -> None:
+        """Posts until no event is pending, the receiver is given up, or another session owns the task."""
+        going = True
+        while going:
+            self.again = False
+            try:
+                going, refused = await self._post_some()
+                if refused is not None:  # the retry rereads the events: a backoff can last minutes
+                    going = await self._failed(refused)
+            except StoreError as error:
+                # A store error does not count against the receiver.
+                told = "task %s: push delivery is paused until the journal is available: %s"
+                log.warning(told, self._task, error, extra=self._extra())
+                await self._pause()
+
+    async def _post_some(self) -> tuple[bool, Posted | None]:
+        """Posts the next events. Returns whether more may be pending, and the failed post if there was one."""
+        frames, head = await self._node.hub.shown(self._task, self._after)
+        if not frames and head > self._after:
+            self._after = head
+            return True, None
+        for frame in frames:
+            if not (await self._owning.stands(self._task)).owned:
+                return False, None
+            began = self._node.clock.monotonic()
+            notice = Notice(f"{self._task}/{frame.seq}", frame.event, partial(self._past.task, frame.seq))
+            posted = await self._node.courier.post(self.receiver.sealed, notice)
+            if posted.problem:
+                return True, posted
+            reach("push.after_post")
+            self._node.observer.count("push.delivered")
+            self._node.observer.observe("push", self._node.clock.monotonic() - began)
+            if not await self._owning.note(self._task, push.delivery(self.receiver.id, frame.seq)):
+                return False, None
+            self._after, self._failing_since, self._pause_s = frame.seq, None, PAUSE_FIRST_S
+        return bool(frames) or self.again, None
+
+    async def _failed(self, posted: Posted) -> bool:
+        """Waits for the next attempt or gives the receiver up. Returns whether to try again."""
+        node, options = self._node, self._node.config.push
+        node.observer.count("push.failed")
+        now = node.clock.monotonic()
+        if self._failing_since is None:
+            self._failing_since = now
+            told = "task %s: push delivery to %s failed; will retry: %s"
+            log.warning(told, self._task, self.receiver.host, posted.problem, extra=self._extra())
+        owned, over = await self._owning.stands(self._task)
+        if not owned:
+            return False
+        patience_s = options.end_patience_s if over else options.patience_s
+        if posted.final or now - self._failing_since >= patience_s:
+            final = over or posted.final
+            await self._give_up(posted, final=final)
+            # If the task ended during that write, the receiver must still be sent the end.
+            return not final and (await self._owning.stands(self._task)).over
+        await self._pause()
+        return True
+
+    async def _pause(self) -> None:
+        self.pausing = True
+        self._past = Past(self._node.store, self._task)  # frees the folded task during the pause
+        # Jitter spreads out the retries of receivers that failed together.
+        await asyncio.sleep(self._pause_s * random.uniform(1 - SPREAD, 1 + SPREAD))  # noqa: S311
+        self.pausing = False
+        self._pause_s = min(self._pause_s * 2, PAUSE_MOST_S)
+
+    async def _give_up(self, posted: Posted, *, final: bool) -> None:
+        if await self._owning.note(self._task, push.loss(self.receiver.id, posted.problem, final=final)):
+            self._node.observer.count("push.given_up")
+            until = "for good" if final else "until the task ends"
+            told = "task %s: push delivery to %s is stopped %s: %s; see dhp-sidecar tasks --untold"
+            log.error(
+                told, self._task, self.receiver.host, until, posted.problem,
+                extra=self._extra(),
+            )  # fmt: skip
+
+    def _extra(self) -> dict[str, object]:
+        return {"task": self._task, "fence": self.fence}
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Webhook deliveries for the tasks that this session owns.
+#
+# The owner of a task delivers its events, even after the task has ended. Progress is recorded in the journal, so a
+# sweep finds undelivered events and the next owner continues from there (``bridge.push``). A session runs at most
+# one delivery per receiver, and only while that receiver has pending events.
+
+
+Running = dict[str, tuple[Delivery, asyncio.Task[None]]]
+
+
+class Outboxes:
+    """Starts and stops this session's deliveries.
+
+    Args:
+        node: the sidecar's shared state.
+        owners: the owners in memory, by task id.
+        own: ``Ownership.own``, which loads or claims a task's owner.
+    """
+
+    def __init__(
+        self, node: Node, owners: Mapping[str, Owner], own: Callable[[str, str], Awaitable[Owner | None]]
+    ) -> None:
+        self._node, self._owners, self._own = node, owners, own
+        self._running: dict[str, Running] = {}
+
+    def follow(self, journal: OwnedJournal) -> None:
+        """Delivers a newly owned task's pending events, now and after every commit."""
+        journal.on_commit = self.look
+        self.look(journal)
+
+    def look(self, journal: OwnedJournal) -> None:
+        """Starts and cancels deliveries to match the journal's receivers."""
+        outbox = journal.handoff.push
+        if outbox is None or journal.lost.is_set():
+            return
+        running = self._running.setdefault(journal.task_id, {})
+        for delivery, work in list(running.values()):
+            receiver = outbox.receivers.get(delivery.receiver.id)
+            if receiver is None or receiver.sealed != delivery.receiver.sealed:
+                work.cancel()  # the client deleted or replaced the receiver: abort a post in flight too
+                del running[delivery.receiver.id]
+            delivery.again = True
+        for receiver in outbox.owed:
+            if receiver.id not in running:
+                delivery = Delivery(self._node, self, journal.task_id, receiver)
+                work = asyncio.get_running_loop().create_task(self._deliver(journal.task_id, delivery))
+                running[receiver.id] = delivery, work
+            running[receiver.id][0].fence = journal.fence.n
+        if not running:
+            del self._running[journal.task_id]
+        if not outbox.owed and outbox.standing is Standing.OWED:
+            # All events were delivered before the task came to rest. Record that for sweeps.
+            journal.write([outbox.draft(journal.handoff.tip.seq + 1, {})])
+
+    def busy(self, task: str) -> bool:
+        """Returns whether a delivery for the task is running or waiting to retry."""
+        return task in self._running
+
+    def needs(self, task: str) -> bool:
+        """Returns whether a delivery is actively posting, so that the task's owner should stay in memory."""
+        return any(not delivery.pausing for delivery, _ in self._running.get(task, {}).values())
+
+    async def stands(self, task: str) -> Stands:
+        """See ``Owning``."""
+        owner = self._owners.get(task)
+        if owner is not None and not owner.journal.lost.is_set():
+            return Stands(owned=True, over=owner.over)
+        row = await self._node.store.handoff_row(task)
+        if row is None or row.released or row.owner != self._node.session:
+            return Stands(owned=False, over=False)
+        return Stands(owned=True, over=row.terminal)
+
+    async def note(self, task: str, body: Body) -> bool:
+        """See ``Owning``."""
+        owner = await self._own(task, "")
+        if owner is None and (await self.stands(task)).owned:
+            owner = await self._own(task, "push")  # with several voters, an unloaded handoff must be claimed again
+        if owner is None:
+            return False
+        return await owner.journal.written(self.change(owner.journal, body))
+
+    def change(self, journal: OwnedJournal, body: Body, inbox: Sequence[int] = ()) -> int:
+        """Writes a change to a task's receivers.
+
+        Args:
+            journal: the task's journal, owned by this session.
+            body: see ``bridge.push``. A receiver over the limit is dropped; the requester detects that from the
+                count.
+            inbox: ids of the inbox rows that carried the change.
+
+        Returns:
+            The entry's position.
+        """
+        outbox = journal.handoff.push or Outbox()
+        fits = outbox.takes(body, self._node.config.push.receivers_max)
+        draft = outbox.draft(journal.handoff.tip.seq + 1, body if fits else {})
+        return journal.write([draft], None, (), inbox, may_wait="set" not in body)
+
+    async def close(self) -> None:
+        """Stops all deliveries. The tasks' next owners continue them."""
+        work = [each for running in self._running.values() for _, each in running.values()]
+        for each in work:
+            each.cancel()
+        await asyncio.gather(*work, return_exceptions=True)
+
+    async def _deliver(self, task: str, delivery: Delivery) -> None:
+        try:
+            await delivery.run()
+        except Exception:
+            log.exception("task %s: push delivery failed", task, extra={"task": task, "fence": delivery.fence})
+            self._node.observer.count("owner_failures")
+        finally:
+            running = self._running.get(task, {})
+            mine = running.get(delivery.receiver.id)
+            if mine is not None and mine[0] is delivery:
+                del running[delivery.receiver.id]
+                if not running:
+                    del self._running[task]

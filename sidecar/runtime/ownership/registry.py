@@ -1,0 +1,254 @@
+"""The table of handoffs that this session owns: dispatches, claims, loads and unloads them.
+
+No work is done for a handoff before its claim is committed (``claim``). The rest of the runtime gets owners
+from here and never claims directly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import asdict, replace
+from weakref import WeakSet
+
+from bridge.a2a.fold import TaskFold
+from bridge.a2a.refold import advance
+from bridge.a2a.shown import Shown
+from bridge.handoff import Handoff
+from bridge.journal import Entry, Fence, Kind, Tip
+from bridge.jsontext import write
+from bridge.states import State
+from sidecar.failpoints import reach
+from sidecar.records import HandoffRow, Json, KeyRow, SendCall, Sent
+from sidecar.runtime.concurrency import OneAtATime
+from sidecar.runtime.execution.calls import Ask, Request, Requests, home_of
+from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.claim import Known, begin, claim, first_entries
+from sidecar.runtime.ownership.outbox import Outboxes
+from sidecar.runtime.ownership.owner import Owner
+from sidecar.runtime.views import Viewer, row_of, told_at, whose
+
+READ_CHUNK = 2000
+IDLE_KEPT_S = 5.0
+RESTING_KEPT_S = 1.0
+
+
+class Ownership:
+    """The handoffs that this session owns.
+
+    Args:
+        node: the sidecar's shared state.
+
+    Attributes:
+        owners: the owners by task id. An idle one is unloaded after a while and reloaded on demand.
+        outboxes: the webhook deliveries of these tasks.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.owners: dict[str, Owner] = {}
+        self._ever: WeakSet[Owner] = WeakSet()  # includes fenced owners that still wait for their successor
+        self._one_at_a_time = OneAtATime()
+        self.outboxes = Outboxes(node, self.owners, self.own)
+
+    # --- new handoffs -----------------------------------------------------------------------------------------
+
+    async def dispatch(self, task: str, body: Json, key: KeyRow, call: SendCall) -> bool:
+        """Creates and claims a handoff's journal, then starts its run or orphans it for another sidecar.
+
+        Returns:
+            False if a journal with that id already exists.
+
+        Raises:
+            StoreError: the write failed, and the agent was not called.
+        """
+        node = self._node
+        home = await home_of(node, body["context"], call.caller)
+        ready = node.link.ready and not node.draining and not home
+        given_up = bool(home) or (not ready and await node.others_ready())
+        drafts = first_entries(node, body, call.receiver, ready=ready, given_up=given_up, to=home)
+        fold = advance(TaskFold(), Kind.DISPATCHED, body)
+        context, now_ms = body["context"] or "", node.clock.wall_ms()
+        reach("accept.before_commit")
+        # A sweep may see the commit before this call does. The lock keeps it from finding the handoff ownerless.
+        async with self._one_at_a_time(task):
+            handoff = await begin(
+                node,
+                task,
+                drafts,
+                lambda begun: row_of(begun, fold, call.caller, context, now_ms),
+                [key],
+            )
+            if handoff is None:
+                return False
+            reach("accept.after_commit")
+            if not given_up:
+                viewer = Viewer(fold, call.caller, context, node.clock, now_ms)
+                owner = self._install(handoff, handoff.fence, Shown(), viewer)
+                node.hub.channel(task).base = 0  # no events precede, so the buffer is complete from 0
+                owner.start(Request(Ask.BEGIN, headers=call.headers))
+            else:
+                node.store.let_go(task)
+        return True
+
+    # --- handoffs that exist ----------------------------------------------------------------------------------
+
+    async def own(self, task: str, reason: str = "", known: Known | None = None) -> Owner | None:
+        """Returns this session's owner of a handoff, loading or claiming it if needed; None if it is not owned.
+
+        Args:
+            task: the public task id.
+            reason: the reason to claim it if it has no live owner; "" means do not claim. A caller that claims
+                must do the task's due work, because its claim keeps other sidecars from running the task.
+            known: the journal, if it has just been read.
+        """
+        if self._node.superseded:
+            return None
+        owner = self.owners.get(task)
+        if owner is not None and not owner.journal.lost.is_set():
+            return owner
+        async with self._one_at_a_time(task):
+            owner = self.owners.get(task)
+            if owner is not None and not owner.journal.lost.is_set():
+                return owner
+            row = await self._node.store.handoff_row(task)
+            if row is None or (not reason and row.owner != self._node.session):
+                return None
+            if known is None or known.handoff.tip != row.voter.tip:
+                entries = await self.journal(task, row.voter.tip)
+                known = Known(Handoff.fold(task, entries), entries)
+            handoff, entries, _ = known
+            if not entries and not reason:
+                return None
+            # A handoff that this session gave up has no owner and must be claimed again under a new fence.
+            given_up = row.released or handoff.state is State.ORPHANED
+            mine = handoff.tip.fence.session == self._node.session and self._node.store.holds(task)
+            if mine and not given_up:
+                caller, context, fold = whose(handoff, entries)
+                viewer = Viewer(fold, caller, context, self._node.clock, told_at(entries))
+                return self._install(handoff, handoff.fence, Shown.fold(entries), viewer)
+            seen = max(handoff.fence, row.voter.tip.fence)
+            return await self._claim(known, seen, reason) if reason else None
+
+    async def journal(self, task: str, tip: Tip | None = None) -> list[Entry]:
+        """Returns a task's whole committed journal. Stops reading at ``tip`` if one is given."""
+        entries: list[Entry] = []
+        # A remote host sends only what fits in one message, so a short reply does not mean the end.
+        while more := await self._node.store.entries(task, entries[-1].seq if entries else 0, READ_CHUNK):
+            entries.extend(more)
+            if tip is not None and more[-1].hash == tip.hash:
+                break
+        return entries
+
+    def let_go(self) -> None:
+        """Unloads owners that have been idle for a while. Their handoffs stay owned."""
+        now = self._node.clock.monotonic()
+        for task, owner in list(self.owners.items()):
+            lost = owner.journal.lost.is_set()
+            kept_s = RESTING_KEPT_S if owner.rests else IDLE_KEPT_S
+            if lost or (now - owner.idle_since > kept_s and owner.quiet and not self.outboxes.needs(task)):
+                self._remove(task, owner)
+
+    async def yield_claimed(self) -> None:
+        """Abandons handoffs claimed by another session, which an owner that writes nothing would not notice."""
+        for task, owner in list(self.owners.items()):
+            row = await self._node.store.handoff_row(task)
+            if row is not None and self._node.store.outdone(row, owner.journal.fence):
+                owner.journal.abandon()
+
+    async def release_all(self, reason: str) -> None:
+        """Hands over every handoff, for a drain."""
+        await asyncio.gather(*(owner.hand_over(reason) for owner in list(self.owners.values())))
+
+    async def close(self) -> None:
+        """Stops all work for current and former handoffs without writing to their journals."""
+        await self.outboxes.close()
+        await asyncio.gather(*(owner.close() for owner in list(self._ever)))
+
+    async def _claim(self, known: Known, seen: Fence, reason: str) -> Owner | None:
+        claimed = await claim(self._node, known, seen, reason)
+        if claimed is None:
+            return None
+        owner = self._install(claimed.handoff, claimed.handoff.fence, claimed.shown, claimed.viewer)
+        owner.journal.claimed(reason, bound=claimed.bound)
+        return owner
+
+    def _install(self, handoff: Handoff, fence: Fence, shown: Shown, viewer: Viewer) -> Owner:
+        node = self._node
+        journal = OwnedJournal(node, handoff, fence)
+        owner = Owner(node, journal, Requests(node, shown), viewer, self._idle)
+        node.hub.channel(handoff.task_id).open_at(handoff.tip.seq)
+        self.owners[handoff.task_id] = owner
+        self._ever.add(owner)
+        self.outboxes.follow(journal)
+        return owner
+
+    def _idle(self, owner: Owner) -> None:
+        if owner.journal.lost.is_set() or owner.journal.handoff.state is State.ORPHANED:
+            self._remove(owner.task_id, owner)
+
+    def _remove(self, task: str, owner: Owner) -> None:
+        if self.owners.get(task) is owner:
+            del self.owners[task]
+            # Break the reference cycle, or the whole task stays in memory until the garbage collector runs.
+            owner.journal.on_lost = None
+            self._node.hub.release(task)
+            self._node.store.let_go(task)
+
+    # --- requests for an existing task ---------------------------------------------------------------------
+
+    async def deliver_input(self, handoff: HandoffRow, body: Json, key: KeyRow, headers: Mapping[str, str]) -> int:
+        """Gives a later message to the task's owner, local or remote, to be journalled.
+
+        Args:
+            handoff: the task's row.
+            body: the body of the ``input`` entry.
+            key: the message's key, used unless the message is already journalled.
+            headers: the client's request headers.
+
+        Returns:
+            The journal position after which the message's events follow, or 0 while it waits in the inbox.
+        """
+        task, waits = handoff.task, handoff.state == State.SUSPENDED
+        owner = await self.own(task, "input" if waits and await self.may_run() else "")
+        if owner is not None:
+            what = f"input {key.key_hash} {key.intent}"
+            position = await owner.journal.in_time.do(what, owner.take_input(body, key, headers))
+            if position is not None:
+                return position
+        return await self.leave(task, "input", {"input": body, "key": asdict(key)})
+
+    async def cancel(self, task: str, body: Json) -> bool:
+        """Cancels a task. Returns False if another session must carry the cancel out."""
+        owner = await self.own(task, "cancel")
+        if owner is not None and await owner.journal.in_time.do("cancel", owner.cancel(body)):
+            return owner.ended
+        await self.leave(task, "cancel", body)
+        return False
+
+    async def answered(self, sent: Sent) -> None:
+        """Records that a response was sent, which frees its messageId for reuse."""
+        done = replace(sent.key, answered=True)
+        owner = await self.own(sent.task_id)
+        if owner is None:
+            body: Json = {"messageId": sent.message_id, "generation": done.generation}
+            await self.leave(sent.task_id, "answered", {"answered": body, "key": asdict(done)})
+        else:
+            owner.note_answered(sent.message_id, done)
+
+    def has(self, row: HandoffRow) -> bool:
+        """Returns whether this session is the handoff's latest owner and has not given it up."""
+        return row.owner == self._node.session and not row.released
+
+    async def may_run(self) -> bool:
+        """Returns whether this sidecar should claim work: it is not draining, and has an agent or no other has."""
+        node = self._node
+        return not node.draining and (node.link.ready or not await node.others_ready())
+
+    async def leave(self, task: str, kind: str, body: Json) -> int:
+        """Puts an item in a task's inbox. Returns the resulting journal position, or 0 if it is still queued."""
+        reach("inbox.before_commit")
+        position = await self._node.store.inbox_put(task, kind, write(body))
+        reach("inbox.after_commit")
+        return position

@@ -1,0 +1,84 @@
+"""Claims that start no run: to settle a journal, raise its fence, pass it on, deliver webhooks or change voters.
+
+With several voters, it can happen that no live session knows whether a journal's last entries are committed, or
+that a voter has promised the handoff to a session that never claimed it. Only a new claim settles either case.
+Without one, a finished or suspended task would appear to run for ever.
+"""
+
+from __future__ import annotations
+
+from bridge.gist import WORKING, at_work
+from bridge.handoff import Handoff
+from bridge.journal import Draft, Kind
+from bridge.jsontext import write
+from bridge.push import Standing
+from sidecar.records import HandoffRow
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.registry import Ownership
+
+LEARN_AFTER_MS = 1_000
+"""Delay before a claim that only settles a journal, so that a sidecar that can run the task claims first."""
+
+
+def untold(row: HandoffRow) -> bool:
+    """Returns whether the journal has entries that are not known here to be committed."""
+    return row.voter.committed < row.voter.tip.seq
+
+
+async def learn(ownership: Ownership, task: str, reason: str, orphaned_ms: int) -> int:
+    """Claims an orphan in order to settle its journal and announce the commit position to the other voters.
+
+    Returns:
+        Milliseconds to wait before calling again, or 0 if the claim was tried. The next sweep does the rest.
+    """
+    if orphaned_ms < LEARN_AFTER_MS:
+        return LEARN_AFTER_MS - orphaned_ms
+    await ownership.own(task, reason)
+    return 0
+
+
+def stepped_back(node: Node, ownership: Ownership) -> list[str]:
+    """Abandons and returns the tasks that a voter has promised to another session, which has not claimed them.
+
+    The caller claims them again above the promised fence and reattaches to their runs. The agent is not affected.
+    """
+    tasks = [*node.store.step_back()]
+    for task in tasks:
+        owner = ownership.owners.get(task)
+        if owner is not None:
+            owner.journal.abandon()
+        node.observer.count("claimed_anew")
+    return tasks
+
+
+async def pass_on(ownership: Ownership, task: str, reason: str) -> None:
+    """Orphans a task that is owned here but cannot run here, so that another sidecar can claim it."""
+    owner = await ownership.own(task, reason)
+    if owner is not None and not owner.working:
+        await owner.hand_over("no_agent_here")
+
+
+async def tell(ownership: Ownership, row: HandoffRow, handoff: Handoff, reason: str) -> bool:
+    """Claims a finished or waiting task that has undelivered webhook events, since only the owner delivers.
+
+    Returns:
+        Whether the task needs nothing but that delivery.
+    """
+    owes = handoff.push is not None and handoff.push.standing is Standing.OWED
+    word = at_work(handoff.state, due=bool(handoff.due), cancel=handoff.cancel_pending)
+    if not owes or word in WORKING:
+        return False
+    # Any sidecar can post, but a suspended task should be owned by one that can continue it.
+    if ownership.has(row) or await ownership.may_run():
+        await ownership.own(row.task, reason)
+    return True
+
+
+async def move(ownership: Ownership, node: Node, task: str) -> None:
+    """Claims a handoff if possible and writes its new voter set, after a membership change."""
+    owner = await ownership.own(task, "members")
+    body = node.store.moving(task)
+    if owner is not None and body is not None and owner.journal.flowing:
+        owner.write([Draft(Kind.VOTERS, write(body))])
+        node.observer.count("moved")
+        await owner.journal.written()

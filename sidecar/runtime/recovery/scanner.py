@@ -1,0 +1,509 @@
+"""The sweep loop that finds orphans and takes them over.
+
+It is level-triggered: each sweep examines all open handoffs and acts on those without a live owner, and the next
+sweep retries any failure. Events such as a new orphan or a recovered agent trigger a sweep, and a timer covers
+lost wake-ups. ``bridge.recovery`` makes the decisions; this module gathers the facts and carries them out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from bridge.gist import WORKING
+from bridge.handoff import Handoff
+from bridge.journal import Draft, Entry, Kind
+from bridge.jsontext import parse_stored, write
+from bridge.lease import Evidence
+from bridge.recovery import (
+    BoundRun,
+    Cancel,
+    DeadLetter,
+    Decision,
+    Limits,
+    Reattach,
+    Resume,
+    Review,
+    Situation,
+    Wait,
+    binds_with_claim,
+    decide,
+    own_share_first,
+    rank,
+)
+from bridge.states import FINAL, State
+from sidecar.errors import SidecarError, StoreError
+from sidecar.records import HandoffRow, SessionRow
+from sidecar.runtime import notices
+from sidecar.runtime.execution.calls import Ask, Request
+from sidecar.runtime.execution.endings import Endings
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.claim import Known, new_run
+from sidecar.runtime.ownership.inbox import Mail
+from sidecar.runtime.ownership.owner import Owner
+from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.recovery.reclaim import LEARN_AFTER_MS, learn, move, pass_on, stepped_back, tell, untold
+from sidecar.telemetry.context import Trouble
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Tracking of how long each orphan has been claimable, which staggers the claims of ranked standbys.
+#
+# The timer restarts when an ``orphaned`` entry is known to be committed. Otherwise standbys that saw the entry
+# long before its commit would all claim at once.
+
+
+class Orphans:
+    """The time at which each current orphan was first seen."""
+
+    def __init__(self) -> None:
+        self._since: dict[tuple[str, bool], float] = {}
+
+    def waited_ms(self, row: HandoffRow, now: float) -> int:
+        """Returns how long a handoff has been seen as an orphan, restarting when its release is committed.
+
+        Args:
+            row: the handoff's current row.
+            now: the monotonic time in seconds.
+        """
+        return int((now - self._since.setdefault((row.task, row.released and untold(row)), now)) * 1000)
+
+    def keep(self, tasks: Collection[str]) -> None:
+        """Forgets every task not in ``runtime.service``."""
+        self._since = {seen: since for seen, since in self._since.items() if seen[0] in tasks}
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Background recovery jobs: at most one per task, with bounded concurrency and a pause after a failure.
+#
+# Jobs are not queued. The supervisor submits them again at each sweep, and this part decides which ones start. A
+# task whose voters are unreachable does not block the others, and its repeated failures are not each logged.
+
+
+AT_ONCE = 16
+PAUSE_S = 0.5
+FAILED_KEPT = 1000
+
+Errand = Coroutine[Any, Any, None]
+
+
+@dataclass(slots=True)
+class _Failed:
+    not_before: float = 0.0
+    trouble: Trouble = field(default_factory=Trouble)
+
+
+class Errands:
+    """Runs the recovery jobs of one sidecar.
+
+    Args:
+        node: the sidecar's shared state.
+        fence_of: returns the fence under which a task is owned here, or 0.
+        failed: called when a job has failed and needs a retry.
+        room: called when a slot becomes free after all were taken.
+    """
+
+    def __init__(
+        self, node: Node, fence_of: Callable[[str], int], failed: Callable[[], None], room: Callable[[], None]
+    ) -> None:
+        self._node, self._fence_of, self._tell_failed, self._tell_room = node, fence_of, failed, room
+        self._running: dict[str, asyncio.Task[None]] = {}
+        self._failed: dict[str, _Failed] = {}
+
+    def run(self, task: str, errand: Errand) -> None:
+        """Starts the job, or drops it if the task has one already, has just failed, or no slot is free."""
+        failed = self._failed.get(task)
+        pauses = failed is not None and self._node.clock.monotonic() < failed.not_before
+        if pauses or task in self._running or len(self._running) >= AT_ONCE:
+            errand.close()
+            return
+        self._running[task] = asyncio.get_running_loop().create_task(self._guarded(task, errand))
+
+    async def _guarded(self, task: str, errand: Errand) -> None:
+        done = False
+        try:
+            await errand
+            done = True
+        except SidecarError as error:
+            if self._fails(task).wrong(str(error), self._node.clock.monotonic()) is not None:
+                told = "task %s: recovery failed; retrying until it succeeds: %s"
+                why = str(error).removeprefix(f"task {task}: ").replace(f"task {task}", "it")
+                log.warning(told, task, why, extra=self._extra(task))
+        except Exception:
+            self._fails(task)
+            log.exception("task %s: recovery failed", task, extra=self._extra(task))
+        finally:
+            full = len(self._running) >= AT_ONCE
+            del self._running[task]
+            if done:
+                self._failed.pop(task, None)
+                if full:
+                    self._tell_room()
+
+    def _fails(self, task: str) -> Trouble:
+        if len(self._failed) >= FAILED_KEPT:
+            self._failed.clear()
+        failed = self._failed.setdefault(task, _Failed())
+        failed.not_before = self._node.clock.monotonic() + PAUSE_S
+        self._node.observer.count("recovery_failures")
+        self._tell_failed()
+        return failed.trouble
+
+    def _extra(self, task: str) -> dict[str, object]:
+        return {"task": task, "fence": self._fence_of(task)}
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The facts beyond the journal that ``bridge.recovery`` needs to decide about a handoff.
+
+
+class Facts:
+    """Builds the ``Situation`` for a recovery decision.
+
+    Args:
+        node: the sidecar's shared state.
+        limits: the configured recovery limits.
+    """
+
+    def __init__(self, node: Node, limits: Limits) -> None:
+        self._node, self._limits = node, limits
+        self._absent_since: float | None = None
+
+    def note_agents(self, *, ready: bool) -> None:
+        """Records whether any sidecar of the group has a ready agent."""
+        if ready:
+            self._absent_since = None
+        elif self._absent_since is None:
+            self._absent_since = self._node.clock.monotonic()
+
+    def of(self, handoff: Handoff, entries: Sequence[Entry], standbys: list[str], orphaned_ms: int) -> Situation:
+        """Returns the situation of a claimable handoff, as seen by this sidecar.
+
+        Args:
+            handoff: the fold of its journal.
+            entries: that journal.
+            standbys: the names of the sidecars that could run it.
+            orphaned_ms: how long this sidecar has seen it without a live owner.
+        """
+        node = self._node
+        mine = handoff.owner == node.name
+        order, given_up, waited_ms = rank(standbys, handoff.task_id), _given_up(entries), orphaned_ms
+        if keepers := node.store.keepers(handoff.task_id):  # they see the orphan first, so they rank first
+            order.sort(key=lambda name: name not in keepers)
+        if not mine and handoff.owner in order and not given_up:
+            # The previous owner is back and its run may have survived: give it time to claim first.
+            order = [handoff.owner, *(each for each in order if each != handoff.owner)]
+            waited_ms = max(0, orphaned_ms - int(node.patience_s * 1000))
+        if (chosen := _chosen(entries)) in order and chosen != node.name:
+            # The chosen sidecar goes first. If it does not claim, any other may, including the last owner.
+            order, mine = [chosen, *(each for each in order if each != chosen)], False
+            waited_ms = max(0, orphaned_ms - int(node.patience_s * 1000))
+        elif chosen == node.name:
+            order = [chosen]
+        return Situation(
+            claimable=True,
+            mine=mine,
+            agent_ready=node.link.ready,
+            draining=node.draining,
+            bound_run=self._bound_run(handoff, entries),
+            rank=order.index(node.name) if node.name in order else len(order),
+            orphaned_ms=waited_ms,
+            unacknowledged_ms=self._unacknowledged_ms(handoff, entries, orphaned_ms),
+            absent_ms=0
+            if self._absent_since is None
+            else int((node.clock.monotonic() - self._absent_since) * 1000),
+            repeatable=node.may_repeat(handoff),
+        )
+
+    def _bound_run(self, handoff: Handoff, entries: Sequence[Entry]) -> BoundRun:
+        # After an ``orphaned`` entry the run is gone, regardless of later claims. Without one, the run may have
+        # outlived its sidecar.
+        bound = handoff.bound
+        reachable = bound is not None and bound["endpoint"] == self._node.endpoint and bound["task"]
+        if _given_up(entries) or not reachable or not self._node.link.ready:
+            return BoundRun.GONE
+        return BoundRun.UNKNOWN
+
+    def _unacknowledged_ms(self, handoff: Handoff, entries: Sequence[Entry], orphaned_ms: int) -> int:
+        if handoff.answered or any(entry.kind is Kind.EVENT for entry in entries):
+            return 0
+        accepted = handoff.dispatched.get("accepted") or {}
+        if accepted.get("host", self._node.store.voter_id) != self._node.store.voter_id:
+            return orphaned_ms  # another host's clock is not comparable, so use the time without an owner
+        if accepted.get("boot") != self._node.clock.boot:
+            # The host has rebooted since, so the client saw its connection break long ago.
+            return self._limits.dispatch_max_ms + 1
+        return max(0, int(self._node.clock.monotonic() * 1000) - int(accepted["ms"]))
+
+
+def _chosen(entries: Sequence[Entry]) -> str:
+    """Returns the sidecar that the task was orphaned for, or "" if there is none or it was claimed since."""
+    for entry in reversed(entries):
+        if entry.kind is Kind.CLAIMED:
+            return ""
+        if entry.kind is Kind.ORPHANED and entry.body is not None:
+            return str(parse_stored(entry.body).get("to") or "")
+    return ""
+
+
+def _given_up(entries: Sequence[Entry]) -> bool:
+    """Returns whether the latest entry about the run says that it is gone or that a new one must start."""
+    said = (each.kind for each in reversed(entries) if each.kind in (Kind.BOUND, Kind.ORPHANED, Kind.RESOLVED))
+    return next(said, None) in (Kind.ORPHANED, Kind.RESOLVED)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The sweep loop that finds orphans and takes them over.
+
+
+SWEEP_S = 0.25
+SWEEP_OWN_S = 5.0
+SWEEP_AGAIN_S = 0.5
+SWEEP_GAP_S = 0.002
+LEFT_TO_OTHERS_MS = 5_000
+_NAMED = {Evidence.LOCK_FREED: "lock"}
+
+
+class Supervisor:
+    """Watches all handoffs of the store for this sidecar.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: claims and drives handoffs.
+
+    Attributes:
+        mail: processes the inbox of handoffs owned here.
+    """
+
+    def __init__(self, node: Node, ownership: Ownership) -> None:
+        self._node, self._ownership = node, ownership
+        self.mail = Mail(node, ownership)
+        self._sessions: dict[str, SessionRow] = {}
+        self._orphans = Orphans()
+        self._anew: set[str] = set()
+        self._own_at = node.clock.monotonic()
+        self._looked_at = float("-inf")
+        # A dropped job may be for one of this session's own handoffs, so a free slot triggers a full sweep.
+        self._errands = Errands(node, self._fence_of, self._look_again, self.look_at_all)
+        config = node.config
+        self._limits = Limits(
+            attempts_max=config.takeover.attempts_max,
+            stagger_ms=config.takeover.stagger_ms,
+            dispatch_max_ms=int(config.journal.unacknowledged_s * 1000),
+            absent_max_ms=int(config.agent.absent_timeout_s * 1000),
+        )
+        self._facts = Facts(node, self._limits)
+
+    async def run_forever(self) -> None:
+        """Sweeps until cancelled."""
+        node = self._node
+        while True:
+            # This short gap merges a burst of kicks into one sweep and barely delays a single kick.
+            await asyncio.sleep(SWEEP_GAP_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SWEEP_S):
+                    await node.kick.wait()
+            node.kick.clear()
+            try:
+                self._look_after_owners()
+                await self.sweep()
+            except StoreError as error:
+                log.warning("looking for orphans failed and will be tried again: %s", error)
+                node.observer.count("sweep_failures")
+                self._look_again()
+            except Exception:
+                log.exception("looking for orphans failed and will be tried again")
+                node.observer.count("sweep_failures")
+                self._look_again()
+
+    def look_at_all(self) -> None:
+        """Triggers a sweep now that includes this session's own handoffs."""
+        self._own_at = float("-inf")
+        self._node.kick.set()
+
+    def _look_again(self) -> None:
+        """Moves up the next sweep of this session's own handoffs, since the failure may have concerned one."""
+        self._own_at = min(self._own_at, self._node.clock.monotonic() - SWEEP_OWN_S + SWEEP_AGAIN_S)
+
+    def _look_after_owners(self) -> None:
+        """Checks and unloads local owners, at most once per ``SWEEP_S``: the cost grows with their number."""
+        node = self._node
+        now = node.clock.monotonic()
+        if now - self._looked_at < SWEEP_S:
+            return
+        self._looked_at = now
+        self._anew.update(stepped_back(node, self._ownership))
+        for task in [*self._anew]:
+            self._errands.run(task, self._claim_anew(task))
+        self._ownership.let_go()
+        for owner in [] if node.observes else list(self._ownership.owners.values()):
+            owner.check(node.config.agent.progress_limit_s, node.config.journal.task_bytes_max)
+
+    async def _claim_anew(self, task: str) -> None:
+        """Claims a task again, retried until done: a voter lacks entries, and sweeps skip ended tasks."""
+        await self._settle(task, "fenced", LEARN_AFTER_MS)
+        self._anew.discard(task)
+
+    async def learn(self, task: str) -> None:
+        """Starts a job that settles a handoff for which this host has missed entries."""
+        self._errands.run(task, self._settle(task, "behind", LEARN_AFTER_MS))
+
+    async def move(self, task: str) -> None:
+        """Starts a job that moves a handoff to its new voter set."""
+        self._errands.run(task, move(self._ownership, self._node, task))
+
+    async def _settle(self, task: str, reason: str, orphaned_ms: int) -> None:
+        later_ms = await learn(self._ownership, task, reason, orphaned_ms)
+        if later_ms:
+            self._look_in(later_ms)
+        else:
+            self.look_at_all()
+
+    async def sweep(self) -> None:
+        """Examines every open handoff once. A failure on one does not block the others."""
+        node = self._node
+        if node.superseded:
+            return
+        node.sessions = await node.store.sessions.list()
+        self._sessions = {row.session: row for row in node.sessions}
+        sessions = node.alive(self._sessions.values())
+        living = {row.session for row in sessions}
+        fit = [row for row in sessions if row.ready and not row.draining and row.group == node.group]
+        self._facts.note_agents(ready=node.link.ready or bool(fit))
+        mail = set(await node.store.inbox_waiting())
+        mailed = mail | self.mail.wished
+        # A sidecar without an agent need not read journals while another sidecar has one.
+        stands_by = not (node.link.ready or node.observes) and any(each.session != node.session for each in fit)
+        now = node.clock.monotonic()
+        orphans: set[str] = set()
+        # Local owners look after this session's handoffs, so sweeps include those only now and then.
+        mine = now - self._own_at > SWEEP_OWN_S
+        self._own_at = now if mine else self._own_at
+        but_of = living - {node.session} if mine else living
+        at_work = await node.store.handoffs_at_work(but_of, promised=node.session)
+        claimable = {row.task: row for row in at_work if self._claimable(row, living)}
+        for task in own_share_first([*claimable], [each.name for each in fit], node.name):
+            row = claimable[task]
+            orphans.add(row.task)
+            orphaned_ms = self._orphans.waited_ms(row, now)
+            if stands_by and row.task not in mailed and orphaned_ms < LEFT_TO_OTHERS_MS and self._others_may(row):
+                continue
+            # The sidecar that just gave it up ranks last, even if its session still reports a ready agent.
+            standbys = sorted(each.name for each in fit if not (row.released and each.session == row.owner))
+            self._errands.run(row.task, self._recover(row, standbys, orphaned_ms, mail=row.task in mailed))
+        for task in sorted(mail - orphans):
+            self._errands.run(task, self._take_mail_in(task))
+        self._orphans.keep(orphans)
+
+    def _claimable(self, row: HandoffRow, living: set[str]) -> bool:
+        owner = self._ownership.owners.get(row.task)
+        if owner is not None and not owner.journal.lost.is_set():
+            # Owned here: restart an owner that is idle although work is due.
+            return owner.quiet and row.state in (State.CLAIMED, State.RUNNING, State.ORPHANED)
+        if row.state not in WORKING and self._ownership.outboxes.busy(row.task):
+            return False  # its webhook delivery is running or will retry
+        own = self._node.session
+        # A promise to this session blocks all other claimants while it lives, so this session must claim.
+        return row.released or own in (row.owner, row.voter.promised.session) or row.owner not in living
+
+    def _others_may(self, row: HandoffRow) -> bool:
+        """Returns whether others can claim the orphan: this session holds no ownership or promise on it."""
+        own = self._node.session
+        return row.released if row.owner == own else row.voter.promised.session != own
+
+    def _fence_of(self, task: str) -> int:
+        owner = self._ownership.owners.get(task)
+        return owner.journal.fence.n if owner else 0
+
+    async def _recover(self, row: HandoffRow, standbys: list[str], orphaned_ms: int, *, mail: bool) -> None:
+        """Takes over an orphan if it is this sidecar's turn, and then processes its inbox."""
+        if not (mail and await self.mail.cancels(row.task)):
+            await self._take(row, standbys, orphaned_ms)
+        if mail:
+            await self._take_mail_in(row.task)
+
+    async def _take_mail_in(self, task: str) -> None:
+        if await self.mail.take_in(task):
+            self.look_at_all()
+
+    async def _take(self, row: HandoffRow, standbys: list[str], orphaned_ms: int) -> None:
+        node = self._node
+        since = node.clock.monotonic() - orphaned_ms / 1000
+        entries = await self._ownership.journal(row.task, row.voter.tip)
+        handoff = Handoff.fold(row.task, entries)
+        ours = handoff.dispatched.get("group", node.group) == node.group
+        theirs = node.observes and handoff.owner != node.name
+        told = not theirs and ours and await tell(self._ownership, row, handoff, self._reason(row))
+        if theirs or told or handoff.state in FINAL:
+            return
+        decision: Decision = Wait("other_group")
+        if ours:
+            decision = decide(handoff, self._facts.of(handoff, entries, standbys, orphaned_ms), self._limits)
+        if isinstance(decision, Wait):
+            if decision.ms is not None:
+                self._look_in(decision.ms)
+            elif untold(row):
+                await self._settle(row.task, self._reason(row), orphaned_ms)
+            elif row.owner == node.session and not row.released and await self._not_here(decision.reason):
+                await pass_on(self._ownership, row.task, self._reason(row))
+            return
+        seq = handoff.tip.seq
+        known = Known(handoff, entries, new_run(node) if binds_with_claim(decision, self._limits) else None)
+        owner = await self._ownership.own(row.task, self._reason(row), known)
+        if owner is None:
+            return
+        as_decided = owner.journal.handoff is handoff and (owner.journal.bound_ahead or handoff.tip.seq == seq + 1)
+        after = () if as_decided else await self._after(owner, seq)
+        news = any(entry.kind is not Kind.CLAIMED for entry in after)
+        if news or await self.mail.cancels(row.task):
+            # The journal changed between the decision and the claim: let the next sweep decide again.
+            self._own_at = 0.0
+            node.kick.set()
+            return
+        await self._carry_out(owner, decision, since)
+
+    async def _not_here(self, reason: str) -> bool:
+        return reason == "other_group" or (reason == "no_agent" and await self._node.others_ready())
+
+    def _look_in(self, ms: int) -> None:
+        asyncio.get_running_loop().call_later(ms / 1000, self._node.kick.set)
+
+    async def _after(self, owner: Owner, seq: int) -> Sequence[Entry]:
+        if owner.journal.handoff.tip.seq == seq:
+            return ()
+        await owner.journal.written()
+        return await self._node.store.entries(owner.task_id, seq)
+
+    async def _carry_out(self, owner: Owner, decision: Decision, since: float) -> None:
+        node = self._node
+        handoff = owner.journal.handoff
+        if owner.working or handoff.terminal is not None:
+            return
+        match decision:
+            case Reattach():
+                owner.start(Request(Ask.REATTACH, since=since))
+            case Resume(cut=cut):
+                node.observer.count("resumed", cut="checkpoint" if cut else "start")
+                owner.start(Request(Ask.RESUME, since=since))
+            case Cancel():
+                await owner.carry_out_cancel()
+            case Review(reason=reason):
+                owner.write([Draft(Kind.REVIEW, write({"reason": reason, "detail": ""}))])
+            case DeadLetter(reason="unacknowledged" | "no_agent" as reason):
+                Endings(node, owner.journal, owner.viewer).not_begun(owner.relay, notices.NOT_BEGUN[reason])
+            case DeadLetter():
+                await Endings(node, owner.journal, owner.viewer).dead_letter(owner.relay)
+            case Wait():
+                pass
+
+    def _reason(self, row: HandoffRow) -> str:
+        """Returns the claim reason for the journal: the evidence that the previous owner is gone."""
+        owner = self._sessions.get(row.owner)
+        evidence = Evidence.RELEASED if row.released else (owner and owner.evidence) or Evidence.EXPIRED
+        return _NAMED.get(evidence, evidence.value)

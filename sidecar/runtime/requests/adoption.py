@@ -1,0 +1,187 @@
+"""Adoption of tasks that began at the agent before the sidecar was installed.
+
+When a client names a task that has no journal, the sidecar asks the agent for it with the caller's credentials and
+writes the answer to a new journal under the same id. If several sidecars adopt a task at once, only one creates
+the journal. Unknown ids are cached briefly, so that made-up ids do not flood the agent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import OrderedDict
+from collections.abc import Mapping, Sequence
+
+from bridge.a2a.adoption import Adopted, adopted
+from bridge.a2a.fold import TaskFold
+from bridge.a2a.refold import FOLDED, advance
+from bridge.envelope import MessageKey, handoff_id, intent_of_adopted, key_hash
+from bridge.errors import BridgeError
+from bridge.handoff import Handoff
+from bridge.journal import Draft, Kind
+from bridge.jsontext import parse_stored, write
+from bridge.placement import MEMBERS
+from bridge.states import State
+from sidecar.errors import AgentError, AgentTimeout, AgentUnavailable
+from sidecar.limits import Deadlines
+from sidecar.records import Caller, Json, ListQuery
+from sidecar.responses import QUERY
+from sidecar.runtime.concurrency import OneAtATime
+from sidecar.runtime.execution.calls import Ask, Request, kept
+from sidecar.runtime.node import Node, was_bound
+from sidecar.runtime.ownership.claim import begin, dispatched_body
+from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.views import row_of
+
+log = logging.getLogger(__name__)
+
+TASK_ID_LONGEST = 256
+ASK_S = 3.0
+ABSENT_S = 2.0
+ABSENT_KEPT = 10_000
+BEGIN_TRIES = 20
+ALIKE_MOST = 20
+LOOK_S = 0.1
+
+_Asked = tuple[str, Caller, str]
+
+
+class Adoption:
+    """Adopts tasks of the local agent.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: drives the adopted tasks.
+    """
+
+    def __init__(self, node: Node, ownership: Ownership) -> None:
+        self._node, self._ownership = node, ownership
+        self._absent: OrderedDict[_Asked, float] = OrderedDict()
+        self._one_at_a_time = OneAtATime()
+        self._deadlines = Deadlines(ASK_S)
+
+    async def adopt(self, task: str, caller: Caller, headers: Mapping[str, str]) -> bool:
+        """Creates a journal for a task that only the agent knows.
+
+        Args:
+            task: a task id that has no journal.
+            caller: the caller that the task will belong to.
+            headers: the request's headers, which the agent uses to authorize the lookup.
+
+        Returns:
+            Whether a journal with that id exists now.
+
+        Raises:
+            AgentError: the agent gave no usable answer; the task may still exist.
+            StoreError: the journal could not be written.
+        """
+        node = self._node
+        if node.config.gateway or node.superseded or task == MEMBERS or len(task) > TASK_ID_LONGEST:
+            return False
+        asked = (task, caller, headers.get("authorization", "") + headers.get(QUERY, ""))
+        async with self._one_at_a_time(task):
+            if self._absent.get(asked, 0.0) > node.clock.monotonic():
+                return False
+            if await node.store.handoff_row(task) is not None:
+                return True  # a concurrent request has adopted it
+            found = await self._ask(task, headers, caller.tenant)
+            past = None if found is None else self._past(task, found)
+            if past is None or await self._journalled(task, past, caller):
+                self._remember_absent(asked)
+                return False
+            return await self._take_in(task, past, caller, kept(node, headers))
+
+    async def _ask(self, task: str, headers: Mapping[str, str], tenant: str) -> Json | None:
+        """Gets the Task from the agent, waiting up to ``agent.absent_timeout_s`` if the agent is down."""
+        link, now = self._node.link, self._node.clock.monotonic
+        until = now() + self._node.config.agent.absent_timeout_s
+        while True:
+            if link.ready:
+                limit = self._deadlines.seconds(task)
+                try:
+                    async with self._deadlines.of(task):
+                        return await link.get(task, headers, tenant=tenant)
+                except TimeoutError:
+                    text = f"the agent did not say within {limit:g} s whether it has task {task}"
+                    raise AgentTimeout(text) from None
+                except AgentUnavailable:
+                    pass  # the agent has just gone down: retry
+            if now() >= until:
+                text = f"task {task} has no journal, and the agent cannot be asked for it"
+                raise AgentUnavailable(f"{text}: {link.reason}")
+            await asyncio.sleep(LOOK_S)
+
+    def _remember_absent(self, asked: _Asked) -> None:
+        now = self._node.clock.monotonic()
+        self._absent.pop(asked, None)
+        self._absent[asked] = now + ABSENT_S
+        while len(self._absent) > ABSENT_KEPT or next(iter(self._absent.values())) <= now:
+            self._absent.popitem(last=False)
+
+    def _past(self, task: str, found: Json) -> Adopted:
+        try:
+            return adopted(task, found, self._node.endpoint)
+        except BridgeError as error:
+            raise AgentError(f"the agent's answer about task {task} cannot be used: {error}") from error
+
+    async def _journalled(self, task: str, past: Adopted, caller: Caller) -> bool:
+        """Returns whether the agent's task is a run of a task that is journalled under another id.
+
+        A run must not have two owners. The agent's ids are not indexed, so this searches the tasks that began with
+        the same message or share the context.
+        """
+        store, alike = self._node.store, list[str]()
+        if past.message is not None:
+            key = MessageKey(caller.tenant, caller.principal, None, past.message["messageId"])
+            alike += [row.task_id for row in (await store.keys(key_hash(key)))[-ALIKE_MOST:]]
+        if past.context:
+            views, _, _ = await store.list_tasks(ListQuery(past.context, page_size=ALIKE_MOST), caller, 0)
+            alike += [view.task_id for view in views]
+        for other in dict.fromkeys(alike):
+            if other != task and await was_bound(store, other, task):
+                return True
+        return False
+
+    async def _take_in(self, task: str, past: Adopted, caller: Caller, said: Json) -> bool:
+        node = self._node
+        intent = intent_of_adopted(task, past.message)
+        named = {"task": task, "messageId": (past.message or {}).get("messageId") or "", "generation": 0}
+        key = {"tenant": caller.tenant, "principal": caller.principal, **named}
+        body = dispatched_body(node, task, intent, handoff_id(intent), key)
+        body |= {"context": past.context or None, **said}
+        claimed = {"owner": node.name, "attempt": 0, "reason": "adopted"}
+        drafts = [
+            Draft(Kind.DISPATCHED, write(body)), Draft(Kind.CLAIMED, write(claimed)), *past.entries
+        ]  # fmt: skip
+        fold = _folded(drafts)
+
+        for _ in range(BEGIN_TRIES):
+            handoff = await begin(
+                node, task, drafts, lambda begun: row_of(begun, fold, caller, past.context, node.clock.wall_ms())
+            )
+            if handoff is not None:
+                await self._follow(handoff)
+                return True
+            if await node.store.handoff_row(task) is not None:
+                return True  # another sidecar was faster
+        raise AgentError(f"task {task} could not be adopted: its journal is contended")
+
+    async def _follow(self, handoff: Handoff) -> None:
+        """Follows an adopted task to its end if it is running, even if no client asks for it again."""
+        self._node.observer.count("adopted")
+        log.info(
+            "task %s: adopted from the agent, %s", handoff.task_id, handoff.state,
+            extra={"task": handoff.task_id, "fence": handoff.fence.n},
+        )  # fmt: skip
+        if handoff.state is State.RUNNING:
+            owner = await self._ownership.own(handoff.task_id)
+            if owner is not None and not owner.working:
+                owner.start(Request(Ask.REATTACH))
+
+
+def _folded(drafts: Sequence[Draft]) -> TaskFold:
+    fold = TaskFold()
+    for draft in drafts:
+        if draft.kind in FOLDED:
+            fold = advance(fold, draft.kind, parse_stored(draft.body))
+    return fold

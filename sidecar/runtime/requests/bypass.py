@@ -1,0 +1,240 @@
+"""Bypass mode: while the store cannot be written, requests go to the agent without a journal."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import aclosing
+
+from bridge.a2a.dialect import TERMINAL_STATES, ends_stream
+from bridge.a2a.faults import A2AFault
+from bridge.a2a.fold import with_history
+from bridge.a2a.holder import NOBODY, Holder
+from bridge.a2a.shapes import settle_event, settle_task
+from bridge.jsontext import write
+from sidecar.errors import AgentError, AgentUnavailable, RpcError, StoreError
+from sidecar.ports import AgentLink, AgentRun, EndKind, Receivers, RunEnd
+from sidecar.records import UNKEPT, Caller, Frame, Json, KeyRow, ListPage, ListQuery, SendCall, Sent
+from sidecar.runtime.execution.endings import error_of, has_ended, unusable
+from sidecar.runtime.node import Node
+from sidecar.runtime.requests.reads import not_found
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# A periodic write probe of the store.
+#
+# It turns readiness false before a client's message fails, even on an idle sidecar, and true again after recovery.
+
+
+LOOK_S = 1.5
+LOOK_FAILING_S = 0.5
+
+
+class StoreWatch:
+    """Probes the store periodically.
+
+    Args:
+        attempt: makes a write that changes nothing, and returns once it is durable.
+
+    Attributes:
+        problem: why the last attempt failed, or "" if it succeeded.
+    """
+
+    def __init__(self, attempt: Callable[[], Awaitable[None]]) -> None:
+        self._attempt = attempt
+        self.problem = ""
+
+    def noticed(self, error: StoreError) -> None:
+        """Records a failed write without waiting for the next probe."""
+        self.problem = self.problem or f"{error}; retrying"
+
+    async def run_forever(self) -> None:
+        """Probes until cancelled."""
+        while True:
+            try:
+                await self._attempt()
+                self.problem = ""
+            except StoreError as error:
+                self.problem = f"{error}; retrying"
+            except Exception as error:
+                log.exception("the store write check failed; will retry")
+                self.problem = f"{type(error).__name__}: {error}; retrying"
+            await asyncio.sleep(LOOK_FAILING_S if self.problem else LOOK_S)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The switch that lets requests bypass the journal while it cannot be written.
+#
+# It applies with ``store.on_failure = bypass`` and in observe mode. New messages, and requests about tasks without
+# a journal, then go straight to the agent and do not survive its crash. Once the store recovers, such a task is
+# adopted like any other that only the agent knows (``adoption``).
+
+
+class Bypass:
+    """Decides whether requests bypass the journal.
+
+    Args:
+        node: the sidecar's shared state.
+        watch: probes the store.
+        kept_from_writing: returns why no task can start here although the store is writable, or "".
+    """
+
+    def __init__(self, node: Node, watch: StoreWatch, kept_from_writing: Callable[[], str]) -> None:
+        self._node, self._watch, self._kept_from_writing = node, watch, kept_from_writing
+        self._allowed = node.config.store.on_failure == "bypass" or node.observes
+        self._told = False
+
+    @property
+    def reason(self) -> str:
+        """Why messages bypass the journal now, or "" if they do not."""
+        return (self._watch.problem or self._kept_from_writing()) if self._allowed else ""
+
+    def noticed(self, error: StoreError) -> None:
+        """Records a failed journal write, so that the next message bypasses the journal at once."""
+        if self._allowed:
+            self._watch.noticed(error)
+
+    @property
+    def open(self) -> bool:
+        """Whether messages bypass the journal now. Logs each change."""
+        reason = self.reason
+        if bool(reason) != self._told:
+            self._told = bool(reason)
+            if reason:
+                log.error("messages go to the agent unjournalled: %s", reason)
+            else:
+                log.warning("messages are journalled again")
+        return self._told
+
+    async def passes(self, task_id: str | None) -> bool:
+        """Returns whether a request bypasses the journal: it starts a task, or names one that has no journal.
+
+        Raises:
+            StoreError: the journals cannot be read either.
+        """
+        passes = task_id is None or await self._node.store.handoff_row(task_id) is None
+        if passes:
+            self._node.observer.count("bypassed")
+        return passes
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Task operations that bypass the journal and go straight to the agent, with the agent's own ids.
+#
+# This is a second implementation of ``ports.Tasks``, so bypass works for every client binding and version,
+# whichever the agent speaks. Nothing is stored: such a task lasts only as long as its agent and its client's
+# connection.
+
+
+_NO_KEY = KeyRow("", 0, "", "", False)
+
+
+class Unjournalled:
+    """Implements ``ports.Tasks`` without a journal.
+
+    Args:
+        link: the connection to the agent.
+        receivers: the webhooks of journalled tasks; unjournalled tasks have none here.
+    """
+
+    stale = False
+    unjournalled = False
+
+    def __init__(self, link: AgentLink, receivers: Receivers) -> None:
+        self._link, self.receivers = link, receivers
+        self._runs: dict[str, AgentRun] = {}
+        self._numbers = itertools.count()
+
+    @property
+    def past(self) -> Unjournalled:
+        """This object itself, since it already bypasses the journal."""
+        return self
+
+    async def passes(self, task_id: str | None) -> bool:  # noqa: ARG002 - part of the interface
+        """Returns False: the request has already bypassed the journal."""
+        return False
+
+    async def send(self, call: SendCall) -> Sent:
+        """Sends a message to the agent unchanged. ``tail`` reads the answer."""
+        params = {**call.params, "tenant": call.caller.tenant} if call.caller.tenant else call.params
+        name = f"request {next(self._numbers)}"
+        self._runs[name] = await self._link.start(params, call.headers, params if call.unary else None)
+        return Sent(name, 0, False, call.params["message"]["messageId"], _NO_KEY)
+
+    async def tail(
+        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
+    ) -> AsyncIterator[list[Frame]]:
+        """Yields the agent's events as they arrive."""
+        del after, since, past_questions  # there is only one stream, and it is passed on whole
+        agent_run = self._runs.pop(task_id, None)
+        subscribed = agent_run is None
+        if agent_run is None:
+            agent_run = await self._link.subscribe(task_id)
+        try:
+            async with aclosing(agent_run.batches()) as batches:  # type: ignore[type-var]
+                async for batch in batches:
+                    events = [settle_event(event) for event in batch]
+                    if subscribed and "task" in events[0]:
+                        del events[0]  # the caller already has the Task from ``snapshot``
+                    subscribed = False
+                    if events:
+                        yield [Frame(UNKEPT, write(event), ends_stream(event)) for event in events]
+        finally:
+            await agent_run.close()
+        _raise_for(agent_run.end)
+
+    async def answered(self, sent: Sent) -> None:
+        """Does nothing, since there is no journal to record it in."""
+
+    async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
+        """Returns the agent's Task."""
+        task = await self._link.get(task_id, tenant=caller.tenant)
+        if task is None:
+            raise not_found(task_id)
+        return write(with_history(settle_task(task), history_length))
+
+    async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:
+        """Returns the agent's Task as the start of a subscription."""
+        task = await self._link.get(task_id, tenant=caller.tenant)
+        if task is None:
+            raise not_found(task_id)
+        state = (settle_task(task).get("status") or {}).get("state", "")
+        if state in TERMINAL_STATES:
+            raise has_ended(task_id, state)
+        return 0, write(task)
+
+    async def holder(self, task_id: str) -> Holder:  # noqa: ARG002
+        """Returns ``NOBODY``: a task without a journal has no owner."""
+        return NOBODY
+
+    async def list(self, query: ListQuery, caller: Caller) -> ListPage:  # noqa: ARG002
+        """Returns an empty page: only journalled tasks are listed."""
+        return ListPage([], 0, None)
+
+    async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:
+        """Asks the agent to cancel the task."""
+        task = await self._link.cancel(task_id, headers, tenant=caller.tenant, metadata=params.get("metadata"))
+        if task is None:
+            await self.get(task_id, caller)
+            raise A2AFault("TaskNotCancelable", f"Task {task_id} cannot be canceled", {"taskId": task_id})
+        return write(settle_task(task))
+
+    async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:  # noqa: ARG002
+        """Returns False: no journal can be created now."""
+        return False
+
+
+def _raise_for(end: RunEnd | None) -> None:
+    if end is None or end.kind in (EndKind.CLEAN, EndKind.CLOSED):
+        return
+    if end.error is not None or end.response is not None:
+        error = error_of(end)
+        told = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
+        raise told.with_response(end.response)
+    if end.kind is EndKind.REFUSED:
+        raise AgentUnavailable(end.detail)
+    raise AgentError(unusable(end))

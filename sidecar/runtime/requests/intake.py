@@ -1,0 +1,190 @@
+"""Message intake: journals each message once, however often it is sent, before the agent sees it.
+
+A repeat of an unanswered message attaches to the existing run. After the answer, or with different content, the
+same messageId counts as a new message. The task id is derived from the message key and generation, so concurrent
+dispatches on several sidecars race for one journal and only one wins.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from bridge.a2a import extension
+from bridge.a2a.dialect import TERMINAL_STATES
+from bridge.a2a.faults import A2AFault
+from bridge.envelope import (
+    MessageKey,
+    digest_of_message,
+    handoff_id,
+    intent_of_message,
+    is_random_uuid,
+    key_hash,
+    task_id,
+)
+from bridge.push import named
+from bridge.states import State
+from sidecar.records import HandoffRow, Json, KeyRow, SendCall, Sent
+from sidecar.runtime.concurrency import OneAtATime
+from sidecar.runtime.execution.calls import kept
+from sidecar.runtime.execution.endings import has_ended
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership import owner
+from sidecar.runtime.ownership.claim import dispatched_body
+from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.requests.push_configs import TaskReceivers
+from sidecar.runtime.requests.reads import Reading, not_found
+
+DISPATCH_TRIES = 20
+
+LARGE_BYTES = 256 << 10
+"""Larger requests are hashed in a thread, because millions of numbers take seconds."""
+
+
+class Intake:
+    """Accepts messages for new and for existing tasks.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: claims and drives handoffs.
+        reading: checks which tasks a caller may see.
+        receivers: registers webhooks for existing tasks.
+
+    Attributes:
+        told: keys of messages that were just answered; their rows in the store may not show it yet.
+    """
+
+    def __init__(self, node: Node, ownership: Ownership, reading: Reading, receivers: TaskReceivers) -> None:
+        self._node, self._ownership, self._reading, self._receivers = node, ownership, reading, receivers
+        self._one_at_a_time = OneAtATime()
+        self.told: set[KeyRow] = set()
+
+    async def send(self, call: SendCall) -> Sent:
+        """Journals a message; see ``ports.Tasks.send``.
+
+        Raises:
+            A2AFault: the message is refused.
+            StoreError: the message could not be journalled and was not sent to the agent.
+        """
+        message = call.params["message"]
+        public = message.get("taskId") or None
+        key = MessageKey(call.caller.tenant, call.caller.principal, public, message["messageId"])
+        digest = key_hash(key)
+        async with self._one_at_a_time(digest):
+            if public is None:
+                return await self._new(call, key, digest)
+            return await self._later(call, key, digest, public)
+
+    async def _new(self, call: SendCall, key: MessageKey, digest: str) -> Sent:
+        node = self._node
+        if node.superseded:
+            text = (
+                f"Another sidecar named {node.name} has replaced this one: send the message again to that sidecar."
+            )
+            raise A2AFault("Internal", text)
+        intent = intent_of_message(call.params)
+        wanted = await _hashed(handoff_id, intent, call.size)
+        durable = extension.URI in call.extensions
+        first = task_id(key, 0)
+        # Most messages are new, so skip the key lookup on the first try: for a repeat, the dispatch fails and the
+        # next try reads the keys. A task that is owned here is known to exist without that.
+        known = first in self._ownership.owners or not node.link.ready
+        for _ in range(DISPATCH_TRIES):
+            rows = await node.store.keys(digest) if known else []
+            known = True
+            same = await self._repeated(rows, wanted, key.message_id, durable=durable)
+            if same:
+                return Sent(same.task_id, 0, True, key.message_id, same)
+            generation = rows[-1].generation + 1 if rows else 0
+            task = task_id(key, generation) if generation else first
+            row = KeyRow(digest, generation, task, wanted, False)
+            named = {"tenant": key.tenant, "principal": key.principal, "task": None, "messageId": key.message_id}
+            body = dispatched_body(node, task, intent, wanted, {**named, "generation": generation})
+            body["protocol"] = call.protocol
+            body["context"] = call.params["message"].get("contextId") or None
+            body["extensions"] = list(call.extensions)
+            body |= kept(node, call.headers) | ({"unary": True} if call.unary else {})
+            if await self._ownership.dispatch(task, body, row, call):
+                return Sent(task, 0, False, key.message_id, row)
+        raise A2AFault("Internal", f"message {key.message_id} could not be dispatched: its key is contended")
+
+    async def _repeated(
+        self, rows: list[KeyRow], wanted: str, message_id: str, *, durable: bool, later: bool = False
+    ) -> KeyRow | None:
+        """Returns the key of the newest message that this one repeats, if any. A messageId can be reused."""
+        for row in reversed(rows):
+            if await self._attaches(row, wanted, message_id, durable=durable, later=later):
+                return row
+        return None
+
+    async def _attaches(self, row: KeyRow, wanted: str, message_id: str, *, durable: bool, later: bool) -> bool:
+        # Callers are not authenticated, so only an unguessable id proves that the same client is retrying.
+        if row.intent != wanted or not is_random_uuid(message_id):
+            return False
+        kept = await self._node.store.handoff_row(row.task_id)
+        if kept is not None and (kept.voter.purged or kept.state == State.EXPIRED):
+            return False  # a purged or expired message may start again
+        answered = row.answered or row in self.told
+        if answered and not (durable and await self._within_window(row.task_id)):
+            return False
+        first = kept is not None and kept.state == State.REPLY
+        return not ((first or later) and await owner.refused(self._node.store, row, message_id, first=first))
+
+    async def _within_window(self, task: str) -> bool:
+        """Returns whether a client with the durability extension may still repeat an answered message."""
+        view = await self._node.store.view(task)
+        window_ms = self._node.config.journal.idempotency_window_s * 1000
+        return view is not None and self._node.clock.wall_ms() - view.status_at <= window_ms
+
+    async def _later(self, call: SendCall, key: MessageKey, digest: str, public: str) -> Sent:
+        node = self._node
+        view = await self._reading.visible(public, call.caller)
+        context = call.params["message"].get("contextId")
+        if context and context != view.context_id:
+            raise A2AFault("InvalidParams", f"contextId {context} does not belong to task {public}")
+        wanted = await _hashed(digest_of_message, call.params, call.size)
+        before = await node.store.handoff_row(public)
+        if before is None:
+            raise not_found(public)
+        rows = await node.store.keys(digest)
+        durable = extension.URI in call.extensions
+        same = await self._repeated(rows, wanted, key.message_id, durable=durable, later=True)
+        if same:
+            # A repeat gets the result of the original message, even if the task has ended since.
+            after = await owner.position(node.store, public, key.message_id, wanted)
+            return _sent(public, after, before, key, same, attached=True)
+        state = view.task_state
+        if before.terminal and state not in TERMINAL_STATES:
+            # Either the task ended after the view was read and nothing will follow ``before``, or its end is not
+            # committed yet.
+            _, _, state = await self._reading.snapshot(public, call.caller)
+        if state in TERMINAL_STATES:
+            raise has_ended(public, state)
+        generation = rows[-1].generation + 1 if rows else 0
+        row = KeyRow(digest, generation, public, wanted, False)
+        if call.receiver is not None:
+            await self._receivers.set(public, named(call.receiver, public), call.caller, call.headers)
+        body: Json = {**call.params, "id": key.message_id, "digest": wanted, **kept(node, call.headers)}
+        after = await self._ownership.deliver_input(before, body, row, call.headers)
+        return _sent(public, after, before, key, row, attached=False)
+
+
+def _sent(task: str, after: int, before: HandoffRow, key: MessageKey, row: KeyRow, *, attached: bool) -> Sent:
+    """Returns the ``Sent`` for a later message at position ``after``, or at an unknown position if that is 0.
+
+    With an unknown position, the tail searches for the messageId and skips earlier events; otherwise the client
+    would see the same question again. An earlier try may already have committed the message, so the search starts
+    at the beginning. Only for a reused id does it start at the commit position.
+    """
+    if after:
+        return Sent(task, after, attached, key.message_id, row)
+    start = before.voter.committed if row.generation else 0
+    return Sent(task, start, attached, key.message_id, row, since=key.message_id)
+
+
+async def _hashed(hash_of: Callable[[Any], str], value: Any, size: int) -> str:
+    if size <= LARGE_BYTES:
+        return hash_of(value)
+    # Hash in a thread, so that other tasks and lease renewal keep running.
+    return await asyncio.to_thread(hash_of, value)

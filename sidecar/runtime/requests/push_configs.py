@@ -1,0 +1,194 @@
+"""Push notification configurations (webhook receivers): the implementation of ``ports.Receivers``.
+
+The task's owner journals each change, and the client is answered after the commit, so webhooks survive a takeover.
+Each URL is checked first, so that it cannot point into the private network. Webhooks that an agent was given
+before the sidecar was installed stay with the agent, and are listed and deleted there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from urllib.parse import urlsplit
+
+from bridge import push
+from bridge.a2a import receiver as config
+from bridge.a2a.adoption import adopted_from
+from bridge.a2a.faults import A2AFault
+from bridge.a2a.params import PAGE_SIZE_MAX, invalid, optional, required, whole
+from bridge.handoff import Handoff
+from bridge.push import Outbox, Receiver
+from sidecar.errors import AgentError, StoreUnavailable
+from sidecar.records import Caller, Json, SendCall
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.requests.reads import Reading
+
+log = logging.getLogger(__name__)
+
+TAKEN_IN_S = 5.0
+LOOK_S = 0.02
+
+
+class TaskReceivers:
+    """Manages the webhook receivers of all tasks.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: the handoffs owned here.
+        reading: checks which tasks a caller may see.
+    """
+
+    def __init__(self, node: Node, ownership: Ownership, reading: Reading) -> None:
+        self._node, self._ownership, self._reading = node, ownership, reading
+
+    async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
+        """See ``ports.Receivers``."""
+        task = required(params, "taskId")
+        required(params, "url")
+        await self._visible(task, caller)
+        id_, kept = config.kept(params, task, protocol)
+        await self.set(task, push.setting(id_, *await self._sealed(kept)), caller, headers)
+        return config.answer(kept, id_, task)
+
+    async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+        """See ``ports.Receivers``."""
+        task, id_ = required(params, "taskId"), required(params, "id")
+        await self._visible(task, caller)
+        found = (await self._known(task, caller, headers)).get(id_)
+        if found is None:
+            raise A2AFault("TaskNotFound")  # the same error as the SDK's server
+        return self._shown(found, id_, task)
+
+    async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+        """See ``ports.Receivers``."""
+        task = required(params, "taskId")
+        size, token = whole(params, "pageSize", 0, PAGE_SIZE_MAX), optional(params, "pageToken")
+        await self._visible(task, caller)
+        known = await self._known(task, caller, headers)
+        ids, after = config.page(list(known), size or None, token)
+        found: Json = {"configs": [self._shown(known[each], each, task) for each in ids], "nextPageToken": after}
+        return {name: value for name, value in found.items() if value}
+
+    async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
+        """See ``ports.Receivers``."""
+        task, id_ = required(params, "taskId"), required(params, "id")
+        await self._visible(task, caller)
+        handoff = await self._handoff(task)
+        ours = id_ in (handoff.push or Outbox()).receivers
+        if ours:
+            await self._bring(task, push.deletion(id_))
+        try:
+            await self._delete_at_agent(handoff, id_, caller, headers)
+        except (AgentError, A2AFault):
+            if not ours and handoff.terminal is None:
+                raise  # the agent may go on posting to it
+
+    async def taken_off(self, call: SendCall) -> SendCall:
+        """Moves the webhook from a message's configuration to ``call.receiver``, encrypted.
+
+        The agent never sees the webhook, so it does not deliver too, and the journal never holds it in clear text.
+
+        Raises:
+            A2AFault: the URL is not allowed, or push notifications are not offered.
+        """
+        configuration = call.params.get("configuration") or {}
+        given, without = config.taken_off(configuration)
+        if len(without) < len(configuration):
+            call = replace(call, params={**call.params, "configuration": without})
+        if given is None:
+            return call
+        self._offered()
+        _, kept = config.kept(given, "", call.protocol)
+        change = push.setting(given.get("id") or "", *await self._sealed(kept))
+        return replace(call, receiver=change)
+
+    async def set(self, task: str, change: Json, caller: Caller, headers: Mapping[str, str]) -> None:
+        """Journals a ``push.setting`` and deletes the agent's own receiver with the same id.
+
+        Raises:
+            A2AFault: the task already has the maximum number of receivers.
+            StoreUnavailable: the owner has not journalled the change yet.
+        """
+        handoff = await self._bring(task, change)
+        with suppress(AgentError, A2AFault):  # on failure both post: duplicates are allowed, gaps are not
+            await self._delete_at_agent(handoff, change["set"]["id"], caller, headers)
+
+    async def _delete_at_agent(
+        self, handoff: Handoff, id_: str, caller: Caller, headers: Mapping[str, str]
+    ) -> None:
+        link, task, endpoint = self._node.link, handoff.task_id, adopted_from(handoff)
+        if not endpoint:
+            return
+        if endpoint != self._node.endpoint:
+            text = f"Task {task} began without a sidecar, and its agent may have this configuration"
+            raise A2AFault("UnsupportedOperation", f"{text}: delete it at the sidecar beside that agent.")
+        if id_ in await link.receivers(task, headers, tenant=caller.tenant):
+            await link.delete_receiver(task, id_, headers, tenant=caller.tenant)
+
+    async def _bring(self, task: str, change: Json) -> Handoff:
+        """Gives a change to the task's owner, local or remote, and waits until it is committed."""
+        owner = await self._ownership.own(task)
+        if owner is not None:
+            self._check(owner.journal.handoff.push, change)
+            position = self._ownership.outboxes.change(owner.journal, change)
+            if await owner.journal.in_time.do(f"push {change}", owner.journal.written(position)):
+                return owner.journal.handoff
+        handoff = Handoff.fold(task, await self._ownership.journal(task))
+        self._check(handoff.push, change)
+        await self._ownership.leave(task, "push", change)
+        try:
+            async with asyncio.timeout(TAKEN_IN_S):
+                while not (handoff.push or Outbox()).has(change):
+                    await asyncio.sleep(LOOK_S)
+                    for entry in await self._node.store.entries(task, handoff.tip.seq):
+                        handoff.apply(entry)
+                    self._check(handoff.push, change)
+        except TimeoutError:
+            text = f"task {task}: its owner has not yet applied the push notification configuration change"
+            raise StoreUnavailable(text, "repeat the same request") from None
+        return handoff
+
+    def _check(self, outbox: Outbox | None, change: Json) -> None:
+        most = self._node.config.push.receivers_max
+        if not (outbox or Outbox()).takes(change, most):
+            raise invalid("taskId", f"the task already has the maximum of {most} push notification configurations")
+
+    def _offered(self) -> None:
+        if not config.offered(self._node.link.card):
+            raise config.not_offered()
+
+    async def _visible(self, task: str, caller: Caller) -> None:
+        self._offered()
+        try:
+            await self._reading.visible(task, caller)
+        except A2AFault as fault:
+            raise A2AFault(fault.name) from fault
+
+    async def _handoff(self, task: str) -> Handoff:
+        owner = self._ownership.owners.get(task)
+        if owner is not None and not owner.journal.lost.is_set():
+            return owner.journal.handoff
+        return Handoff.fold(task, await self._ownership.journal(task))
+
+    async def _known(self, task: str, caller: Caller, headers: Mapping[str, str]) -> Mapping[str, Receiver | Json]:
+        handoff, agents = await self._handoff(task), dict[str, Json]()
+        if (endpoint := adopted_from(handoff)) and endpoint == self._node.endpoint:
+            with suppress(AgentError):  # reads must work while the agent is down
+                agents = await self._node.link.receivers(task, headers, tenant=caller.tenant)
+        return {**agents, **(handoff.push or Outbox()).receivers}
+
+    async def _sealed(self, kept: Json) -> tuple[str, str]:
+        problem = await self._node.courier.examine(kept["url"])
+        host = urlsplit(kept["url"]).hostname or ""
+        if problem:
+            log.warning("refused a client's push notification URL: %s", problem)
+            raise config.not_allowed()
+        return host, self._node.courier.seal(kept)
+
+    def _shown(self, receiver: Receiver | Json, id_: str, task: str) -> Json:
+        kept = self._node.courier.unseal(receiver.sealed) if isinstance(receiver, Receiver) else receiver
+        return config.answer(kept, id_, task)

@@ -1,0 +1,200 @@
+"""Task reads: from the owner's fold if this sidecar owns the task, otherwise from the journal.
+
+Reads return only committed state. The owner's fold runs ahead of its commits, so a snapshot waits for its position
+to commit, and falls back to the store during an outage. Finished Tasks are cached in serialized form.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Coroutine
+from dataclasses import dataclass, replace
+from typing import Any
+
+from bridge.a2a.faults import A2AFault
+from bridge.a2a.fold import TaskFold, task_json, with_history
+from bridge.a2a.holder import NOBODY, Holder, advance, holder_of
+from bridge.a2a.refold import refold
+from bridge.jsontext import parse, write
+from bridge.states import FINAL
+from sidecar.errors import StoreUnavailable
+from sidecar.records import Caller, Json, ListPage, ListQuery, TaskView
+from sidecar.runtime.concurrency import OneAtATime
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.registry import READ_CHUNK, Ownership
+
+COMMIT_WAIT_S = 1.0
+AHEAD_S, AHEAD_LOOKS = 0.02, 50
+FINISHED_KEPT_BYTES = 32 << 20
+FINISHED_KEPT_S = 10.0
+"""Cache lifetime of a finished Task. It does not change, but it may be purged or erased."""
+
+FOLDS_KEPT = 64
+FOLDS_KEPT_BYTES = 32 << 20
+READ_BYTES = 1 << 20
+LISTED_AT_ONCE_BYTES = 64 << 10
+LISTED_AT_ONCE = 16
+
+
+@dataclass(slots=True)
+class _Followed:
+    fold: TaskFold
+    seq: int
+    size: int = 0
+    holder: Holder = NOBODY
+
+
+class Reading:
+    """Serves GetTask, ListTasks and the snapshot that starts a subscription.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: the handoffs owned here.
+    """
+
+    def __init__(self, node: Node, ownership: Ownership) -> None:
+        self._node, self._ownership = node, ownership
+        self._finished: OrderedDict[str, tuple[Caller, bytes, float]] = OrderedDict()
+        self._finished_bytes = 0
+        self._folds: OrderedDict[str, _Followed] = OrderedDict()
+        self._folds_bytes = 0
+        self._folding = OneAtATime()
+
+    async def get(self, task: str, caller: Caller, history_length: int | None) -> bytes:
+        """Returns the Task as JSON text; see ``ports.Tasks.get``."""
+        kept = self._finished.get(task)
+        if kept is not None and kept[0] == caller and self._node.clock.monotonic() < kept[2]:
+            text = kept[1]
+        else:
+            _, text, _ = await self.snapshot(task, caller)
+        if history_length is None:
+            return text
+        return write(with_history(parse(text), history_length))
+
+    async def snapshot(
+        self, task: str, caller: Caller, *, keep: bool = True, seen: TaskView | None = None
+    ) -> tuple[int, bytes, str]:
+        """Returns (seq, Task as JSON text, state). ``keep`` caches a finished Task; ``seen`` saves a row read."""
+        owner = self._ownership.owners.get(task)
+        if owner is not None and not owner.journal.lost.is_set() and owner.viewer.fold.exists:
+            viewer, seq = owner.viewer, owner.journal.handoff.tip.seq
+            if viewer.caller != caller:
+                raise not_found(task)
+            text, state = task_json(viewer.fold), viewer.fold.state
+            if owner.journal.committed >= seq or await _soon(owner.journal.written(seq)):
+                return seq, text, state
+            # The store cannot be written, or another session owns the task: use the committed state.
+        view = seen or await self.visible(task, caller)
+        if view.finished is not None:
+            if keep:
+                self._keep(task, caller, view.finished)
+            row = await self._node.store.handoff_row(task)
+            return row.voter.tip.seq if row else 0, view.finished, view.task_state
+        followed = await self._there(task)
+        if not followed.fold.exists:
+            raise StoreUnavailable(
+                f"task {task}: the reachable replicas are behind the other voters", "ask again in a moment"
+            )
+        return followed.seq, task_json(followed.fold), followed.fold.state
+
+    async def _there(self, task: str) -> _Followed:
+        """Returns the fold of a task that has a row, retrying briefly if the journal lags behind that row."""
+        followed = await self._follow(task)
+        for _ in range(AHEAD_LOOKS):
+            if followed.fold.exists:
+                break
+            await asyncio.sleep(AHEAD_S)
+            followed = await self._follow(task)
+        return followed
+
+    async def holder(self, task: str) -> Holder:
+        """Returns the task's owner, as far as this sidecar knows."""
+        owner = self._ownership.owners.get(task)
+        if owner is not None and not owner.journal.lost.is_set():
+            return holder_of(owner.journal.handoff)
+        return (await self._follow(task)).holder
+
+    async def list(self, query: ListQuery, caller: Caller) -> ListPage:
+        """See ``ports.Tasks.list``."""
+        views, total, next_after = await self._node.store.list_tasks(query, caller, LISTED_AT_ONCE_BYTES)
+        one, several = asyncio.Lock(), asyncio.Semaphore(LISTED_AT_ONCE)
+
+        async def listed(view: TaskView) -> Json:
+            # Unfinished tasks are read from their journals, possibly on other hosts. A finished Task that is not
+            # in its row is large, so only one of those is loaded at a time.
+            async with one if view.finished is None and view.state in FINAL else several:
+                return await self._listed(view, caller, query)
+
+        return ListPage(await asyncio.gather(*map(listed, views)), total, next_after)
+
+    async def visible(self, task: str, caller: Caller) -> TaskView:
+        """Returns the view row of a task that this caller may see.
+
+        Raises:
+            A2AFault: the task does not exist or belongs to another caller.
+        """
+        store = self._node.store
+        view = await store.once_started(lambda: store.view(task))
+        if view is None or (view.tenant, view.principal) != (caller.tenant, caller.principal):
+            raise not_found(task)
+        if not view.listed and view.state not in FINAL:
+            # A voter gets the row only with the append after its commit, and the owner may have died in between.
+            fold = (await self._follow(task)).fold
+            if fold.exists:
+                context = parse(task_json(fold)).get("contextId", "")
+                return replace(view, context_id=context, task_state=fold.state, listed=True)
+        if not view.listed:
+            raise not_found(task)
+        return view
+
+    async def _listed(self, view: TaskView, caller: Caller, query: ListQuery) -> Json:
+        text = view.finished
+        if text is None:
+            seen = None if view.state in FINAL else view
+            _, text, _ = await self.snapshot(view.task_id, caller, keep=False, seen=seen)
+        task: Json = with_history(parse(text), query.history_length)
+        if not query.include_artifacts:
+            task = {name: value for name, value in task.items() if name != "artifacts"}
+        return task
+
+    async def _follow(self, task: str) -> _Followed:
+        """Returns the fold of a task that is owned elsewhere, continuing from the cached position."""
+        async with self._folding(task):  # concurrent readers share one fold
+            followed = self._folds.pop(task, None) or _Followed(TaskFold(), 0)
+            self._folds_bytes -= followed.size
+            while more := await self._node.store.entries(task, followed.seq, READ_CHUNK, READ_BYTES):
+                size = followed.size + sum(len(entry.body or b"") for entry in more)
+                holder = advance(followed.holder, more)
+                followed = _Followed(refold(more, followed.fold), more[-1].seq, size, holder)
+            self._folds[task] = followed
+            self._folds_bytes += followed.size
+            while len(self._folds) > FOLDS_KEPT or self._folds_bytes > FOLDS_KEPT_BYTES:
+                _, dropped = self._folds.popitem(last=False)
+                self._folds_bytes -= dropped.size
+            return followed
+
+    def _keep(self, task: str, caller: Caller, text: bytes) -> None:
+        if len(text) > FINISHED_KEPT_BYTES // 8:
+            return
+        if task in self._finished:
+            self._finished_bytes -= len(self._finished.pop(task)[1])
+        now = self._node.clock.monotonic()
+        self._finished[task] = (caller, text, now + FINISHED_KEPT_S)
+        self._finished_bytes += len(text)
+        while self._finished_bytes > FINISHED_KEPT_BYTES or next(iter(self._finished.values()))[2] <= now:
+            _, (_, dropped, _) = self._finished.popitem(last=False)
+            self._finished_bytes -= len(dropped)
+
+
+async def _soon(written: Coroutine[Any, Any, bool]) -> bool:
+    try:
+        async with asyncio.timeout(COMMIT_WAIT_S):
+            return await written
+    except TimeoutError:
+        return False
+
+
+def not_found(task: str) -> A2AFault:
+    """Returns the error for a task that does not exist or belongs to another caller."""
+    return A2AFault("TaskNotFound", f"Task {task} was not found", {"taskId": task})

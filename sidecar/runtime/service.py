@@ -1,0 +1,161 @@
+"""The runtime's interface for the fronts: the implementation of ``ports.Tasks``.
+
+Each client operation is one method, which delegates to the responsible part of the runtime.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+
+from bridge.a2a.dialect import CANCELED, TERMINAL_STATES
+from bridge.a2a.faults import A2AFault
+from bridge.a2a.holder import Holder
+from sidecar.errors import StoreError
+from sidecar.failpoints import reach
+from sidecar.records import Caller, Frame, Json, ListPage, ListQuery, SendCall, Sent
+from sidecar.runtime.execution.calls import kept
+from sidecar.runtime.execution.endings import has_ended
+from sidecar.runtime.lease import Membership
+from sidecar.runtime.node import Node
+from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.requests.adoption import Adoption
+from sidecar.runtime.requests.bypass import Bypass, Unjournalled
+from sidecar.runtime.requests.intake import Intake
+from sidecar.runtime.requests.push_configs import TaskReceivers
+from sidecar.runtime.requests.reads import Reading
+
+CANCEL_ELSEWHERE_S = 5.0
+MOMENT_S = 0.02
+REMEMBERED_S = 1.0
+
+
+class RuntimeTasks:
+    """The task operations that a front calls.
+
+    Args:
+        node: the sidecar's shared state.
+        ownership: claims and drives handoffs.
+        membership: reports whether the session has lapsed.
+        bypass: decides which requests bypass the journal.
+
+    Attributes:
+        receivers: the tasks' webhook configurations.
+        past: the same operations for requests that bypass the journal.
+    """
+
+    def __init__(self, node: Node, ownership: Ownership, membership: Membership, bypass: Bypass) -> None:
+        self._node, self._ownership, self._membership, self._bypass = node, ownership, membership, bypass
+        self._reading = Reading(node, ownership)
+        self.receivers = TaskReceivers(node, ownership, self._reading)
+        self._intake = Intake(node, ownership, self._reading, self.receivers)
+        self._adoption = Adoption(node, ownership)
+        self.past = Unjournalled(node.link, self.receivers)
+
+    @property
+    def stale(self) -> bool:
+        """Whether reads may be stale because the session has lapsed."""
+        return self._membership.lapsed
+
+    @property
+    def unjournalled(self) -> bool:
+        """Whether requests may bypass the journal now."""
+        return self._bypass.open
+
+    async def passes(self, task_id: str | None) -> bool:
+        """See ``Bypass.passes``."""
+        return await self._bypass.passes(task_id)
+
+    async def send(self, call: SendCall) -> Sent:
+        """Journals a message and starts its work. During a drain, another sidecar runs it."""
+        if self._node.draining and not await self._node.others_ready():
+            raise A2AFault("Internal", "This sidecar is shutting down: send the message again to another sidecar.")
+        try:
+            if public := call.params["message"].get("taskId"):
+                await self._in_reach(public)
+            else:
+                await self._node.store.started()
+            sent = await self._intake.send(await self.receivers.taken_off(call))
+        except StoreError as error:
+            self._bypass.noticed(error)
+            raise
+        reach("accept.before_answer")
+        return sent
+
+    def tail(
+        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
+    ) -> AsyncIterator[list[Frame]]:
+        """Yields committed events after a position."""
+        return self._node.hub.tail(task_id, after, since=since, past_questions=past_questions)
+
+    async def answered(self, sent: Sent) -> None:
+        """Records that the response to a message was sent.
+
+        No client waits for these records, so they are batched into one commit every ``MOMENT_S``. Until then the
+        key is held in memory. If the process dies first, a repeat of the message attaches to the same answer.
+        """
+        loop, told = asyncio.get_running_loop(), self._intake.told
+        told.add(sent.key)
+        try:
+            await asyncio.sleep(MOMENT_S - loop.time() % MOMENT_S)
+            await self._ownership.answered(sent)
+        finally:
+            loop.call_later(REMEMBERED_S, told.discard, sent.key)
+
+    async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
+        """Returns the Task as JSON text."""
+        return await self._reading.get(task_id, caller, history_length)
+
+    async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:
+        """Returns the position and the Task from which a subscription starts.
+
+        Raises:
+            A2AFault: the task is unknown or has ended.
+        """
+        seq, text, state = await self._reading.snapshot(task_id, caller)
+        if state in TERMINAL_STATES:
+            raise has_ended(task_id, state)
+        return seq, text
+
+    async def holder(self, task_id: str) -> Holder:
+        """Returns the task's owner."""
+        return await self._reading.holder(task_id)
+
+    async def list(self, query: ListQuery, caller: Caller) -> ListPage:
+        """Returns one page of the caller's tasks."""
+        return await self._node.store.once_started(lambda: self._reading.list(query, caller))
+
+    async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:
+        """Cancels the task and returns its final Task."""
+        view = await self._reading.visible(task_id, caller)
+        if view.task_state in TERMINAL_STATES:
+            raise A2AFault("TaskNotCancelable", f"Task {task_id} is {view.task_state}", {"taskId": task_id})
+        await self._in_reach(task_id)
+        body = {"by": caller.principal, "metadata": params.get("metadata") or {}, **kept(self._node, headers)}
+        if not await self._ownership.cancel(task_id, body):
+            await self._ended_elsewhere(task_id, caller)
+        _, task, state = await self._reading.snapshot(task_id, caller)
+        if state != CANCELED:
+            raise A2AFault("TaskNotCancelable", f"Task {task_id} is {state}", {"taskId": task_id})
+        return task
+
+    async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
+        """Adopts a task that only the agent knows; see ``Adoption.adopt``."""
+        return await self._node.store.once_started(lambda: self._adoption.adopt(task_id, caller, headers))
+
+    async def _in_reach(self, task_id: str) -> None:
+        store = self._node.store
+        await store.once_started(lambda: store.in_reach(task_id))
+
+    async def _ended_elsewhere(self, task_id: str, caller: Caller) -> None:
+        # Read state and position together. A task that ended between two reads would be awaited in vain.
+        after, _, state = await self._reading.snapshot(task_id, caller)
+        if state in TERMINAL_STATES:
+            return
+        try:
+            async with asyncio.timeout(CANCEL_ELSEWHERE_S):
+                async for batch in self._node.hub.tail(task_id, after, past_questions=True):
+                    if any(frame.ends for frame in batch):
+                        return
+        except TimeoutError:
+            raise A2AFault("Internal", f"Task {task_id}: its owner has not canceled it yet; ask again.") from None

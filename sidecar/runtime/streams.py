@@ -1,0 +1,355 @@
+"""Fan-out of committed events: all followers of a task get the same events in the same order.
+
+The owner publishes entries only after their commit. Followers on the owner's sidecar read them from a small
+buffer; slow followers and those on other sidecars read from the store. A follower that disconnects does not affect
+the task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, aclosing, contextmanager
+from itertools import islice
+from typing import NamedTuple
+
+from bridge.a2a.dialect import AUTH_REQUIRED
+from bridge.journal import Entry, Kind
+from bridge.jsontext import parse
+from sidecar.errors import RpcError, SidecarError
+from sidecar.records import Frame, Json
+from sidecar.responses import AgentResponse
+
+# -----------------------------------------------------------------------------------------------------------------
+# Conversion of journal entries to notes: the events, stream ends and errors that a follower sees.
+#
+# The same code handles entries from memory and from the store, so a stream is the same on every sidecar.
+
+
+_EVENT_FIRST = b'{"event":'
+_ERROR_FIRST = b'{"error":'
+_EVENT_MARK = b'"event":'
+_UNKNOWN_OUTCOME: Json = {"code": -32603, "message": "The task ended without an answer from its agent."}
+
+
+class Note(NamedTuple):
+    """One entry as a follower sees it.
+
+    Attributes:
+        seq: the journal position.
+        event: the StreamResponse as JSON text, or None if the entry has no event.
+        ends: the entry is terminal.
+        pauses: the task now waits for input.
+        error: a JSON-RPC error object, in place of an event.
+        answers: the position of the input that the error answers, or 0 for the whole task.
+        input: the messageId, if the entry is a client's later message.
+        elsewhere: the task and position to continue from, if the message belonged to another task.
+        fence: the fence number under which the entry was written.
+        response: the agent's HTTP response to the input at ``answers``, encrypted.
+    """
+
+    seq: int
+    event: bytes | None
+    ends: bool = False
+    pauses: bool = False
+    error: Json | None = None
+    answers: int = 0
+    elsewhere: Json | None = None
+    input: str = ""
+    fence: int = 0
+    response: Json | None = None
+
+
+def event_text(body: bytes) -> bytes | None:
+    """Returns the StreamResponse in a body without parsing it. ``event`` is always the last member."""
+    if body.startswith(_EVENT_FIRST):
+        return body[len(_EVENT_FIRST) : -1]
+    mark = body.find(_EVENT_MARK)
+    return None if mark < 0 else body[mark + len(_EVENT_MARK) : -1]
+
+
+def behind(notes: Sequence[Note], message_id: str) -> tuple[Sequence[Note], int]:
+    """Returns the notes after a later message and its position; if it is absent, only terminal notes and 0."""
+    for index, note in enumerate(notes):
+        if note.input == message_id:
+            return notes[index + 1 :], note.seq
+    return [note for note in notes if note.ends], 0
+
+
+def notes_of(entries: Iterable[Entry]) -> list[Note]:
+    """Returns the notes for these entries, in order."""
+    notes: list[Note] = []
+    for entry in entries:
+        kind, body = entry.kind, entry.body or b"{}"
+        if kind is Kind.EVENT:
+            notes.append(Note(entry.seq, event_text(body), fence=entry.fence.n))
+        elif kind is Kind.INPUT:
+            notes.append(Note(entry.seq, None, input=parse(body).get("id", "")))
+        elif kind is Kind.SUSPENDED:
+            # Credentials may arrive out of band, so streams stay open during auth-required (A2A §7.6).
+            notes.append(Note(entry.seq, None, pauses=parse(body).get("state") != AUTH_REQUIRED))
+        elif kind in (Kind.COMPLETED, Kind.FAILED, Kind.CANCELED, Kind.REJECTED):
+            notes.append(Note(entry.seq, event_text(body), ends=True, fence=entry.fence.n))
+        elif kind in (Kind.REPLY, Kind.EXPIRED):
+            event = None if body.startswith(_ERROR_FIRST) else event_text(body)
+            said = {} if event else parse(body)
+            elsewhere = said.get("elsewhere")
+            error = None if event or elsewhere or said.get("streamed") else said.get("error") or _UNKNOWN_OUTCOME
+            notes.append(Note(entry.seq, event, True, error=error, elsewhere=elsewhere, fence=entry.fence.n))
+        elif kind is Kind.ANSWERED:
+            said = parse(body)
+            error, response = said.get("error") or None, said.get("response")
+            if said.get("paused"):
+                notes.append(Note(entry.seq, None, pauses=True))
+            elif error or response:
+                notes.append(Note(entry.seq, None, error=error, answers=said.get("input", 0), response=response))
+    return notes
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Fan-out of committed events: all followers of a task get the same events in the same order.
+
+
+READ_LIMIT = 500
+READ_BYTES = 1 << 20
+MEMORY_BYTES_MAX = 1 << 20
+
+Read = Callable[[str, int, int, int], Awaitable[list[Entry]]]
+Unseal = Callable[[Json], AgentResponse]
+Watch = Callable[[str, int], AbstractContextManager[None]]
+
+
+class Channel:
+    """The buffer and wake-up signal for the followers of one task.
+
+    Attributes:
+        live: this process owns the handoff, so ``head`` is its newest committed position.
+        base: everything after this position, up to ``head``, is in memory.
+        head: the newest committed position that was published here.
+        version: grows with every change; followers wait for it to differ.
+    """
+
+    __slots__ = ("_changed", "_size", "base", "failure", "followers", "head", "live", "notes", "version")
+
+    def __init__(self) -> None:
+        self.live = False
+        self.base = 0
+        self.head = 0
+        self.version = 0
+        self.followers = 0
+        self.failure: SidecarError | None = None
+        self.notes: deque[Note] = deque()
+        self._size = 0
+        self._changed: asyncio.Future[None] | None = None
+
+    def publish(self, notes: Sequence[Note], head: int) -> None:
+        """Adds committed notes and wakes the followers."""
+        for note in notes:
+            self.notes.append(note)
+            self._size += len(note.event or b"") + 64
+        self.head = head
+        while self._size > MEMORY_BYTES_MAX:
+            dropped = self.notes.popleft()
+            self.base = dropped.seq
+            self._size -= len(dropped.event or b"") + 64
+        self.wake()
+
+    def open_at(self, head: int) -> None:
+        """Marks the handoff as owned by this process from position ``head``, with an empty buffer."""
+        self.notes.clear()
+        self._size = 0
+        self.base = self.head = head
+        self.live = True
+        self.wake()
+
+    def since(self, after: int) -> list[Note] | None:
+        """Returns the notes after a position, or None if the buffer does not reach back that far."""
+        if not self.live or after < self.base:
+            return None
+        if after >= self.head:
+            return []
+        fresh = sum(1 for _ in _newer(self.notes, after))
+        return list(islice(self.notes, len(self.notes) - fresh, None))
+
+    def wake(self) -> None:
+        """Wakes all followers."""
+        self.version += 1
+        if self._changed is not None and not self._changed.done():
+            self._changed.set_result(None)
+        self._changed = None
+
+    async def changed(self, seen: int) -> None:
+        """Waits until ``version`` differs from ``seen``."""
+        if self.version != seen:
+            return
+        if self._changed is None:
+            self._changed = asyncio.get_running_loop().create_future()
+        await asyncio.shield(self._changed)
+
+
+def _newer(notes: deque[Note], after: int) -> Iterable[Note]:
+    for note in reversed(notes):
+        if note.seq <= after:
+            return
+        yield note
+
+
+class Hub:
+    """The channels of all tasks that this process owns or follows.
+
+    Args:
+        read: reads a task's committed entries after a position, up to a count and a byte limit.
+        watch: subscribes to the store's change notices while a follower waits on a task owned by another process.
+        unseal: decrypts an agent's HTTP response stored in a journal.
+    """
+
+    def __init__(self, read: Read, watch: Watch, unseal: Unseal = AgentResponse.from_json) -> None:
+        self._read, self._watch, self._unseal = read, watch, unseal
+        self._channels: dict[str, Channel] = {}
+
+    def channel(self, task_id: str) -> Channel:
+        """Returns a task's channel, creating it if needed."""
+        channel = self._channels.get(task_id)
+        if channel is None:
+            channel = self._channels[task_id] = Channel()
+        return channel
+
+    def release(self, task_id: str) -> None:
+        """Marks the handoff as no longer owned here. Its followers continue from the store."""
+        channel = self._channels.get(task_id)
+        if channel is not None:
+            channel.live = False
+            channel.notes.clear()
+            channel.wake()
+            self._forget(task_id, channel)
+
+    def publish(self, task_id: str, notes: Sequence[Note], head: int) -> None:
+        """Passes entries committed by this process to the task's local followers."""
+        channel = self._channels.get(task_id)
+        if channel is None:
+            return
+        if channel.live:
+            channel.publish(notes, head)
+        else:
+            channel.wake()
+
+    def poke(self, task_ids: Iterable[str] | None) -> None:
+        """Wakes the followers of these tasks (None: all tasks) after a commit by another process."""
+        names = list(self._channels) if task_ids is None else task_ids
+        for task_id in names:
+            channel = self._channels.get(task_id)
+            if channel is not None and not channel.live:
+                channel.wake()
+
+    def fail(self, task_id: str, error: SidecarError) -> None:
+        """Ends the task's open tails with an error. Tails opened later are not affected."""
+        channel = self._channels.get(task_id)
+        if channel is not None:
+            channel.failure = error
+            channel.wake()
+
+    @contextmanager
+    def _following(self, task_id: str) -> Iterator[Channel]:
+        channel = self.channel(task_id)
+        channel.followers += 1
+        try:
+            yield channel
+        finally:
+            channel.followers -= 1
+            self._forget(task_id, channel)
+
+    def _forget(self, task_id: str, channel: Channel) -> None:
+        if not channel.followers and not channel.live:
+            self._channels.pop(task_id, None)
+
+    async def shown(self, task_id: str, after: int) -> tuple[list[Frame], int]:
+        """Returns the next batch of committed events after a position, and the last position read."""
+        channel = self._channels.get(task_id)
+        notes = channel.since(after) if channel is not None else None
+        if channel is not None and notes is not None:
+            head = channel.head
+        else:
+            entries = await self._read(task_id, after, READ_LIMIT, READ_BYTES)
+            notes, head = notes_of(entries), entries[-1].seq if entries else after
+        return [_frame(note, note.event) for note in notes if note.event is not None], head
+
+    async def tail(  # noqa: C901 - one loop, on the hot path
+        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
+    ) -> AsyncGenerator[list[Frame], None]:
+        """Yields committed events after a position; see ``ports.Tasks.tail``."""
+        elsewhere: Json | None = None
+        with self._following(task_id) as channel:
+            cursor = after
+            failures_before = channel.failure
+            while True:
+                seen = channel.version
+                notes: Sequence[Note] | None = channel.since(cursor)
+                head = channel.head
+                if notes is None:
+                    entries = await self._read(task_id, cursor, READ_LIMIT, READ_BYTES)
+                    notes = notes_of(entries)
+                    head = entries[-1].seq if entries else cursor
+                if since:
+                    notes, stands = behind(notes, since)
+                    since, after = ("", stands) if stands else (since, after)
+                frames, over, error = _frames(notes, after, past_questions=past_questions)
+                if not past_questions and (response := self._response(notes, after)):  # not to subscribers
+                    yield response
+                if frames:
+                    yield frames
+                if error is not None:
+                    raise self._error(error)
+                if over:
+                    elsewhere = next((note.elsewhere for note in notes if note.elsewhere), None)
+                    break
+                if head > cursor:
+                    cursor = head
+                    continue
+                if channel.failure is not failures_before and channel.failure is not None:
+                    raise channel.failure
+                if channel.live:
+                    await channel.changed(seen)
+                else:
+                    with self._watch(task_id, cursor):
+                        await channel.changed(seen)
+        if elsewhere is not None:
+            onward = self.tail(elsewhere["task"], elsewhere["after"], past_questions=past_questions)
+            async with aclosing(onward) as batches:
+                async for frames in batches:
+                    yield frames
+
+    def _response(self, notes: Sequence[Note], position: int) -> list[Frame]:
+        """Returns a frame with the headers of the agent's newest response to the message at a position, if any."""
+        for note in reversed(notes):
+            if note.response and note.answers == position and (headers := self._unseal(note.response).headers):
+                return [Frame(note.seq, b"", False, headers=headers)]
+        return []
+
+    def _error(self, error: Json) -> RpcError:
+        told = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
+        return told.with_response(self._unseal(error["http"]) if "http" in error else None)
+
+
+def _frame(note: Note, event: bytes) -> Frame:
+    return Frame(note.seq, event, note.ends, note.fence)
+
+
+def _frames(
+    notes: Sequence[Note], started_after: int, *, past_questions: bool
+) -> tuple[list[Frame], bool, Json | None]:
+    frames: list[Frame] = []
+    for index, note in enumerate(notes):
+        if note.error is not None:
+            if note.answers in (0, started_after):
+                return frames, True, note.error
+            continue
+        if note.event is not None:
+            frames.append(_frame(note, note.event))
+        # A question ends the stream only if it is the last note: a follower that is catching up reads on.
+        ends = note.ends or (note.pauses and not past_questions and index == len(notes) - 1)
+        if ends:
+            if frames and not frames[-1].ends:
+                frames[-1] = frames[-1]._replace(ends=True)
+            return frames, True, None
+    return frames, False, None

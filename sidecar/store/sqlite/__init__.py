@@ -1,0 +1,5 @@
+"""The SQLite implementation of the store protocols of ``sidecar.ports``.
+
+``store`` serves a sidecar's event loop, and ``blocking`` serves workers and commands. All SQL of the server is
+here.
+"""

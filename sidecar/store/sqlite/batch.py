@@ -1,0 +1,584 @@
+"""The rows that a write transaction reads and changes, cached and written in bulk."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from bridge.gist import TELLING, Gist, folded
+from bridge.journal import TERMINAL, Entry, Fence, Kind, Tip
+from bridge.push import Standing
+from bridge.quorum import VoterView
+from bridge.states import State
+from sidecar.records import KeyRow, Riders, TaskView
+from sidecar.store.changes import Changes, Done
+from sidecar.store.sqlite.entries import journal
+from sidecar.store.sqlite.schema import first_position, last_position
+
+# -----------------------------------------------------------------------------------------------------------------
+# The in-memory form of a ``handoffs`` row, and its conversion to and from the stored columns.
+
+
+COLUMNS = (
+    "id, task, promised_n, promised_session, tip_n, tip_session, tip_seq, tip_hash, committed, "
+    "granted_n, granted_session, granted_until_ms, granted_boot, terminal_seq, purged, released, "
+    "state, due, cancel, waits, shown_seq, push"
+)
+
+_NAMES = COLUMNS.split(", ")
+_LASTING_FROM, _WAITS = _NAMES.index("terminal_seq"), _NAMES.index("waits")
+LASTING = ", ".join(_NAMES[_LASTING_FROM:])
+"""The trailing columns of a row. They summarise the handoff for sweeps, and most appends do not change them."""
+
+OVER = 2
+NOTHING = Gist()
+
+
+@dataclass(slots=True)
+class Held:
+    """One handoff's state as the current write transaction sees it.
+
+    Attributes:
+        id: the row id; 0 if there is no row yet.
+        task: the task id.
+        view: the voter's state.
+        terminal_seq: the position of the terminal entry, or 0.
+        gist: the summary of the journal that sweeps use.
+        shown_seq: the journal position of the stored task view, or 0 if unknown.
+        task_view: the task view that this process last wrote, or None if unknown.
+        elsewhere: another host is the only voter and continues the journal (see the ``elsewhere`` module).
+        lasting: the stored values of the ``LASTING`` columns, or None if there is no row yet.
+    """
+
+    id: int
+    task: str
+    view: VoterView
+    terminal_seq: int
+    gist: Gist = NOTHING
+    shown_seq: int = 0
+    task_view: TaskView | None = None
+    elsewhere: bool = False
+    lasting: tuple[Any, ...] | None = None
+
+    @property
+    def let_go(self) -> bool:
+        """Whether the owner's release is committed. Until then no other sidecar can continue the handoff."""
+        return self.gist.released and self.view.committed >= self.view.tip.seq
+
+    @property
+    def waits(self) -> bool:
+        """Whether sweeps skip the handoff, because it is at rest or continues on another host."""
+        return self.elsewhere or self.rests
+
+    @property
+    def over(self) -> bool:
+        """Whether the handoff is purged, or has a committed end and no pending push notifications."""
+        ended = 0 < self.terminal_seq <= self.view.committed and self.gist.push is not Standing.OWED
+        return ended or self.view.purged
+
+    @property
+    def rests(self) -> bool:
+        """Whether the journal is fully committed and leaves no work or push notification pending."""
+        return self.view.committed >= self.view.tip.seq and self.gist.rests
+
+
+def held_of(row: Sequence[Any], boot: str) -> Held:
+    """Builds a ``Held`` from a stored row (all columns, in schema order)."""
+    granted = Fence(row[9], row[10]) if row[9] is not None and row[12] == boot else None
+    view = VoterView(
+        promised=Fence(row[2], row[3]),
+        tip=Tip(Fence(row[4], row[5]), row[6], row[7].hex()),
+        committed=row[8],
+        granted=granted,
+        granted_until_ms=row[11] if granted else 0,
+        purged=bool(row[14]),
+    )
+    gist = Gist(State(row[16]), bool(row[17]), bool(row[18]), bool(row[15]), Standing(row[21]))
+    held = Held(row[0], row[1], view, row[13], gist, row[20])
+    held.elsewhere = bool(row[19]) and not held.rests and not held.over
+    held.lasting = tuple(row[_LASTING_FROM : len(_NAMES)])
+    return held
+
+
+def row_of(held: Held, boot: str) -> tuple[Any, ...]:
+    """Returns the row to store for a ``Held`` (all columns, in schema order)."""
+    view, gist = held.view, held.gist
+    granted = view.granted
+    return (
+        held.id, held.task, *view.promised, *view.tip.fence, view.tip.seq, bytes.fromhex(view.tip.hash),
+        view.committed, granted and granted.n, granted and granted.session, view.granted_until_ms,
+        granted and boot, held.terminal_seq, view.purged,
+        gist.released, gist.state.value, gist.due, gist.cancel, OVER if held.over else held.waits, held.shown_seq,
+        gist.push.value,
+    )  # fmt: skip
+
+
+def to_write(held: Held, boot: str) -> tuple[tuple[Any, ...], int]:
+    """Returns the row to store and how much of it has changed, and updates ``held.lasting``.
+
+    The level is 0 if no ``LASTING`` column changed, 1 if one did, and 2 if the row is new or ``waits`` changed,
+    which also affects the sweep's index.
+    """
+    row = row_of(held, boot)
+    before, held.lasting = held.lasting, row[_LASTING_FROM:]
+    if before == held.lasting:
+        return row, 0
+    return row, 1 if before and before[_WAITS - _LASTING_FROM] == row[_WAITS] else 2
+
+
+def flatten(base: int, add: Sequence[Entry]) -> tuple[list[Any], list[tuple[int, Kind]]]:
+    """Returns the entries' column values in one flat list, and (seq, kind) of those that can change the gist.
+
+    Args:
+        base: the ``entries.position`` of the handoff's position 0.
+        add: the entries to add.
+
+    Raises:
+        ValueError, AttributeError: an entry is malformed.
+    """
+    flat: list[Any] = []
+    telling: list[tuple[int, Kind]] = []
+    for seq, fence, kind, at, body_hash, prev, digest, body in add:
+        flat += (
+            base + seq, fence.n, fence.session, kind.value, at,
+            bytes.fromhex(body_hash), bytes.fromhex(prev), bytes.fromhex(digest), body,
+        )  # fmt: skip
+        if kind in TELLING:
+            telling.append((seq, kind))
+    return flat, telling
+
+
+def told(gist: Gist, terminal_seq: int, telling: Sequence[tuple[int, Kind]]) -> tuple[Gist, int]:
+    """Returns the gist and the terminal position after applying more entries."""
+    ends = (seq for seq, kind in telling if kind in TERMINAL)
+    return folded(gist, [kind for _, kind in telling]), terminal_seq or next(ends, 0)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# A buffer for task views and inbox deletions that wait until their entries are committed.
+#
+# A voter in a cluster stores entries before it knows that they are committed. The task view must not show data
+# that a majority never had, and an inbox item must not be deleted for an entry that may still be truncated. So
+# both wait in memory until a later append reports the commit.
+#
+# Buffered items belong to one fence; a later owner sends its own views and consumes the inbox itself. Losing the
+# buffer is safe: task views are rebuilt on demand, and the owner recognises inbox items that it has already
+# journalled.
+#
+# Only the writer thread uses the buffer. Items added by a failed transaction may stay, because they are still
+# valid once their position is committed under that fence.
+
+
+TASKS_MAX = 4_000
+BYTES_MAX = 64 << 20
+EACH_MAX = 8
+
+
+class Later(NamedTuple):
+    """A task view or inbox deletion that waits for a journal position to be committed.
+
+    Attributes:
+        seq: the position to wait for.
+        view: the task view at that position, or None if only inbox deletions wait.
+        inbox: the ids of the inbox rows to delete.
+    """
+
+    seq: int
+    view: TaskView | None
+    inbox: tuple[int, ...] = ()
+
+
+class HeldBack:
+    """The buffered items of all tasks."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[str, tuple[Fence, list[Later]]] = {}
+        self._bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def add(self, task: str, fence: Fence, later: Later) -> None:
+        """Buffers an item that arrived under a fence.
+
+        If a task's view changes faster than its entries commit, the buffer keeps the oldest views, which are due
+        next, and the newest one.
+        """
+        self.under(task, fence)
+        _, waiting = self._waiting.setdefault(task, (fence, []))
+        if len(waiting) >= EACH_MAX:
+            self._bytes -= _size(last := waiting.pop())
+            later = later._replace(inbox=last.inbox + later.inbox)
+        waiting.append(later)
+        self._bytes += _size(later)
+        while self._bytes > BYTES_MAX or len(self._waiting) > TASKS_MAX:
+            self._drop(next(iter(self._waiting)))
+
+    def under(self, task: str, fence: Fence) -> None:
+        """Records an append under a fence, dropping the task's items from any other fence."""
+        held = self._waiting.get(task)
+        if held is not None and held[0] != fence:
+            self._drop(task)
+
+    def due(self, task: str, committed: int) -> list[Later]:
+        """Returns the items whose position is committed, oldest first. They stay buffered until ``forget``."""
+        held = self._waiting.get(task)
+        return [later for later in held[1] if later.seq <= committed] if held else []
+
+    def forget(self, task: str, committed: int) -> None:
+        """Drops the items up to ``committed``, once they have been written to disk."""
+        held = self._waiting.get(task)
+        if held is None:
+            return
+        fence, waiting = held
+        left = [later for later in waiting if later.seq > committed]
+        self._bytes -= sum(_size(later) for later in waiting if later.seq <= committed)
+        if left:
+            self._waiting[task] = (fence, left)
+        else:
+            del self._waiting[task]
+
+    def _drop(self, task: str) -> None:
+        _, waiting = self._waiting.pop(task)
+        self._bytes -= sum(_size(later) for later in waiting)
+
+
+def _size(later: Later) -> int:
+    view = later.view
+    return 512 + (len(view.finished or b"") if view is not None else 0)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Multi-row inserts.
+#
+# ``executemany`` releases the GIL once per row, and next to a busy event loop each reacquisition can cost a whole
+# switch interval (thirty times fewer entries per second under load). A statement with many VALUES releases it
+# once. Row counts are powers of two, so that all prepared statements fit in the driver's cache.
+
+
+ROWS_MAX = 256
+
+
+class Bulk:
+    """A prepared multi-row insert or upsert for one table.
+
+    Args:
+        table: the table name.
+        columns: comma-separated column names, in the order of the values.
+        key: the columns that identify a row. On a conflict the other columns are updated; without a key a conflict
+            is an error.
+        fixed: columns to leave out of the update, so that indexes on them alone are not rewritten.
+    """
+
+    def __init__(self, table: str, columns: str, key: str = "", fixed: str = "") -> None:
+        names = [name.strip() for name in columns.split(",")]
+        row = f"({', '.join('?' * len(names))})"
+        keys = {name.strip() for name in f"{key},{fixed}".split(",")}
+        others = ", ".join(f"{name} = excluded.{name}" for name in names if name not in keys)
+        tail = f" ON CONFLICT ({key}) DO UPDATE SET {others}" if key else ""
+        self._width = len(names)
+        sizes = [1 << power for power in reversed(range(ROWS_MAX.bit_length()))]
+        self._statements = [
+            (size, f"INSERT INTO {table} ({columns}) VALUES {', '.join([row] * size)}{tail}")  # noqa: S608
+            for size in sizes
+        ]
+
+    def run(self, connection: sqlite3.Connection, values: list[Any]) -> None:
+        """Inserts rows.
+
+        Args:
+            connection: a connection with an open transaction.
+            values: the values of all rows, in one flat list.
+        """
+        start, end, width = 0, len(values), self._width
+        if end <= width:  # fast path for at most one row, the usual case for a single caller
+            if end:
+                connection.execute(self._statements[-1][1], values)
+            return
+        for size, statement in self._statements:
+            step = size * width
+            while end - start >= step:
+                connection.execute(statement, values[start : start + step])
+                start += step
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The working set of a write transaction: rows are read once, changed in memory and written in bulk.
+#
+# sqlite3 releases the GIL on every statement, and under load each reacquisition can cost a switch interval. So
+# operations change rows in memory, and ``flush`` writes a batch of any size with a few multi-row statements.
+# Cached rows are dropped whenever another process has committed, so no decision uses a stale row.
+
+
+HELD_MAX = 4_000
+
+_READ_HANDOFF = f"SELECT {COLUMNS} FROM handoffs WHERE task = ?"  # noqa: S608
+_ENTRIES = Bulk("entries", "position, fence_n, fence_session, kind, at, body_hash, prev, hash, body")
+_KINDS = {kind.value: kind for kind in TELLING}
+_TELLING = f"""
+SELECT position, kind FROM entries WHERE position BETWEEN ? AND ?
+AND kind IN ({", ".join(f"'{name}'" for name in sorted(_KINDS))}) ORDER BY position
+"""  # noqa: S608
+_HANDOFFS = [Bulk("handoffs", COLUMNS, key="id", fixed=f"task{same}") for same in (f", {LASTING}", ", waits", "")]
+"""Upserts indexed by the change level from ``to_write``. Omitting unchanged columns avoids index updates."""
+_TASKS = Bulk(
+    "tasks", "handoff, task, tenant, principal, context_id, state, task_state, status_at, listed", key="handoff"
+)
+_FINISHED = Bulk("finished", "handoff, body", key="handoff")
+_KEYS = Bulk("keys", "key_hash, generation, task, intent, answered", key="key_hash, generation")
+
+
+class Rows:
+    """The writer's cache of handoff rows and the pending writes of its current transaction.
+
+    Args:
+        boot: the host's boot id. Grants from an earlier boot count as expired.
+    """
+
+    def __init__(self, boot: str) -> None:
+        self._boot = boot
+        self._connection: sqlite3.Connection | None = None
+        self._version: int | None = None
+        self._held: dict[str, Held] = {}
+        self._next_id = 0
+        self._held_back = HeldBack()
+        self._clear()
+
+    def _clear(self) -> None:
+        self._dirty: dict[int, Held] = {}
+        self._entries: list[Any] = []
+        self._pending: dict[int, list[Entry]] = {}
+        self._views: dict[int, TaskView] = {}
+        self._keys: dict[tuple[str, int], KeyRow] = {}
+        self._inbox_done: list[int] = []
+        self._inbox_new: list[tuple[str, str, bytes]] = []
+        self._due: dict[str, int] = {}
+        self._touched: dict[str, None] = {}
+        self._moved: dict[str, None] = {}
+        self._done: list[tuple[str, Done]] = []
+        self._urgent = False
+
+    def begin(self, connection: sqlite3.Connection) -> bool:
+        """Starts using a connection that has just begun its transaction.
+
+        Returns:
+            Whether another connection has committed since the last transaction. If so, the cache was cleared.
+        """
+        self._connection = connection
+        (version,) = connection.execute("PRAGMA data_version").fetchone()
+        changed = bool(version != self._version)
+        if changed or len(self._held) > HELD_MAX:
+            self._held.clear()
+            self._next_id = 0
+        self._version = version
+        # The previous transaction is on disk.
+        for task, committed in self._due.items():
+            self._held_back.forget(task, committed)
+        for held in self._dirty.values():
+            if held.over:  # finished handoffs get no more writes, so free their memory
+                self._held.pop(held.task, None)
+        self._clear()
+        return changed
+
+    def forget(self) -> None:
+        """Drops all cached rows and pending writes, after a failed transaction or a reconnect."""
+        self._held.clear()
+        self._next_id = 0
+        self._version = None
+        self._clear()
+
+    @property
+    def connection(self) -> sqlite3.Connection:
+        """The connection whose transaction is open."""
+        assert self._connection is not None, "outside of a transaction"
+        return self._connection
+
+    def held(self, task: str) -> Held:
+        """Returns a handoff's state. An unknown handoff has an empty journal and row id 0."""
+        held = self._held.get(task)
+        if held is None:
+            row = self.connection.execute(_READ_HANDOFF, (task,)).fetchone()
+            if row is None:
+                return Held(0, task, VoterView.empty(task), 0)
+            held = self._held[task] = held_of(row, self._boot)
+        return held
+
+    def stored_hash(self, held: Held, seq: int) -> str | None:
+        """Returns the hash of the entry at a position from 1 to the tip, or None if there is no entry."""
+        pending = self._pending.get(held.id)
+        if pending and seq >= pending[0].seq:
+            return pending[seq - pending[0].seq].hash
+        row = self.connection.execute(
+            "SELECT hash FROM entries WHERE position = ?", (first_position(held.id, seq),)
+        ).fetchone()
+        return None if row is None else row[0].hex()
+
+    def journal(self, held: Held) -> list[Entry]:
+        """Returns a whole journal, including the entries added in this transaction."""
+        self.flush_entries()
+        return journal(self.connection, held.id)
+
+    def put(self, held: Held, view: VoterView, add: Sequence[Entry] = (), cut_from: int | None = None) -> None:
+        """Applies a voter's decision to a handoff, creating its row if it is new.
+
+        Args:
+            held: the handoff's state.
+            view: the voter's state after the decision.
+            add: the entries to append.
+            cut_from: if set, entries from this position on are deleted first.
+
+        Raises:
+            ValueError, AttributeError: an entry is malformed; nothing was changed.
+        """
+        id_ = held.id or self._free_id()
+        flat, telling = flatten(first_position(id_), add)
+        gist, terminal_seq = held.gist, held.terminal_seq
+        if cut_from is not None:
+            self._cut(held, cut_from)
+            gist, terminal_seq = told(NOTHING, 0, self._telling(held))
+        if telling:
+            gist, terminal_seq = told(gist, terminal_seq, telling)
+        if held.id == 0:
+            held.id = id_
+            self._next_id = id_ + 1
+            self._held[held.task] = held
+        before = held.let_go
+        held.view, held.terminal_seq, held.gist = view, terminal_seq, gist
+        self._urgent |= held.let_go and not before
+        self._dirty[id_] = held
+        self._touched[held.task] = None
+        self._done.append((held.task, Done(cut_from, add, view.committed)))
+        if add:
+            self._entries += flat
+            self._pending.setdefault(id_, []).extend(add)
+
+    def _free_id(self) -> int:
+        if self._next_id == 0:
+            (newest,) = self.connection.execute("SELECT coalesce(max(id), 0) FROM handoffs").fetchone()
+            self._next_id = newest + 1
+        return self._next_id
+
+    def _cut(self, held: Held, first: int) -> None:
+        self.flush_entries()
+        self.connection.execute(
+            "DELETE FROM entries WHERE position BETWEEN ? AND ?",
+            (first_position(held.id, first), last_position(held.id)),
+        )
+
+    def _telling(self, held: Held) -> list[tuple[int, Kind]]:
+        bounds = first_position(held.id), last_position(held.id)
+        return [
+            (position - bounds[0], _KINDS[kind]) for position, kind in self.connection.execute(_TELLING, bounds)
+        ]
+
+    def show(self, held: Held, view: TaskView) -> None:
+        """Queues a write of the task view, unless it is unchanged."""
+        if held.task_view != view:
+            # A final Task may be large and is written only once, so it is not cached.
+            held.task_view = view if view.finished is None else None
+            self._views[held.id] = view
+
+    def ride(self, held: Held, fence: Fence, seq: int, riders: Riders) -> None:
+        """Applies a replicated append's riders: keys now, the view and inbox deletions once committed.
+
+        Args:
+            held: the handoff's state after the append.
+            fence: the append's fence.
+            seq: the position of the append's last entry.
+            riders: the data sent with the append.
+        """
+        self.key(riders.keys)
+        back, task, committed = self._held_back, held.task, held.view.committed
+        back.under(task, fence)
+        later = [Later(riders.view_seq, riders.view)] if riders.view is not None else []
+        later += [Later(seq, None, riders.inbox)] if riders.inbox else []
+        due = back.due(task, committed)
+        if due:
+            self._due[task] = committed
+        for each in (*due, *later):
+            if each.seq > committed:
+                back.add(task, fence, each)
+                continue
+            self.inbox_done(each.inbox)
+            if each.view is not None and each.seq > held.shown_seq:
+                held.shown_seq = each.seq
+                self._dirty[held.id] = held
+                self.show(held, each.view)
+
+    def bury(self, held: Held, view: VoterView, *, journal: bool = True) -> None:
+        """Deletes a handoff's task view, final Task and (with ``journal``) entries. The voter's row stays."""
+        if journal:
+            self._cut(held, 1)
+        for table in ("tasks", "finished"):
+            self.connection.execute(f"DELETE FROM {table} WHERE handoff = ?", (held.id,))  # noqa: S608
+        self._views.pop(held.id, None)
+        held.view, held.task_view = view, None
+        self._done.append((held.task, Done(1, (), 0)))
+        self._dirty[held.id] = held
+
+    def moved(self, held: Held) -> None:
+        """Records that a replicated append advanced the committed position, so that subscribers are notified."""
+        self._moved[held.task] = None
+
+    def tell(self, changes: Changes, *, foreign: bool) -> None:
+        """Adds this transaction's changes to ``changes``. Call it after the commit."""
+        changes.tasks += self._touched
+        changes.moved += self._moved
+        changes.done += self._done
+        changes.foreign |= foreign
+        changes.urgent |= self._urgent
+
+    def key(self, rows: Iterable[KeyRow]) -> None:
+        """Queues an upsert of message keys."""
+        for row in rows:
+            self._keys[row.key_hash, row.generation] = row
+
+    def inbox_put(self, task: str, kind: str, body: bytes) -> None:
+        """Queues an insert into a handoff's inbox."""
+        self._inbox_new.append((task, kind, body))
+        self._urgent = True
+        self._touched[task] = None
+
+    def inbox_done(self, ids: Sequence[int]) -> None:
+        """Queues the deletion of consumed inbox rows."""
+        self._inbox_done += ids
+
+    def flush(self) -> None:
+        """Executes all pending writes, leaving the transaction ready to commit."""
+        self.flush_entries()
+        connection = self.connection
+        rows: dict[Bulk, list[Any]] = {}
+        for held in self._dirty.values():
+            row, changed = to_write(held, self._boot)
+            rows.setdefault(_HANDOFFS[changed], []).extend(row)
+        for bulk, values in rows.items():
+            bulk.run(connection, values)
+        if views := self._views:
+            _TASKS.run(connection, [value for id_, view in views.items() for value in _task_row(id_, view)])
+            ended = [(id_, view.finished) for id_, view in views.items() if view.finished is not None]
+            _FINISHED.run(connection, [value for row in ended for value in row])
+        if self._keys:
+            _KEYS.run(connection, [value for row in self._keys.values() for value in _key_row(row)])
+        if self._inbox_done:
+            connection.executemany("DELETE FROM inbox WHERE id = ?", [(id_,) for id_ in self._inbox_done])
+        if self._inbox_new:
+            connection.executemany("INSERT INTO inbox (task, kind, body) VALUES (?, ?, ?)", self._inbox_new)
+
+    def flush_entries(self) -> None:
+        """Writes the pending entries, so that later statements in this transaction see them."""
+        _ENTRIES.run(self.connection, self._entries)
+        self._entries = []
+        self._pending = {}
+
+
+def _task_row(id_: int, view: TaskView) -> tuple[Any, ...]:
+    return (
+        id_, view.task_id, view.tenant, view.principal, view.context_id, view.state, view.task_state,
+        view.status_at, view.listed,
+    )  # fmt: skip
+
+
+def _key_row(row: KeyRow) -> tuple[Any, ...]:
+    return row.key_hash, row.generation, row.task_id, row.intent, row.answered

@@ -1,0 +1,425 @@
+"""Blocking access to the store, for workers, their supervisor and commands."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Self
+
+from bridge.journal import Entry
+from bridge.lease import LEASE_MARGIN_MS, Evidence
+from bridge.quorum import Append, Appended, Claim, Refused, decide_append, decide_dispatch
+from bridge.takeover import decide_takeover
+from bridge.tombstone import Tombstone
+from bridge.work import NOBODY_ACTS, PRINCIPAL
+from sidecar.errors import StoreCorrupt, StoreError, StoreUnavailable
+from sidecar.records import DeadlineRow, OrphanRow, RenewalResult, SessionRow, TaskView
+from sidecar.store.changes import Changes
+from sidecar.store.sqlite import entries, retention
+from sidecar.store.sqlite.batch import Rows
+from sidecar.store.sqlite.connection import boot_id, now_ms, path_of, reading_engine, translated
+from sidecar.store.sqlite.retention import clean_log, erase
+from sidecar.store.sqlite.schema import AT_WORK, ORPHANED, TO_DO
+from sidecar.store.sqlite.sessions import SessionFile
+from sidecar.store.sqlite.store import Opened, opened
+from sidecar.store.sqlite.voter import Decide, continued
+from sidecar.store.sqlite.writer import Outcome, Runnable, Transactions
+
+# -----------------------------------------------------------------------------------------------------------------
+# A blocking store interface for workers, in which the calling thread commits.
+#
+# A sidecar has a dedicated writer thread (``writer``). A worker waits for each write, so such a thread would only
+# add two thread switches per checkpoint. Operations that arrive during a commit are grouped into the next one.
+#
+# The files, rules, write lock and sessions are the same as a sidecar's, so sidecars, commands and workers can
+# share one store.
+
+
+_DISPATCH, _APPEND = partial(decide_dispatch, voters=1), partial(decide_append, voters=1)
+
+READERS = 4
+
+TTL_MS = 10_000
+"""The lease of a worker's session.
+
+The kernel reports a dead worker at once, so the lease only detects hangs. It must outlast a worker that holds the
+GIL for seconds.
+"""
+
+_ALL = 1 << 31
+
+
+class DirectVoter:
+    """A store with blocking, thread-safe methods.
+
+    Attributes:
+        session: the session under which this process claims handoffs. It ends when the process dies.
+        ttl_ms: how long a renewal of the session lasts.
+    """
+
+    def __init__(self, path: Path, given: Opened, ttl_ms: int) -> None:
+        self.ttl_ms = ttl_ms
+        self._path, self._use, self._files = path, given.use, given.files
+        self._transactions = Transactions(path, boot_id())
+        self._reading = reading_engine(path, READERS)
+        self._doing, self._pid = f"reading from {path}", os.getpid()
+        self._waiting: list[_Asked] = []
+        self._queue, self._committing = threading.Lock(), threading.Lock()
+        self._closed = False
+        # The name is random, so no later process registers under it.
+        self.session = self._files.register(f"worker-{secrets.token_hex(8)}", role="worker").session
+
+    @classmethod
+    def open(cls, url: str | Path, *, ttl_ms: int = TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> Self:
+        """Opens a store, creating or migrating it. Arguments and errors are those of ``SqliteStore.open``."""
+        path = path_of(url)
+        given = opened(path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=True, restored=False)
+        try:
+            return cls(path, given, ttl_ms)
+        except BaseException:
+            given.files.close()
+            given.use.end()
+            raise
+
+    @property
+    def commits(self) -> int:
+        """The number of commits so far."""
+        return self._transactions.commits
+
+    def read(self, task: str, after: int = 0) -> list[Entry]:
+        """Returns all committed entries of a journal after a position.
+
+        Raises:
+            StoreError: the read failed.
+        """
+        self._check()
+        with translated(self._doing), closing(self._reading.raw_connection()) as connection:
+            return entries.entries(entries.driver(connection), task, after, _ALL)
+
+    def dispatch(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
+        """Starts a new journal. The append is refused if the journal exists.
+
+        Raises:
+            StoreError: the write failed or its outcome is unknown. It is safe to retry.
+        """
+        return self._run(_Appending(append, view, _DISPATCH))
+
+    def claim(self, claim: Claim, append: Append, view: TaskView | None = None) -> Appended | Refused:
+        """Claims a journal and appends to it in one transaction.
+
+        The claim is refused if the journal does not end where the append expects.
+
+        Raises:
+            StoreError: the write failed or its outcome is unknown.
+        """
+        return self._run(_Claiming(claim, append, view, self._files.blocks))
+
+    def seize(self, made: Callable[[], tuple[Claim, Append, TaskView | None]]) -> Appended | Refused:
+        """Claims a journal on an operator's order, even if its owner is alive.
+
+        ``made`` builds the claim inside the write transaction, so the journal cannot change in between.
+        """
+        return self._run(_Late(lambda: _Claiming(*made(), lambda _: False)))
+
+    def erase(self, stone: Tombstone) -> None:
+        """Erases the content of a finished handoff; see ``retention``."""
+        self._run(_Erasing(stone))
+        clean_log(self._path)
+
+    def purge(self, before_ms: int) -> tuple[int, int]:
+        """Deletes worker handoffs that ended before ``before_ms`` (Unix time); see ``retention``.
+
+        Returns:
+            The number deleted, and the number of dead letters kept because they were neither retried nor
+            discarded.
+
+        Raises:
+            StoreError: some handoffs may have been deleted. It is safe to retry.
+        """
+        self._check()
+        with translated(self._doing), closing(self._reading.raw_connection()) as connection:
+            old = retention.work_over(entries.driver(connection), before_ms)
+        over = [task for task, doubtful in old if not (doubtful and retention.waits(self.read(task)))]
+        for task in over:
+            self._run(_Purging(task))
+        return len(over), len(old) - len(over)
+
+    def append(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
+        """Appends entries to a journal.
+
+        Raises:
+            StoreError: the write failed or its outcome is unknown. It is safe to retry the same append.
+        """
+        return self._run(_Appending(append, view, _APPEND))
+
+    def gone(self, session: str) -> str:
+        """Returns the evidence that a session has ended, or "" while it still blocks claims on its handoffs.
+
+        Raises:
+            StoreError: the session's state could not be read.
+        """
+        self._check()
+        if session in ("", self.session) or self._files.blocks(session):
+            return ""
+        rows = self._files.rows(session)
+        evidence = rows[0].evidence if rows else Evidence.LOCK_FREED
+        return (evidence or Evidence.EXPIRED).value
+
+    def renew(self) -> bool:
+        """Renews this process's session. Returns False if the session has ended.
+
+        Raises:
+            StoreError: the outcome is unknown.
+        """
+        self._check()
+        return self._files.renew(self.session, ready=False) is RenewalResult.RENEWED
+
+    def close(self) -> None:
+        """Ends the session and closes the store. Handoffs that the session still owns become claimable."""
+        with self._committing:
+            if self._closed:
+                return
+            self._closed = True
+            if os.getpid() == self._pid:
+                with suppress(StoreError):  # the freed lock also shows that the session has ended
+                    self._files.release(self.session)
+                self._transactions.close()
+            self._files.close()
+            self._reading.dispose()
+            self._use.end()
+
+    def _check(self) -> None:
+        if self._closed:
+            raise StoreUnavailable(f"{self._path}: the store is closed", "open it again")
+        if os.getpid() != self._pid:
+            told = f"{self._path} was opened by process {self._pid}, of which this one is a fork"
+            raise StoreUnavailable(told, "open the store in the process that uses it")
+
+    def _run(self, operation: Runnable) -> Appended | Refused:
+        asked = _Asked(operation)
+        with self._queue:
+            self._waiting.append(asked)
+        with self._committing:
+            if asked.outcome is None:  # no other thread's batch included it
+                with self._queue:
+                    batch, self._waiting = self._waiting, []
+                self._commit(batch)
+        assert asked.outcome is not None
+        if asked.outcome.error is not None:
+            raise asked.outcome.error
+        answer: Appended | Refused = asked.outcome.answer
+        return answer
+
+    def _commit(self, batch: Sequence[_Asked]) -> None:
+        operations, transactions = [each.operation for each in batch], self._transactions
+        try:
+            self._check()
+            if transactions.halted is not None:
+                told = f"{self._path}: this voter has halted: {transactions.halted}"
+                raise StoreCorrupt(told, "verify the store")
+            with transactions.turn():
+                outcomes = transactions.commit(operations)
+            transactions.changes = Changes()  # workers have no subscribers; do not accumulate changes
+        except Exception as error:  # noqa: BLE001 - every thread in the batch receives the error
+            outcomes = transactions.failed(operations, error)
+        for asked, outcome in zip(batch, outcomes, strict=True):
+            asked.outcome = outcome
+
+
+class _Asked:
+    __slots__ = ("operation", "outcome")
+
+    def __init__(self, operation: Runnable) -> None:
+        self.operation = operation
+        self.outcome: Outcome | None = None
+
+
+class _Appending:
+    __slots__ = ("_append", "_decide", "_view")
+
+    def __init__(self, append: Append, view: TaskView | None, decide: Decide) -> None:
+        self._append, self._view, self._decide = append, view, decide
+
+    def run(self, rows: Rows) -> Appended | Refused:
+        return continued(rows, self._append, self._decide, self._view)
+
+
+class _Erasing:
+    __slots__ = ("_stone",)
+
+    def __init__(self, stone: Tombstone) -> None:
+        self._stone = stone
+
+    def run(self, rows: Rows) -> None:
+        erase(rows, self._stone)
+
+
+class _Purging:
+    __slots__ = ("_task",)
+
+    def __init__(self, task: str) -> None:
+        self._task = task
+
+    def run(self, rows: Rows) -> None:
+        retention.delete(rows, self._task)
+
+
+class _Late:
+    __slots__ = ("_made",)
+
+    def __init__(self, made: Callable[[], Runnable]) -> None:
+        self._made = made
+
+    def run(self, rows: Rows) -> object:
+        return self._made().run(rows)
+
+
+class _Claiming:
+    __slots__ = ("_append", "_blocks", "_claim", "_view")
+
+    def __init__(self, claim: Claim, append: Append, view: TaskView | None, blocks: Callable[[str], bool]) -> None:
+        self._claim, self._append, self._view, self._blocks = claim, append, view, blocks
+
+    def run(self, rows: Rows) -> Appended | Refused:
+        claim, held = self._claim, rows.held(self._claim.task)
+        holder = held.view.tip.fence.session
+        free = holder in ("", claim.candidate) or held.gist.released or held.gist.state in NOBODY_ACTS
+        blocks = not free and self._blocks(holder)
+        return continued(
+            rows,
+            self._append,
+            lambda view, append, stored_hash: decide_takeover(
+                view, claim, append, stored_hash, holder_blocks=blocks, now_ms=now_ms()
+            ),
+            self._view,
+        )
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The supervisor's queries: live sessions, worker handoffs without a live owner, and deadlines.
+#
+# A poll costs time in proportion to the sessions and orphans. Running handoffs are scanned only after a process
+# has died, and each deadline is read once, when its handoff is new.
+#
+# Any number of supervisors may poll, but only the oldest live one acts, so that two never start the same program.
+# The others detect its death through its session lock. This part never writes a journal.
+
+
+ROLE: Final = "supervisor"
+
+_OF_WORKERS = """
+FROM handoffs JOIN tasks ON tasks.handoff = handoffs.id AND tasks.principal = ? AND NOT tasks.listed
+"""
+_ORPHANS = f"SELECT handoffs.task, tip_seq {_OF_WORKERS} WHERE {ORPHANED}"
+_OWNED_BY_OTHERS = f"""
+SELECT handoffs.task, tip_seq {_OF_WORKERS} WHERE {AT_WORK} AND handoffs.state IN ('claimed', 'running')
+AND tip_session NOT IN (SELECT value FROM json_each(?))
+"""  # noqa: S608
+_DEADLINE = "json_extract(CAST(entries.body AS TEXT), '$.intent.contract.deadline')"
+_BEGUN = f"""
+SELECT handoffs.task, {_DEADLINE} {_OF_WORKERS} JOIN entries ON entries.position = (handoffs.id << 32) + 1
+"""
+_AT_WORK = f"{_BEGUN} WHERE {AT_WORK} AND {_DEADLINE} IS NOT NULL"
+_NEW = f"{_BEGUN} WHERE handoffs.id > ? AND handoffs.id <= ? AND {_DEADLINE} IS NOT NULL"
+_ASKING = f"""
+SELECT handoffs.task, json_extract(CAST(entries.body AS TEXT), '$.expires_ms') {_OF_WORKERS}
+JOIN entries ON entries.position = (handoffs.id << 32) + tip_seq
+WHERE {TO_DO} AND handoffs.state = 'review' AND json_valid(CAST(entries.body AS TEXT))
+"""
+
+
+class Lookout:
+    """One supervisor's view of an existing store. Not thread safe.
+
+    Args:
+        url: as for ``SqliteStore.open``.
+        name: the supervisor's display name; it need not be unique.
+    """
+
+    def __init__(self, url: str | Path, name: str) -> None:
+        self.path = path_of(url)
+        self._files = SessionFile(self.path, TTL_MS, LEASE_MARGIN_MS)
+        self._reading = reading_engine(self.path, 1)
+        # Sessions are listed by name, so the timestamp puts the oldest supervisor first.
+        self._session = self._files.register(f"{ROLE}-{now_ms():015}-{name}", role=ROLE).session
+        self._living: frozenset[str] = frozenset()
+        self._buried: frozenset[str] = frozenset()
+        self._unsettled = True
+        self._newest: int | None = None
+
+    @property
+    def location(self) -> str:
+        """The path of the database."""
+        return str(self.path)
+
+    def first(self) -> bool:
+        """Renews this supervisor's session and returns whether it is the oldest live supervisor.
+
+        Raises:
+            StoreError: the sessions could not be read or written.
+        """
+        self._files.renew(self._session, ready=False)
+        rows = self._files.rows()
+        living = frozenset(row.session for row in rows if _lives(row))
+        dead = frozenset(row.session for row in rows) - living
+        self._unsettled |= bool(self._living - living or dead - self._buried)
+        self._living, self._buried = living, dead
+        return next((row.session for row in rows if row.role == ROLE and _lives(row)), "") == self._session
+
+    def left(self) -> list[OrphanRow]:
+        """Returns the started handoffs that have no live owner, using the sessions seen by the last ``first``.
+
+        Raises:
+            StoreError: the read failed.
+        """
+        found = self._read(_ORPHANS, PRINCIPAL)
+        if self._unsettled:
+            owned = self._read(_OWNED_BY_OTHERS, PRINCIPAL, json.dumps(sorted(self._living)))
+            self._unsettled = bool(owned)  # keep scanning until they are claimed or recorded as orphans
+            found += owned
+        return [OrphanRow(*row) for row in found]
+
+    def deadlines(self) -> list[DeadlineRow]:
+        """Returns the deadlines of handoffs created since the last call; on the first call, of all active ones.
+
+        Raises:
+            StoreError: the read failed.
+        """
+        before = self._newest
+        ((newest,),) = self._read("SELECT coalesce(max(id), 0) FROM handoffs")
+        if newest == before:
+            return []
+        rows = self._read(_AT_WORK, PRINCIPAL) if before is None else self._read(_NEW, PRINCIPAL, before, newest)
+        self._newest = newest
+        return [DeadlineRow(*row) for row in rows]
+
+    def requests(self) -> dict[str, int]:
+        """Returns the expiry times (ms) of pending approval requests, by task.
+
+        They are read only after a process has died, because a live worker expires its own requests.
+
+        Raises:
+            StoreError: the read failed.
+        """
+        rows = self._read(_ASKING, PRINCIPAL) if self._unsettled else []
+        return {task: expires_ms for task, expires_ms in rows if isinstance(expires_ms, int)}
+
+    def close(self) -> None:
+        """Releases the session, so that another supervisor takes over, and closes the store."""
+        self._files.release(self._session)
+        self._files.close()
+        self._reading.dispose()
+
+    def _read(self, statement: str, *values: object) -> list[Any]:
+        with translated(f"reading from {self.path}"), self._reading.connect() as connection:
+            return [*connection.exec_driver_sql(statement, values)]
+
+
+def _lives(row: SessionRow) -> bool:
+    return row.evidence is None and row.age_ms < TTL_MS + LEASE_MARGIN_MS

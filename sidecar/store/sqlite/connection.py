@@ -1,0 +1,505 @@
+"""SQLite connections and the database file: opening, error translation, file checks and WAL preallocation."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import sqlite3
+import struct
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+from urllib.parse import quote
+
+from sqlalchemy import Connection, Engine, create_engine, event
+from sqlalchemy.exc import DBAPIError, DisconnectionError, SQLAlchemyError
+from sqlalchemy.pool import ConnectionPoolEntry, QueuePool
+
+from sidecar.errors import (
+    ConfigError,
+    SidecarError,
+    StoreCorrupt,
+    StoreError,
+    StoreFull,
+    StoreReadOnly,
+    StoreUnavailable,
+)
+
+# -----------------------------------------------------------------------------------------------------------------
+# File identity and size, read without slowing down the next write to the file.
+#
+# ``os.stat`` also requests timestamps. After that, Linux 6.13 and later must give the next write a newer
+# timestamp, which updates the inode in the middle of a commit. The store checks its WAL after every commit, so it
+# calls statx(2) without timestamps. See "Multigrain Timestamps" in the kernel documentation.
+
+
+_HERE, _WANTED = -100, 0x100 | 0x200  # AT_FDCWD; STATX_INO | STATX_SIZE (no timestamps)
+_BUFFER, _FIELDS = ctypes.c_char * 256, struct.Struct("=32xQQ88xII")  # inode, size; the device's two numbers
+_statx: Final = getattr(ctypes.CDLL(None), "statx", None)
+
+
+class Seen(NamedTuple):
+    """A file's identity (device and inode) and its size in bytes."""
+
+    device: int
+    inode: int
+    size: int
+
+    @property
+    def place(self) -> tuple[int, int]:
+        """The file's identity: (device, inode)."""
+        return self.device, self.inode
+
+
+def look(path: Path | bytes) -> Seen:
+    """Returns the identity and size of the file at a path. Frequent callers pass bytes to skip the encoding.
+
+    Raises:
+        OSError: the file is missing or inaccessible.
+    """
+    buffer = _BUFFER()
+    if _statx is None or _statx(_HERE, bytes(path), 0, _WANTED, buffer):
+        # statx failed, or libc or the sandbox lacks it. stat either works or raises the real error.
+        found = Path(os.fsdecode(path)).stat()
+        return Seen(found.st_dev, found.st_ino, found.st_size)
+    inode, size, major, minor = _FIELDS.unpack_from(buffer)
+    return Seen(os.makedev(major, minor), inode, size)
+
+
+def place_of(path: Path | bytes) -> tuple[int, int]:
+    """Returns (device, inode) of the file at a path. Raises the same errors as ``look``."""
+    return look(path).place
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# SQLite connections: store paths, pragmas and SQLAlchemy engines.
+#
+# SQLite runs in WAL mode with ``synchronous=FULL``: a commit returns after its fsync, and readers never wait for
+# the writer. Transactions are begun explicitly, because the driver's implicit BEGIN comes too late for a
+# conditional write.
+#
+# ``wal_autocheckpoint`` is 4,000 pages (16 MiB) instead of SQLite's 1,000. Frequently changed pages are written
+# back less often, at the cost of a larger WAL file.
+
+
+BUSY_TIMEOUT_MS = 2000
+CHECKPOINT_PAGES = 4000
+STATEMENTS_CACHED = 256
+
+
+def path_of(url: str | Path) -> Path:
+    """Returns the absolute path of the file that a store URL names.
+
+    Args:
+        url: ``sqlite:///relative``, ``sqlite:////absolute``, or a plain path.
+
+    Raises:
+        ConfigError: the URL has another scheme or names no file.
+    """
+    text = str(url)
+    if text.startswith("sqlite:///"):
+        text = text.removeprefix("sqlite:///")
+    elif "://" in text:
+        raise ConfigError(
+            f"{text}: this release does not support this kind of store", "use sqlite:///path/to/journal.db"
+        )
+    if not text or text == ":memory:":
+        raise ConfigError("the store must be a file", "use sqlite:///path/to/journal.db")
+    return Path(text).absolute()
+
+
+def beside(path: Path, suffix: str) -> Path:
+    """Returns the path of one of the store's auxiliary files: ``<path>-<suffix>``."""
+    return path.with_name(f"{path.name}-{suffix}")
+
+
+def connect(
+    path: Path, *, readonly: bool = False, create: bool = True, synchronous: str = "FULL"
+) -> sqlite3.Connection:
+    """Opens a sqlite3 connection in autocommit mode; the caller begins transactions explicitly.
+
+    Args:
+        path: the database file.
+        readonly: open the database read-only.
+        create: create the file if it is missing, unless ``readonly``.
+        synchronous: SQLite's ``synchronous`` level. Acknowledged writes need FULL.
+
+    Raises:
+        sqlite3.Error: the caller must translate it.
+    """
+    mode = "ro" if readonly else "rwc" if create else "rw"
+    connection = sqlite3.connect(
+        f"file:{quote(os.fsencode(path))}?mode={mode}",
+        uri=True,
+        isolation_level=None,
+        check_same_thread=False,
+        timeout=BUSY_TIMEOUT_MS / 1000,
+        cached_statements=STATEMENTS_CACHED,
+    )
+    try:
+        if not readonly:
+            connection.execute(f"PRAGMA synchronous={synchronous}")
+            connection.execute(f"PRAGMA wal_autocheckpoint={CHECKPOINT_PAGES}")
+            connection.execute("PRAGMA secure_delete=ON")  # overwrite deleted content; the default in many builds
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def reading_engine(path: Path, threads: int) -> Engine:
+    """Returns a SQLAlchemy engine with one read-only connection per reader thread.
+
+    Each statement reads its own snapshot. If the database file was replaced, a connection is reopened before its
+    next use.
+    """
+    engine = create_engine(
+        "sqlite://",
+        creator=lambda: connect(path, readonly=True),
+        poolclass=QueuePool,
+        pool_size=threads,
+        max_overflow=threads,
+    )
+
+    def checked_out(_: object, record: ConnectionPoolEntry, __: object) -> None:
+        place = place_of(path)
+        if record.info.setdefault("place", place) != place:
+            raise DisconnectionError(f"{path} was replaced")
+
+    event.listen(engine, "checkout", checked_out)
+    return engine
+
+
+class ReadingConnections:
+    """A cache of one ``reading_engine`` connection per reader thread.
+
+    Checking a connection out of the pool and back in costs more than most reads.
+
+    Args:
+        path: the database file.
+        threads: the number of reader threads.
+    """
+
+    def __init__(self, path: Path, threads: int) -> None:
+        self._path, self._engine = path, reading_engine(path, threads)
+        self._kept: dict[int, Connection] = {}
+
+    @contextmanager
+    def of_this_thread(self) -> Iterator[Connection]:
+        """Yields this thread's connection, reopened if the file was replaced.
+
+        After a failed read the connection goes back to the pool.
+        """
+        thread = threading.get_ident()
+        connection = self._kept.pop(thread, None) or self._engine.connect()
+        try:
+            if connection.info["place"] != place_of(self._path):
+                connection.close()
+                connection = self._engine.connect()
+            yield connection
+        except BaseException:
+            connection.close()
+            raise
+        self._kept[thread] = connection
+
+    def close(self) -> None:
+        """Closes all connections. No read may be in progress."""
+        while self._kept:
+            self._kept.popitem()[1].close()
+        self._engine.dispose()
+
+
+def writing_engine(path: Path, *, synchronous: str = "FULL") -> Engine:
+    """Returns a SQLAlchemy engine with one write connection whose transactions use BEGIN IMMEDIATE."""
+    engine = create_engine(
+        "sqlite://",
+        creator=lambda: connect(path, synchronous=synchronous),
+        poolclass=QueuePool,
+        pool_size=1,
+        max_overflow=0,
+    )
+    event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN IMMEDIATE"))
+    return engine
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Translation of sqlite3, SQLAlchemy and OS errors into ``StoreError`` subclasses.
+#
+# Database and file access in this package runs inside ``translated``, so callers can tell whether to retry without
+# knowing sqlite3.
+
+
+_BY_CODE: dict[int, type[StoreError]] = {
+    sqlite3.SQLITE_BUSY: StoreUnavailable,
+    sqlite3.SQLITE_LOCKED: StoreUnavailable,
+    sqlite3.SQLITE_PROTOCOL: StoreUnavailable,
+    sqlite3.SQLITE_CANTOPEN: StoreUnavailable,
+    sqlite3.SQLITE_IOERR: StoreUnavailable,
+    sqlite3.SQLITE_NOMEM: StoreUnavailable,
+    sqlite3.SQLITE_INTERRUPT: StoreUnavailable,
+    sqlite3.SQLITE_PERM: StoreReadOnly,
+    sqlite3.SQLITE_READONLY: StoreReadOnly,
+    sqlite3.SQLITE_FULL: StoreFull,
+    sqlite3.SQLITE_CORRUPT: StoreCorrupt,
+    sqlite3.SQLITE_NOTADB: StoreCorrupt,
+}
+# SQLite reports a shared memory file that cannot grow as an I/O error.
+_BY_EXTENDED_CODE: dict[int, type[StoreError]] = {
+    sqlite3.SQLITE_IOERR_SHMSIZE: StoreFull,
+    sqlite3.SQLITE_IOERR_CORRUPTFS: StoreCorrupt,
+}
+_BY_ERRNO: dict[int, type[StoreError]] = {
+    errno.ENOSPC: StoreFull,
+    errno.EDQUOT: StoreFull,
+    errno.EROFS: StoreReadOnly,
+    errno.EACCES: StoreReadOnly,
+    errno.EPERM: StoreReadOnly,
+    errno.ENAMETOOLONG: StoreError,
+}
+_HINTS: dict[type[StoreError], str] = {
+    StoreFull: "free some space on the store's file system",
+    StoreReadOnly: "give this user permission to read and write the store's files and their directory",
+    StoreUnavailable: "try again in a moment",
+    StoreCorrupt: "restore the file from a copy, or check it with `dhp-sidecar verify`",
+}
+
+
+def translate(error: BaseException, doing: str) -> StoreError:
+    """Returns the ``StoreError`` that corresponds to a library error.
+
+    Args:
+        error: an error from sqlite3, SQLAlchemy or the OS.
+        doing: the attempted action and its file; it starts the message.
+    """
+    if isinstance(error, DBAPIError) and error.orig is not None:
+        return translate(error.orig, doing)
+    kind: type[StoreError] = StoreError
+    if isinstance(error, sqlite3.Error):
+        code = getattr(error, "sqlite_errorcode", None)
+        if code is None:  # raised by the module itself: a closed connection, a wrong thread
+            kind = StoreUnavailable if isinstance(error, sqlite3.ProgrammingError) else StoreError
+        else:
+            kind = _BY_EXTENDED_CODE.get(code) or _BY_CODE.get(code & 0xFF, StoreError)
+    elif isinstance(error, OSError):
+        kind = _BY_ERRNO.get(error.errno or 0, StoreUnavailable)
+    return kind(f"{doing}: {error}", _HINTS.get(kind, ""))
+
+
+@contextmanager
+def translated(doing: str) -> Iterator[None]:
+    """Translates sqlite3, SQLAlchemy and OS errors raised in the block into ``StoreError``."""
+    try:
+        yield
+    except SidecarError:
+        raise
+    except (sqlite3.Error, SQLAlchemyError, OSError) as error:
+        raise translate(error, doing) from error
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Access to a database file that preserves SQLite's POSIX locks.
+#
+# When a process closes any descriptor of a file, it loses all its POSIX locks on that file. Another process could
+# then believe that it holds the last connection and delete the WAL. So an existing database is never opened
+# outside SQLite; it is inspected through one of SQLite's own descriptors.
+
+
+T = TypeVar("T")
+
+_OWN: Final = Path("/proc/self/fd")
+
+
+def create(path: Path) -> None:
+    """Creates an empty database file with mode 0600, unless the file exists.
+
+    Raises:
+        OSError: the file cannot be created.
+    """
+    with suppress(FileExistsError):
+        os.close(os.open(path.resolve(), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
+
+
+def through(path: Path, look: Callable[[int], T]) -> T:
+    """Calls ``look`` with one of SQLite's descriptors for the database and returns its result.
+
+    ``look`` must not close the descriptor or change its offset.
+
+    Raises:
+        StoreUnavailable: the file was replaced during the call.
+        sqlite3.Error, OSError: the caller must translate them.
+    """
+    permitted(path, os.R_OK)
+    with closing(connect(path, readonly=True)):
+        place = place_of(path)
+        for link in _OWN.iterdir():
+            # Another thread may close a descriptor and reuse its number for a different file.
+            with suppress(OSError):
+                if _place(descriptor := int(link.name)) == place:
+                    found = look(descriptor)
+                    if _place(descriptor) == place:
+                        return found
+    raise StoreUnavailable(f"{path} was replaced while it was being opened", "open it again")
+
+
+def permitted(path: Path, mode: int) -> None:
+    """Checks that this process may access the database in the given ``os.access`` mode.
+
+    SQLite would only report that it cannot open the file, or would silently open it read-only.
+
+    Raises:
+        OSError: access is denied.
+    """
+    if not os.access(path, mode, effective_ids=True):
+        raise PermissionError(errno.EPERM, os.strerror(errno.EPERM), str(path))
+
+
+def _place(descriptor: int) -> tuple[int, int]:
+    found = os.fstat(descriptor)
+    return found.st_dev, found.st_ino
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Detection of a database or WAL file that was removed or replaced while it was open.
+#
+# SQLite keeps using such a file, and would acknowledge writes that no later process can read. A replaced database
+# is reopened, unless this process is a voter with peers, because a different file is a different voter.
+#
+# A removed WAL cannot be reopened: all processes share the old WAL's index, and a new WAL would corrupt their
+# writes. So the old WAL is checkpointed into the database while it is still open, and all writes fail until the
+# sidecars are restarted.
+
+
+class InPlace:
+    """Tracks the identity of one writer's database and WAL files.
+
+    Args:
+        path: the database.
+        replaceable: allow the database file to be replaced while this process runs.
+
+    Attributes:
+        log: the WAL's identity and size at the last check; None before the first check or if it was missing.
+    """
+
+    def __init__(self, path: Path, *, replaceable: bool = True) -> None:
+        self.log: Seen | None = None
+        self._path, self._log = path, beside(path, "wal")
+        self._path_bytes, self._log_bytes = bytes(self._path), bytes(self._log)
+        self._replaceable = replaceable
+        self._database: tuple[int, int] | None = None
+        self._opened: tuple[int, int] | None = None
+        self._lost: StoreUnavailable | None = None
+
+    def moved(self) -> bool:
+        """Returns whether the database file was replaced since the last call, and if so forgets the old WAL.
+
+        Raises:
+            OSError: the database is missing.
+            StoreUnavailable: the file was replaced and is not ``replaceable``.
+        """
+        place = place_of(self._path_bytes)
+        if place == self._database:
+            return False
+        if self._database is not None and not self._replaceable:
+            told = f"{self._path} was replaced under a running voter: the new file lacks the voter's promises"
+            raise StoreUnavailable(told, "start the sidecar again")
+        self._database, self._opened, self._lost = place, None, None
+        return True
+
+    def begun(self) -> None:
+        """Records the WAL's identity after a transaction begins. It is fixed until all connections close."""
+        if self._opened is None:
+            with suppress(FileNotFoundError):
+                self._opened = place_of(self._log)
+
+    def closed(self) -> None:
+        """Forgets the WAL's identity after the connection closes, because the last connection deletes the WAL."""
+        if self._lost is None:
+            self._opened = None
+
+    def check(self, connection: sqlite3.Connection | None) -> None:
+        """Checks that the open WAL is still the file at its path.
+
+        Args:
+            connection: the connection that has the WAL open.
+
+        Raises:
+            StoreUnavailable: the WAL was removed. Every later call raises too, until the database is replaced.
+        """
+        if self._lost is None and self._opened is not None and self._opened != self._there():
+            told = f"{self._log} was removed under a running sidecar: nothing more is written to {self._path}"
+            self._lost = StoreUnavailable(
+                told, "restart every sidecar that uses this store, and do not delete its WAL file"
+            )
+            if connection is not None and self._there() is None:
+                with suppress(sqlite3.Error):
+                    connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        if self._lost is not None:
+            raise StoreUnavailable(self._lost.message, self._lost.hint)
+
+    def _there(self) -> tuple[int, int] | None:
+        try:
+            self.log = look(self._log_bytes)
+        except FileNotFoundError:
+            self.log = None
+        return self.log and self.log.place
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Preallocation of the WAL file, so that a commit does not have to extend it.
+#
+# A commit that extends a file costs two disk writes: the data and the file system's record of the new length. So
+# the WAL is padded with zeros, one chunk at a time, until it reaches its usual size. The padding is safe because
+# SQLite ignores whatever follows the last commit.
+#
+# Measured on ext4 with a worker's 100-byte checkpoints: 2,500 per second without preallocation, 3,000 with it and
+# ``place``.
+
+
+PART_BYTES: Final = 256 << 10
+LOG_BYTES: Final = CHECKPOINT_PAGES * (4096 + 24)
+"""The WAL size at which SQLite checkpoints it into the database and starts again from the beginning."""
+
+
+def write_ahead(path: Path, log: Seen) -> None:
+    """Pads the WAL with zeros to the next chunk boundary if a commit has written past the previous one.
+
+    Call this only inside a write transaction, so that no other process extends the WAL at the same time.
+
+    Args:
+        path: the WAL file.
+        log: its identity and size after the last commit. A different file at ``path`` is left alone.
+    """
+    if log.size % PART_BYTES == 0 or log.size >= LOG_BYTES:
+        return
+    with suppress(OSError):  # the commit reports a full disk if it needs the space
+        file = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+        try:
+            now = os.fstat(file)
+            if (now.st_dev, now.st_ino) == log.place:
+                os.pwrite(file, bytes(-now.st_size % PART_BYTES), now.st_size)
+        finally:
+            os.close(file)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The host's monotonic clock, which all its processes share, and its boot id.
+#
+# CLOCK_BOOTTIME never jumps and keeps running during suspend, so setting the wall clock back cannot extend a
+# lease. It restarts at each boot, so stored times are comparable only within one boot id.
+
+
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+
+
+def now_ms() -> int:
+    """Returns the milliseconds since the host booted, including suspended time."""
+    return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
+
+
+def boot_id() -> str:
+    """Returns the kernel's id for the current boot."""
+    return _BOOT_ID.read_text(encoding="ascii").strip()

@@ -1,0 +1,339 @@
+"""Validation, creation and migration of the database file when a store is opened.
+
+Any number of processes may open a new store at once. A file lock admits one at a time, and the first creates the
+schema in one transaction. Another program's file, a newer release's schema and network file systems are refused.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import secrets
+import sqlite3
+import struct
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from sqlalchemy import Connection, Engine
+from sqlalchemy.exc import DBAPIError
+
+from bridge.voterid import VoterFile, recognised
+from sidecar.errors import NetworkFilesystem, SchemaNewer, StoreCorrupt, StoreError, StoreUnavailable
+from sidecar.store.sqlite.connection import (
+    beside,
+    create,
+    permitted,
+    reading_engine,
+    through,
+    translated,
+    writing_engine,
+)
+from sidecar.store.sqlite.schema import APPLICATION_ID
+
+log = logging.getLogger(__name__)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# A store's voter id, and the lock that gives a cluster voter exclusive use of its file.
+#
+# The database holds its voter id and the file's *place* at the time the id was assigned. If the place has changed,
+# the file is a copy and must not vote as the original (``bridge.voterid``).
+#
+# A place survives reboots but not copying. It consists of the machine id, file system id, inode number and inode
+# generation (a restored file may reuse the inode number). A part that the system does not provide is left empty.
+
+
+_MACHINE_ID = Path("/etc/machine-id")
+_FS_IOC_GETVERSION = 0x80087601
+_ID, _PLACE = "voter", "voter_place"
+_READ = "SELECT value FROM meta WHERE name = ?"
+_WRITE = "INSERT INTO meta (name, value) VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
+
+
+def place_of_file(descriptor: int, machine_id: Path = _MACHINE_ID) -> str:
+    """Returns a string that identifies the physical location of an open file.
+
+    Args:
+        descriptor: the open file.
+        machine_id: the file that holds the machine id; see machine-id(5).
+    """
+    host, version = "", 0
+    with suppress(OSError, UnicodeDecodeError):
+        host = machine_id.read_text(encoding="ascii").strip()
+    with suppress(OSError):
+        (version,) = struct.unpack("I", fcntl.ioctl(descriptor, _FS_IOC_GETVERSION, b"\0" * 8)[:4])
+    return f"{host}:{os.fstatvfs(descriptor).f_fsid:x}:{os.fstat(descriptor).st_ino}:{version:x}"
+
+
+def identify(connection: Connection, place: str, *, restored: bool, alone: bool = False) -> str:
+    """Returns the store's voter id, first storing a new one if the file is new or a copy.
+
+    Args:
+        connection: a connection with an open transaction.
+        place: the file's current place.
+        restored: the operator has declared that the file was restored from a backup.
+        alone: the store is the only voter, so a new id does not deserve a warning.
+    """
+    known = [connection.exec_driver_sql(_READ, (name,)).scalar() for name in (_ID, _PLACE)]
+    stored = VoterFile(str(known[0]), str(known[1])) if all(known) else None
+    found = recognised(stored, place, secrets.token_hex(16), restored=restored)
+    if found != stored:
+        for name, value in zip((_ID, _PLACE), found, strict=True):
+            connection.exec_driver_sql(_WRITE, (name, value))
+        if stored is not None:
+            level = logging.DEBUG if alone else logging.WARNING
+            log.log(level, "this store is a copy of voter %s; it gets the new voter id %s", stored.id, found.id)
+    return found.id
+
+
+class Use:
+    """This process's lock on a store: shared normally, exclusive for a voter with peers.
+
+    Args:
+        path: the database.
+        shared: let other processes use the store too.
+
+    Raises:
+        StoreUnavailable: another process holds a conflicting lock.
+    """
+
+    def __init__(self, path: Path, *, shared: bool) -> None:
+        with translated(f"opening the store {path}"):
+            self._descriptor = os.open(beside(path, "use"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            fcntl.flock(self._descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+        except BlockingIOError:
+            self.end()
+            told = "a running sidecar with peers is using it" if shared else "another process has it open"
+            hint = "a sidecar with peers needs a store of its own: give --store another file, or stop that process"
+            raise StoreUnavailable(f"{path}: {told}", hint) from None
+
+    def end(self) -> None:
+        """Releases the lock."""
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Validation, creation and migration of the database file when a store is opened.
+
+
+SCHEMA_HEAD = "idle"
+"""Revision of the newest migration; a test compares it with the migrations directory."""
+
+OPEN_WAIT_S = 15.0
+
+_MIGRATIONS = Path(__file__).with_name("migrations")
+_ALEMBIC = threading.Lock()
+"""Alembic can run only one migration at a time per process, even on different files."""
+_MAGIC = b"SQLite format 3\x00"
+_NETWORK = frozenset(
+    {
+        "9p", "afs", "beegfs", "ceph", "cifs", "coda", "fuse.ceph", "fuse.cephfs", "fuse.glusterfs", "fuse.rclone",
+        "fuse.s3fs", "fuse.sshfs", "glusterfs", "gpfs", "lustre", "ncpfs", "nfs", "nfs4", "ocfs2", "orangefs",
+        "smb3", "smbfs",
+    }
+)  # fmt: skip
+
+
+def check(path: Path) -> None:
+    """Creates the store's directory and rejects an unsuitable path before any auxiliary file is created.
+
+    Raises:
+        NetworkFilesystem, StoreCorrupt, StoreReadOnly, StoreUnavailable: see their classes.
+    """
+    with translated(f"opening the store {path}"):
+        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        check_filesystem(path)
+        check_format(path)
+
+
+def prepare(path: Path, *, restored: bool = False, alone: bool = False) -> str:
+    """Creates or migrates the database for this release.
+
+    Args:
+        path: the database.
+        restored: the operator has declared that the file was restored from a backup.
+        alone: the store is the only voter of its handoffs.
+
+    Returns:
+        The store's voter id (``bridge.voterid``).
+
+    Raises:
+        NetworkFilesystem, StoreCorrupt, SchemaNewer, StoreReadOnly, StoreFull, StoreUnavailable: see their
+        classes.
+    """
+    check(path)
+    with translated(f"opening the store {path}"), _one_at_a_time(path):
+        create(path)
+        permitted(path, os.R_OK | os.W_OK)
+        place = through(path, place_of_file)
+        engine = writing_engine(path)
+        try:
+            return _in_time(lambda: _migrate(engine, path, place, restored=restored, alone=alone))
+        finally:
+            engine.dispose()
+
+
+def recognise(path: Path) -> None:
+    """Checks, without writing, that a file is a store that this release can read.
+
+    Raises:
+        StoreError: the file is not a store (StoreCorrupt), or its schema is newer (SchemaNewer) or older.
+    """
+    with translated(f"reading the store {path}"):
+        check_format(path)
+        engine = reading_engine(path, 1)
+        try:
+            with engine.connect() as connection:
+                if check_schema(connection, path) != SCHEMA_HEAD:
+                    raise StoreError(f"{path} has an older schema", "start a sidecar on it once, or use a copy")
+        finally:
+            engine.dispose()
+
+
+def check_filesystem(path: Path, mounts: Path = Path("/proc/self/mountinfo")) -> None:
+    """Rejects network file systems, whose locks and shared memory are unreliable.
+
+    Args:
+        path: the store's file; it need not exist.
+        mounts: the mount table (proc(5), ``mountinfo``).
+
+    Raises:
+        NetworkFilesystem: the path is on a network file system.
+    """
+    real, best, kind = path.parent.resolve(), "", ""
+    for line in mounts.read_text(encoding="utf-8", errors="surrogateescape").splitlines():
+        fields, _, rest = line.partition(" - ")
+        where = fields.split(" ")[4].encode().decode("unicode_escape")
+        # Later lines are mounted over earlier ones.
+        if real.is_relative_to(where) and len(where) >= len(best):
+            best, kind = where, rest.split(" ")[0]
+    if kind in _NETWORK:
+        raise NetworkFilesystem(
+            f"{path} is on {best}, a {kind} file system",
+            "put the store on a local disk; to share handoffs between hosts use peers",
+        )
+
+
+def check_format(path: Path) -> None:
+    """Checks that the path is a SQLite database, an empty file, or missing.
+
+    Raises:
+        StoreCorrupt: the path is a directory or another kind of file.
+    """
+    if path.is_dir():
+        raise StoreCorrupt(f"{path} is a directory", "give the path of a file")
+    if path.exists():
+        head = through(path, lambda descriptor: os.pread(descriptor, len(_MAGIC), 0))
+        if head and head != _MAGIC:
+            raise StoreCorrupt(f"{path} is not a database", "choose another file; this one was not changed")
+
+
+def check_schema(connection: Connection, path: Path) -> str | None:
+    """Returns the database's schema revision, or None if the database is empty.
+
+    Raises:
+        StoreCorrupt: the database belongs to another program.
+        SchemaNewer: a newer release wrote the schema.
+    """
+    ours = connection.exec_driver_sql("PRAGMA application_id").scalar() == APPLICATION_ID
+    tables = set(connection.exec_driver_sql("SELECT name FROM sqlite_master WHERE type = 'table'").scalars())
+    if not tables:
+        return None
+    if not ours or "alembic_version" not in tables:
+        raise StoreCorrupt(
+            f"{path} is a database, but not a store", "choose another file; this one was not changed"
+        )
+    found = connection.exec_driver_sql("SELECT version_num FROM alembic_version").scalar()
+    if found is not None and found != SCHEMA_HEAD and not _knows(str(found)):
+        raise SchemaNewer(
+            f"{path} has schema {found!r}, which this release does not know", "use a newer release with this store"
+        )
+    return found
+
+
+def _in_time(migrate: Callable[[], str]) -> str:
+    """Runs the migration, retrying for up to ``OPEN_WAIT_S`` while another process holds the write lock."""
+    deadline = time.monotonic() + OPEN_WAIT_S
+    while True:
+        try:
+            return migrate()
+        except (sqlite3.OperationalError, DBAPIError) as error:
+            code = getattr(getattr(error, "orig", error), "sqlite_errorcode", 0)
+            if code & 0xFF != sqlite3.SQLITE_BUSY or time.monotonic() > deadline:
+                raise
+
+
+def _migrate(engine: Engine, path: Path, place: str, *, restored: bool, alone: bool) -> str:
+    with engine.connect() as connection:
+        check_schema(connection, path)  # before the journal mode is set: a foreign database stays unchanged
+        connection.exec_driver_sql("ROLLBACK")  # the journal mode cannot change inside a transaction
+        if connection.exec_driver_sql("PRAGMA journal_mode=WAL").scalar() != "wal":
+            raise StoreError(f"{path}: this file system does not support SQLite's WAL mode")
+    with engine.begin() as connection:
+        found = check_schema(connection, path)
+        if found != SCHEMA_HEAD:
+            connection.exec_driver_sql(f"PRAGMA application_id={APPLICATION_ID}")
+            _upgrade(connection)
+        return identify(connection, place, restored=restored, alone=alone)
+
+
+def _config() -> Any:
+    # Imported lazily: only a process that creates or migrates a store needs Alembic.
+    from alembic.config import Config  # noqa: PLC0415
+
+    config = Config()
+    config.set_main_option("script_location", str(_MIGRATIONS).replace("%", "%%"))
+    config.set_main_option("path_separator", "os")
+    return config
+
+
+def _upgrade(connection: Connection) -> None:
+    from alembic import command  # noqa: PLC0415
+    from alembic.util.exc import CommandError  # noqa: PLC0415
+
+    config = _config()
+    config.attributes["connection"] = connection
+    try:
+        with _ALEMBIC:
+            command.upgrade(config, "head")
+    except CommandError as error:
+        raise StoreError(f"the schema could not be brought up to date: {error}") from error
+
+
+def _knows(revision: str) -> bool:
+    from alembic.script import ScriptDirectory  # noqa: PLC0415
+    from alembic.util.exc import CommandError  # noqa: PLC0415
+
+    try:
+        return ScriptDirectory.from_config(_config()).get_revision(revision) is not None
+    except CommandError:
+        return False
+
+
+@contextmanager
+def _one_at_a_time(path: Path) -> Iterator[None]:
+    descriptor = os.open(beside(path, "open"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        deadline = time.monotonic() + OPEN_WAIT_S
+        while True:
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            except BlockingIOError:
+                if time.monotonic() > deadline:
+                    raise StoreUnavailable(
+                        f"{path}: another process has been opening it for {OPEN_WAIT_S:.0f} s",
+                        "look for a stopped sidecar on this store",
+                    ) from None
+                time.sleep(0.005)
+        yield
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,309 @@
+"""File locks between the processes of a host: the write lock, session locks and the detection of deaths."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import fcntl
+import mmap
+import os
+import platform
+import struct
+import threading
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from enum import Enum
+from pathlib import Path
+
+from sidecar.ports import OnDeath
+
+# -----------------------------------------------------------------------------------------------------------------
+# A fair (ticket) lock that processes take before they ask SQLite for its write lock.
+#
+# SQLite's busy handler sleeps and retries, so the process that has just committed usually wins again and others
+# starve for seconds. Here a process draws a ticket by locking the next byte of a file next to the database, and
+# proceeds when all earlier bytes are free. These are open file description locks (fcntl(2)), which the kernel
+# frees when a process dies.
+#
+# The lock provides fairness only; SQLite's own lock provides safety. So if the queue does not move for
+# ``PATIENCE_S`` (a paused process keeps its bytes), waiters proceed anyway and ignore those tickets from then on.
+#
+# Waiters sleep on a futex, a counter at the start of the file that each release increments. A short timeout covers
+# a holder that died. Without contention the lock costs three system calls on the file and one futex wake.
+#
+# Measured on two shared cores with saturating processes, 8 s per run: with SQLite's lock alone, the longest wait
+# for a commit was 0.9 to 1.2 s with two processes and 1.9 to 2.1 s with eight. With this lock it was 0.16 s and
+# 0.2 to 0.3 s, at about the same throughput. The interpreter's switch interval matters: next to a busy event loop,
+# the writer thread holds the lock four times as long at the default 5 ms as at 0.5 ms.
+
+
+PATIENCE_S = 0.4
+NET_S = 0.01
+
+_SIZE = 4096
+_TICKETS_AT = 1 << 32  # tickets lie far beyond the end of the file; byte-range locks need no data
+_TICKETS = 1 << 61
+_FLOCK = struct.Struct("hhqqi4x")
+_COUNTERS = struct.Struct("=IIQ")  # release count (the futex), padding, last ticket drawn
+_SYS_FUTEX = {"x86_64": 202, "aarch64": 98, "riscv64": 98}.get(platform.machine())
+
+
+class _Timespec(ctypes.Structure):
+    _fields_ = (("sec", ctypes.c_long), ("nsec", ctypes.c_long))
+
+
+class Turns:
+    """One process's handle on a store's ticket lock. Use it from one thread.
+
+    Args:
+        path: the lock file that all processes of the store share; created if missing.
+
+    Attributes:
+        waited_s: how long the last ``take`` waited.
+        passed: how many times ``take`` timed out and proceeded without the lock.
+
+    Raises:
+        OSError: the file cannot be created or locked.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.waited_s = 0.0
+        self.passed = 0
+        self._ticket = 0
+        self._floor = 0
+        self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            if os.fstat(self._file).st_size < _SIZE:
+                # Allocate real blocks: touching a hole on a full file system raises SIGBUS. Allocation never
+                # changes counters that another process already uses.
+                os.posix_fallocate(self._file, 0, _SIZE)
+            self._shared = mmap.mmap(self._file, _SIZE)
+        except BaseException:
+            os.close(self._file)
+            raise
+        self._word = ctypes.c_uint32.from_buffer(self._shared)
+        self._syscall = ctypes.CDLL(None, use_errno=True).syscall
+
+    def take(self) -> None:
+        """Waits for the lock, or until the queue has not moved for ``PATIENCE_S``."""
+        began = time.monotonic()
+        _, _, last = _COUNTERS.unpack_from(self._shared)
+        ticket = last + 1
+        while not self._lock(ticket, 1):
+            ticket += 1
+        struct.pack_into("=Q", self._shared, 8, ticket)
+        self._ticket = ticket
+        seen, moved = self._word.value, began
+        while ticket > self._floor and not self._lock(self._floor, ticket - self._floor):
+            handed_over, now = self._word.value, time.monotonic()
+            if handed_over != seen:
+                seen, moved = handed_over, now
+                continue  # the queue has moved since the attempt; retry before sleeping
+            if now - moved > PATIENCE_S:
+                self.passed += 1
+                self._floor = ticket
+                break
+            self._wait(seen)
+        self.waited_s = time.monotonic() - began
+
+    def give(self) -> None:
+        """Releases the lock and wakes the waiters."""
+        fcntl.fcntl(self._file, fcntl.F_OFD_SETLK, _range(fcntl.F_UNLCK, 0, _TICKETS))
+        self._word.value += 1
+        if _SYS_FUTEX is not None:
+            self._syscall(_SYS_FUTEX, ctypes.byref(self._word), 1, 0x7FFFFFFF, None, None, 0)
+
+    def close(self) -> None:
+        """Closes the file, which frees any lock still held."""
+        del self._word
+        self._shared.close()
+        os.close(self._file)
+
+    def _lock(self, start: int, length: int) -> bool:
+        try:
+            fcntl.fcntl(self._file, fcntl.F_OFD_SETLK, _range(fcntl.F_WRLCK, start, length))
+        except BlockingIOError:
+            return False
+        return True
+
+    def _wait(self, handed_over: int) -> None:
+        if _SYS_FUTEX is None:
+            time.sleep(NET_S / 20)
+            return
+        limit = _Timespec(0, int(NET_S * 1e9))
+        self._syscall(
+            _SYS_FUTEX, ctypes.byref(self._word), 0, ctypes.c_uint32(handed_over), ctypes.byref(limit), None, 0
+        )
+
+
+def _range(kind: int, start: int, length: int) -> bytes:
+    return _FLOCK.pack(kind, os.SEEK_SET, _TICKETS_AT + start, length, 0)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# One lock file per session. The kernel frees the lock when the process dies, for any reason.
+#
+# This lets other processes on the host take over without waiting for the lease to expire. Only an acquirable lock
+# proves that its holder is dead; a missing or unreadable file proves nothing.
+
+
+class Hold(Enum):
+    """The state of a session's lock file."""
+
+    HELD = "held"  # or the state cannot be determined
+    FREE = "free"  # its process is gone
+    MISSING = "missing"  # released or removed; not evidence of death by itself
+
+
+class SessionLocks:
+    """The lock files of one store.
+
+    Args:
+        directory: the directory that holds them.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._mine: dict[str, int] = {}
+
+    def create(self) -> None:
+        """Creates the directory."""
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+
+    def hold(self, session: str) -> None:
+        """Creates and locks a new session's file.
+
+        Raises:
+            OSError: it cannot be created.
+        """
+        file = self._file(session)
+        locked = file.with_suffix(".new")  # lock first, then rename: the file is never visible unlocked
+        descriptor = os.open(locked, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            locked.replace(file)
+        except BaseException:
+            os.close(descriptor)
+            raise
+        former = self._mine.pop(session, None)
+        self._mine[session] = descriptor
+        if former is not None:
+            os.close(former)
+
+    def keep(self, session: str) -> None:
+        """Recreates one of this process's lock files if it was removed or replaced.
+
+        Raises:
+            OSError: the file is gone and cannot be recreated.
+        """
+        descriptor = self._mine.get(session)
+        if descriptor is None:
+            return
+        with suppress(FileNotFoundError):
+            if os.path.samestat(self._file(session).stat(), os.fstat(descriptor)):
+                return
+        self.create()
+        self.hold(session)
+
+    def look(self, session: str) -> Hold:
+        """Returns the state of a session's lock file."""
+        if session in self._mine:
+            return Hold.HELD
+        try:
+            descriptor = os.open(self._file(session), os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            return Hold.MISSING
+        except OSError:  # for example, out of descriptors
+            return Hold.HELD
+        try:
+            # A shared lock, so that two concurrent checks do not mistake each other for the holder.
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError:
+            return Hold.HELD
+        finally:
+            os.close(descriptor)
+        return Hold.FREE
+
+    def wait(self, session: str) -> None:
+        """Blocks until no process holds a session's lock.
+
+        Raises:
+            OSError: the file is missing or cannot be locked.
+        """
+        descriptor = os.open(self._file(session), os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_SH)
+        finally:
+            os.close(descriptor)
+
+    def let_go(self, session: str) -> None:
+        """Deletes the lock file of one of this process's sessions and frees the lock."""
+        descriptor = self._mine.pop(session, None)
+        if descriptor is not None:
+            self.remove(session)
+            os.close(descriptor)
+
+    def remove(self, session: str) -> None:
+        """Deletes the lock file of an ended session."""
+        with suppress(OSError):
+            self._file(session).unlink()
+
+    def close(self) -> None:
+        """Frees all of this process's locks. The files stay, as they would after a crash."""
+        for descriptor in self._mine.values():
+            os.close(descriptor)
+        self._mine.clear()
+
+    def _file(self, session: str) -> Path:
+        return self._directory / f"{session}.lock"
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Detection of process death through file locks, so that a takeover does not wait for a timer.
+#
+# A session holds a file lock for as long as its process lives. One thread per watched session blocks in flock(2),
+# and the listeners are called as soon as the kernel frees the lock. The threads are daemons, so they never delay
+# exit.
+
+
+"""Called in the event loop when a session's lock was freed."""
+
+
+class DeathWatch:
+    """Watches the locks of other sessions.
+
+    Args:
+        wait: blocks until no process holds a session's lock. Raises OSError if that cannot be determined.
+    """
+
+    def __init__(self, wait: Callable[[str], None]) -> None:
+        self._wait = wait
+        self._loop = asyncio.get_running_loop()
+        self._watched: set[str] = set()
+        self._listeners: list[OnDeath] = []
+
+    def on_death(self, listener: OnDeath) -> None:
+        """Adds a listener."""
+        self._listeners.append(listener)
+
+    def watch(self, sessions: Iterable[str]) -> None:
+        """Starts a watcher thread for each of these sessions that does not have one."""
+        for session in sessions:
+            if session not in self._watched:
+                self._watched.add(session)
+                name = f"death-of-{session[:8]}"
+                threading.Thread(target=self._watch, args=(session,), name=name, daemon=True).start()
+
+    def _watch(self, session: str) -> None:
+        freed = False
+        with suppress(OSError):
+            self._wait(session)
+            freed = True
+        with suppress(RuntimeError):  # the loop is closed, so there are no listeners
+            self._loop.call_soon_threadsafe(self._over, session, freed)
+
+    def _over(self, session: str, freed: bool) -> None:
+        self._watched.discard(session)  # the next ``watch`` adds it again if it still counts as alive
+        for listener in self._listeners if freed else ():
+            listener()

@@ -1,0 +1,125 @@
+"""Queries for operators and peers: counts, callers, journal positions and scans of a voter's handoffs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+import orjson
+from sqlalchemy import select
+
+from bridge.states import FINAL
+from bridge.work import PRINCIPAL
+from sidecar.records import Caller, ListQuery
+from sidecar.store.sqlite.reads import Reads, names
+from sidecar.store.sqlite.schema import SEQ_BITS, handoffs, tasks
+
+# -----------------------------------------------------------------------------------------------------------------
+# Task counts for clusters, where a task is replicated in several stores but must be counted once.
+
+
+async def count_tasks(reads: Reads, query: ListQuery, caller: Caller, counts: Callable[[str], bool]) -> int:
+    """Counts the caller's tasks that match the query and the ``counts`` predicate, ignoring pagination."""
+    return await reads.run(lambda connection: sum(map(counts, names(connection, query, caller))))
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Queries for operator commands, which list tasks across all tenants and principals.
+
+
+async def callers(reads: Reads) -> list[Caller]:
+    """Returns every caller (tenant and principal) that has a task in the store."""
+    statement = select(tasks.c.tenant, tasks.c.principal).distinct()
+    return await reads.run(lambda connection: [Caller(*row) for row in connection.execute(statement)])
+
+
+async def ended_work(reads: Reads) -> list[str]:
+    """Returns the ids of finished worker handoffs, newest first. No client's task list includes them."""
+    theirs = (tasks.c.principal == PRINCIPAL) & (tasks.c.listed == 0) & tasks.c.state.in_(map(str, FINAL))
+    statement = select(tasks.c.task).where(theirs).order_by(tasks.c.status_at.desc(), tasks.c.task)
+    return await reads.run(lambda connection: list(connection.execute(statement).scalars()))
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Queries for the committed positions of handoffs, which hosts compare without reading journals.
+
+
+async def committed(reads: Reads, tasks: Collection[str]) -> dict[str, int]:
+    """Returns the committed position of each of these handoffs, omitting unknown ones."""
+    statement = select(handoffs.c.task, handoffs.c.committed).where(handoffs.c.task.in_(sorted(tasks)))
+    return await reads.run(lambda connection: {row.task: row.committed for row in connection.execute(statement)})
+
+
+async def begun_after(reads: Reads, number: int, limit: int) -> list[tuple[int, str, int]]:
+    """Returns one page of the handoffs with committed entries, in the order in which this store first saw them.
+
+    Args:
+        reads: the store's readers.
+        number: the row id after which to start; 0 for the first page.
+        limit: the maximum number of handoffs.
+
+    Returns:
+        (row id, task, committed position) for each handoff.
+    """
+    statement = (
+        select(handoffs.c.id, handoffs.c.task, handoffs.c.committed)
+        .where(handoffs.c.id > number, handoffs.c.committed > 0)
+        .order_by(handoffs.c.id)
+        .limit(limit)
+    )
+    return await reads.run(
+        lambda connection: [(row.id, row.task, row.committed) for row in connection.execute(statement)]
+    )
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# A scan of each handoff's voters, used after the member list has changed.
+#
+# It reads only the last committed ``dispatched`` or ``voters`` entry of each journal.
+
+
+_SCAN = f"""
+SELECT h.id, h.task, h.tip_session, h.released, h.state, (
+    SELECT json_extract(CAST(e.body AS TEXT), '$.voters') FROM entries e
+    WHERE e.position > (h.id << {SEQ_BITS}) AND e.position <= (h.id << {SEQ_BITS}) + h.committed
+    AND e.kind IN ('dispatched', 'voters') ORDER BY e.position DESC LIMIT 1)
+FROM handoffs h WHERE h.id > ? AND h.committed > 0 AND h.purged = 0 ORDER BY h.id LIMIT ?
+"""  # noqa: S608
+
+
+class Named(NamedTuple):
+    """A handoff and its voters.
+
+    Attributes:
+        number: its row id in this store.
+        task: the public task id.
+        owner: the session that wrote the last entry.
+        released: that session has released the handoff.
+        state: the handoff's state (``bridge.gist``).
+        voters: the voters that the journal named last; empty if it names none.
+    """
+
+    number: int
+    task: str
+    owner: str
+    released: bool
+    state: str
+    voters: tuple[str, ...]
+
+
+async def named_after(reads: Reads, number: int, limit: int) -> list[Named]:
+    """Returns one page of the handoffs with committed entries, in the order in which this store first saw them.
+
+    Args:
+        reads: the store's readers.
+        number: the row id after which to start; 0 for the first page.
+        limit: the maximum number of handoffs.
+
+    Raises:
+        StoreError: the read failed.
+    """
+    rows = await reads.run(lambda connection: connection.exec_driver_sql(_SCAN, (number, limit)).all())
+    return [
+        Named(row[0], row[1], row[2], bool(row[3]), row[4], tuple(orjson.loads(row[5])) if row[5] else ())
+        for row in rows
+    ]

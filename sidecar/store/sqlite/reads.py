@@ -1,0 +1,318 @@
+"""Read access to a store: journals, task views, message keys, the inbox and the queries for sweeps.
+
+Reads use their own threads and read-only connections, so they never wait for the writer's fsync. They return only
+committed entries, except where a method says otherwise.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+import orjson
+from sqlalchemy import Connection, Select, and_, or_, select, text
+from sqlalchemy.dialects import sqlite
+
+from bridge.journal import Entry, Tip
+from bridge.quorum import VoterView
+from sidecar.failpoints import reach
+from sidecar.records import Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView
+from sidecar.store.sqlite.batch import held_of
+from sidecar.store.sqlite.connection import ReadingConnections, translated
+from sidecar.store.sqlite.entries import driver, entries, piece, prefix
+from sidecar.store.sqlite.schema import AT_WORK, HAS_JOURNAL, LISTED, OPEN, handoffs, inbox, tasks
+
+# -----------------------------------------------------------------------------------------------------------------
+# Frequently used queries, compiled once to SQL with named parameters.
+#
+# Building a statement costs ten times as much as running it, and executing it through SQLAlchemy twice as much.
+
+
+def _sql(statement: Select[Any]) -> str:
+    return str(statement.compile(dialect=sqlite.dialect(paramstyle="named")))
+
+
+_HANDOFFS = (
+    select(handoffs, tasks.c.task_state, tasks.c.status_at)
+    .outerjoin(tasks, tasks.c.handoff == handoffs.c.id)
+    .order_by(handoffs.c.task)
+)
+ONE_HANDOFF = _sql(_HANDOFFS.where(text("handoffs.task = :task")))
+# A handoff that was claimed but has no entries needs no work: its client has not been acknowledged yet.
+_BEGUN = text("handoffs.tip_seq > 0")
+_AT_WORK = _HANDOFFS.where(and_(text(AT_WORK), _BEGUN))
+_OTHERS = or_(
+    text("handoffs.released = 1"),
+    text("handoffs.tip_session NOT IN (SELECT value FROM json_each(:but_of))"),
+    and_(text("handoffs.promised_session = :promised"), text("handoffs.tip_session != :promised")),
+)
+OPEN_HANDOFFS = _sql(_HANDOFFS.where(and_(text(OPEN), _BEGUN)))
+HANDOFFS_AT_WORK = _sql(_AT_WORK)
+AT_WORK_OF_OTHERS = _sql(_AT_WORK.where(_OTHERS))
+_INBOX = select(inbox.c.id, inbox.c.task, inbox.c.kind, inbox.c.body)
+INBOX_OF_ONE = _sql(_INBOX.where(text("inbox.task = :task")).order_by(inbox.c.id))
+INBOX_WAITING = _sql(select(inbox.c.task).distinct().order_by(inbox.c.task))
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Filtering and pagination of a caller's task list.
+#
+# Every message that names a context triggers a list query, so the SQL is assembled from constant strings: building
+# SQLAlchemy expressions costs ten times as much as running the query. Values are always bound as parameters.
+
+
+Page = tuple[list[TaskView], int, tuple[int, str] | None]
+
+_COLUMNS = "task, tenant, principal, context_id, state, task_state, status_at, listed"
+_NEWEST_FIRST = "ORDER BY status_at DESC, task DESC LIMIT ?"
+
+
+class Matching(NamedTuple):
+    """A WHERE condition on ``tasks`` and its bound values."""
+
+    condition: str
+    values: tuple[str | int, ...]
+
+    def but(self, condition: str, *values: str | int) -> Matching:
+        """Returns this condition combined with another by AND."""
+        return Matching(f"{self.condition} AND {condition}", (*self.values, *values))
+
+
+def matching(query: ListQuery, caller: Caller) -> Matching:
+    """Returns the condition that selects the caller's matching tasks, ignoring pagination."""
+    found = Matching(f"{LISTED} AND tenant = ? AND principal = ?", (caller.tenant, caller.principal))
+    if query.context_id is not None:
+        found = found.but("context_id = ?", query.context_id)
+    if query.task_state is not None:
+        found = found.but("task_state = ?", query.task_state)
+    if query.status_after_ms is not None:
+        found = found.but("status_at >= ?", query.status_after_ms)
+    return found
+
+
+def page(connection: Connection, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
+    """Implements ``Reads.list_tasks``. The connection must be inside a snapshot."""
+    whole = matching(query, caller)
+    wanted = whole if query.page_after is None else whole.but("(status_at, task) < (?, ?)", *query.page_after)
+    # SQLite gets a body's length without reading the body.
+    body = "f.body" if body_max is None else f"CASE WHEN length(f.body) <= {body_max:d} THEN f.body END"
+    statement = f"""
+SELECT {_COLUMNS}, {body} FROM tasks LEFT JOIN finished f ON f.handoff = tasks.handoff
+WHERE {wanted.condition} {_NEWEST_FIRST}
+"""  # noqa: S608 - built from constants in this module
+    rows = connection.exec_driver_sql(statement, (*wanted.values, query.page_size + 1)).all()
+    views = [
+        TaskView(task, tenant, principal, context, state, task_state, at, bool(listed), text)
+        for task, tenant, principal, context, state, task_state, at, listed, text in rows[: query.page_size]
+    ]
+    more = len(rows) > query.page_size
+    total = len(views) if query.page_after is None and not more else _count(connection, whole)
+    return views, total, (views[-1].status_at, views[-1].task_id) if more else None
+
+
+def names(connection: Connection, query: ListQuery, caller: Caller) -> list[str]:
+    """Returns the ids of all matching tasks, ignoring pagination."""
+    whole = matching(query, caller)
+    statement = f"SELECT task FROM tasks WHERE {whole.condition}"  # noqa: S608
+    return list(connection.exec_driver_sql(statement, whole.values).scalars())
+
+
+def _count(connection: Connection, whole: Matching) -> int:
+    statement = f"SELECT count(*) FROM tasks WHERE {whole.condition}"  # noqa: S608
+    return int(connection.exec_driver_sql(statement, whole.values).scalar_one())
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Read access to a store: journals, task views, message keys, the inbox and the queries for sweeps.
+
+
+READERS = 2
+KEYS_MOST = 50
+
+T = TypeVar("T")
+
+
+class Reads:
+    """Read access to one store.
+
+    Args:
+        path: the database; it must exist.
+        boot: the host's boot id (grants of an earlier boot do not count).
+    """
+
+    def __init__(self, path: Path, boot: str = "") -> None:
+        self._path = path
+        self._boot = boot
+        self._connections = ReadingConnections(path, READERS)
+        self._threads = ThreadPoolExecutor(READERS, thread_name_prefix="store-reader")
+
+    async def entries(
+        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
+    ) -> list[Entry]:
+        """Returns the committed entries after a position, in order.
+
+        Args:
+            task: the task id.
+            after: the position after which to start.
+            limit: the maximum number of entries.
+            bytes_max: a size limit that the first entry may exceed. With it, a result shorter than ``limit`` does
+                not imply the end of the journal.
+        """
+        if bytes_max is not None:
+            return (await self.run(lambda connection: piece(driver(connection), task, after, limit, bytes_max)))[0]
+        return await self.run(lambda connection: entries(driver(connection), task, after, limit))
+
+    async def prefix(self, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
+        """Returns a chunk of the journal that ends at ``tip``, committed or not; None if the store lacks it."""
+        return await self.run(lambda connection: _prefix(connection, self._boot, task, tip, after))
+
+    async def view(self, task: str) -> TaskView | None:
+        """Returns a task's view, including the final Task once it has finished; None if there is none."""
+        return await self.run(lambda connection: _view(connection, task))
+
+    async def handoff_row(self, task: str) -> HandoffRow | None:
+        """Returns a handoff's summary, or None if the store does not know the handoff."""
+        rows = await self.run(lambda connection: _handoffs(connection, self._boot, ONE_HANDOFF, task=task))
+        return rows[0] if rows else None
+
+    async def open_handoffs(self) -> list[HandoffRow]:
+        """Returns all handoffs that have entries but no committed end. Finished handoffs are not scanned."""
+        return await self.run(lambda connection: _handoffs(connection, self._boot, OPEN_HANDOFFS))
+
+    async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
+        """Returns the handoffs that need an owner's attention. Waiting handoffs are not scanned.
+
+        A handoff that waits for a client or an operator is still included if its last entries are not known to be
+        committed: a new claim may be the only way to find out.
+
+        Args:
+            but_of: omit handoffs that these sessions own and have not released.
+            promised: still include handoffs that were promised to this session but that it has not written to,
+                because the promise blocks other sessions.
+        """
+        if not but_of:
+            return await self.run(lambda connection: _handoffs(connection, self._boot, HANDOFFS_AT_WORK))
+        names = {"but_of": orjson.dumps([*but_of]).decode(), "promised": promised}
+        return await self.run(lambda connection: _handoffs(connection, self._boot, AT_WORK_OF_OTHERS, **names))
+
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
+        """Returns one page of a caller's tasks, newest status first.
+
+        Args:
+            query: the filters and the page.
+            caller: the caller whose tasks are listed.
+            body_max: larger final Tasks are omitted (``finished`` is None) and must be read individually.
+
+        Returns:
+            The page, the total number of matches, and the cursor of the next page (None on the last).
+        """
+        return await self.run(lambda connection: _page(connection, query, caller, body_max))
+
+    async def keys(self, key_hash: str) -> list[KeyRow]:
+        """Returns the last ``KEYS_MOST`` dispatches under a message key, oldest generation first.
+
+        The limit exists because some clients use one id for all their messages; only recent ones are retried.
+        """
+        return await self.run(lambda connection: _keys(connection, key_hash))
+
+    async def inbox_take(self, task: str) -> list[InboxRow]:
+        """Returns a handoff's inbox items, oldest first. They stay until an append names their ids."""
+        rows = await self.run(lambda connection: _rows(connection, INBOX_OF_ONE, task=task))
+        return [InboxRow(*row) for row in rows]
+
+    async def inbox_waiting(self) -> list[str]:
+        """Returns the ids of the tasks whose inbox is not empty."""
+        return [task for (task,) in await self.run(lambda connection: _rows(connection, INBOX_WAITING))]
+
+    async def task_ids(self, after: str = "", limit: int = 1000, *, told: bool = False) -> list[str]:
+        """Returns one page of the sorted ids of handoffs with committed entries, for verification and export.
+
+        With ``told``, returns only tasks that have or had a push notification receiver.
+        """
+        there = (handoffs.c.task > after) & (handoffs.c.committed > 0) & (handoffs.c.push >= int(told))
+        there &= handoffs.c.purged == 0 if told else text(HAS_JOURNAL)
+        statement = select(handoffs.c.task).where(there).order_by(handoffs.c.task).limit(limit)
+        return await self.run(lambda connection: list(connection.execute(statement).scalars()))
+
+    async def close(self) -> None:
+        """Waits for running reads and closes the connections."""
+        await asyncio.to_thread(self._threads.shutdown)
+        self._connections.close()
+
+    async def run(self, read: Callable[[Connection], T]) -> T:
+        """Runs a read function in a reader thread, with that thread's connection."""
+        return await asyncio.get_running_loop().run_in_executor(self._threads, self._reading, read)
+
+    def _reading(self, read: Callable[[Connection], T]) -> T:
+        reach("store.before_read")
+        with translated(f"reading from {self._path}"), self._connections.of_this_thread() as connection:
+            return read(connection)
+
+
+# Per-request queries are plain SQL: building a statement costs ten times as much as running it.
+_KEYS = """
+SELECT key_hash, generation, task, intent, answered FROM keys WHERE key_hash = ? ORDER BY generation DESC LIMIT ?
+"""
+_ONE_VIEW = """
+SELECT t.task, t.tenant, t.principal, t.context_id, t.state, t.task_state, t.status_at, t.listed, f.body
+FROM handoffs h JOIN tasks t ON t.handoff = h.id LEFT JOIN finished f ON f.handoff = h.id WHERE h.task = ?
+"""
+
+
+def _keys(connection: Connection, key_hash: str) -> list[KeyRow]:
+    rows = driver(connection).execute(_KEYS, (key_hash, KEYS_MOST)).fetchall()
+    return [
+        KeyRow(of, generation, task, intent, bool(answered))
+        for of, generation, task, intent, answered in reversed(rows)
+    ]
+
+
+def _view(connection: Connection, task: str) -> TaskView | None:
+    rows = driver(connection).execute(_ONE_VIEW, (task,)).fetchall()
+    if not rows:
+        return None
+    id_, tenant, principal, context, state, task_state, status_at, listed, body = rows[0]
+    return TaskView(id_, tenant, principal, context, state, task_state, status_at, bool(listed), body)
+
+
+def _prefix(connection: Connection, boot: str, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
+    with _snapshot(connection):
+        rows = _handoffs(connection, boot, ONE_HANDOFF, task=task)
+        view = rows[0].voter if rows else VoterView.empty(task)
+        return prefix(driver(connection), view, task, tip, after)
+
+
+@contextmanager
+def _snapshot(connection: Connection) -> Iterator[None]:
+    connection.exec_driver_sql("BEGIN")
+    try:
+        yield
+    finally:
+        connection.exec_driver_sql("COMMIT")
+
+
+def _rows(connection: Connection, statement: str, **given: object) -> list[Any]:
+    return driver(connection).execute(statement, given).fetchall()
+
+
+def _handoffs(connection: Connection, boot: str, statement: str, **given: object) -> list[HandoffRow]:
+    rows: list[HandoffRow] = []
+    for *row, task_state, status_at in _rows(connection, statement, **given):
+        held = held_of(row, boot)
+        rows.append(
+            HandoffRow(
+                held.task, held.view, held.view.tip.fence.session, held.gist.released,
+                0 < held.terminal_seq <= held.view.committed,
+                held.gist.word.value, task_state or "", status_at or 0, held.shown_seq,
+            )
+        )  # fmt: skip
+    return rows
+
+
+def _page(connection: Connection, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
+    with _snapshot(connection):  # the page and the total must be consistent
+        return page(connection, query, caller, body_max)

@@ -1,0 +1,337 @@
+"""The asynchronous interface to sessions: which sidecars use the store, and the evidence that one has died.
+
+It reports facts (ages, locks, newer boots, releases), which ``bridge.lease`` interprets. Renewals have their own
+thread and database, so a busy journal cannot make a healthy owner look dead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import sqlite3
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Lease, may_claim
+from sidecar.failpoints import reach
+from sidecar.ports import OnDeath
+from sidecar.records import RenewalResult, Session, SessionRow
+from sidecar.store.sqlite.connection import beside, boot_id, connect, create, now_ms, place_of, translated
+from sidecar.store.sqlite.locks import DeathWatch, Hold, SessionLocks
+from sidecar.store.sqlite.notify import Wake
+
+# -----------------------------------------------------------------------------------------------------------------
+# The sessions database: registrations, renewals and a boot counter per sidecar name.
+#
+# It is separate from the journal database, so a renewal never waits behind appends. Registering a name increments
+# its boot counter, which fences older sessions of that name.
+#
+# Ages use CLOCK_BOOTTIME and are valid only within one boot of the host; a row from another boot belongs to a dead
+# process. Renewals are not fsynced, because only the boot counters matter after a power failure.
+
+
+KEPT_MS = 3_600_000
+"""How long the rows of ended sessions are kept, for the console and as evidence.
+
+A row whose lock is still held is never deleted: its process may have been paused, or its disk full, for longer.
+"""
+
+_SCHEMA = """
+CREATE TABLE IF NOT EXISTS sessions (
+    session TEXT PRIMARY KEY, name TEXT NOT NULL, boot INTEGER NOT NULL, group_name TEXT NOT NULL,
+    role TEXT NOT NULL, url TEXT NOT NULL, address TEXT NOT NULL, host_boot TEXT NOT NULL,
+    renewed_ms INTEGER NOT NULL, ready INTEGER NOT NULL DEFAULT 0, draining INTEGER NOT NULL DEFAULT 0,
+    capacity INTEGER NOT NULL DEFAULT 0, released INTEGER NOT NULL DEFAULT 0
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS sessions_by_name ON sessions (name, boot);
+CREATE TABLE IF NOT EXISTS boots (name TEXT PRIMARY KEY, boot INTEGER NOT NULL) WITHOUT ROWID;
+"""
+_COLUMNS = (
+    "session, name, s.boot, group_name, role, url, address, host_boot, renewed_ms, ready, draining, "
+    "capacity, released"
+)
+_ROWS = f"""
+SELECT {_COLUMNS}, s.boot < (SELECT b.boot FROM boots b WHERE b.name = s.name) AS fenced FROM sessions s
+"""  # noqa: S608
+_RENEW = """
+UPDATE sessions SET renewed_ms = ?, ready = ?, draining = ?, capacity = ?, group_name = coalesce(?, group_name)
+WHERE session = ? AND released = 0 AND host_boot = ?
+AND boot = (SELECT b.boot FROM boots b WHERE b.name = sessions.name)
+"""
+_NEXT_BOOT = """
+INSERT INTO boots (name, boot) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET boot = boot + 1 RETURNING boot
+"""
+_REGISTER = """
+INSERT INTO sessions (session, name, boot, group_name, role, url, address, host_boot, renewed_ms)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)
+"""
+_OLD = "SELECT session FROM sessions WHERE session != ? AND (host_boot != ? OR renewed_ms < ?)"
+_NEWEST = """
+SELECT max(
+    (SELECT count(*) FROM sessions WHERE session = ?),
+    coalesce((SELECT boot > ? FROM boots WHERE name = ?), 0))
+"""
+_BOOT_AGAIN = """
+INSERT INTO boots (name, boot) VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET boot = max(boot, excluded.boot)
+"""
+
+
+class SessionFile:
+    """Blocking, thread-safe access to a store's sessions. ``Sessions`` wraps it for the event loop.
+
+    Args:
+        path: the store's database. The sessions database and the lock files are next to it.
+        ttl_ms: how long a renewal lasts.
+        margin_ms: the extra time that other processes wait before they treat a lease as expired.
+    """
+
+    def __init__(self, path: Path, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> None:
+        self._path = beside(path, "sessions")
+        self._locks = SessionLocks(beside(path, "locks"))
+        self._ttl_ms, self._margin_ms = ttl_ms, margin_ms
+        self._host_boot = boot_id()
+        self._mutex = threading.Lock()
+        self._connection: sqlite3.Connection | None = None
+        self._place: tuple[int, int] | None = None
+        self._mine: dict[str, tuple[str, int, tuple[str, str, str, str]]] = {}
+        with translated(f"opening {self._path}"):
+            self._locks.create()
+            self._execute("SELECT 1")
+
+    def register(self, name: str, *, group: str = "", role: str = "", url: str = "", address: str = "") -> Session:
+        """Starts a session and fences all older sessions of the same name.
+
+        Raises:
+            StoreError: the session was not registered.
+        """
+        session, described = secrets.token_hex(16), (group, role, url, address)
+        with translated(f"registering {name!r} in {self._path}"):
+            self._locks.hold(session)
+            try:
+                with self._mutex:
+                    boot = self._register(session, name, described)
+            except BaseException:
+                self._locks.let_go(session)
+                raise
+        self._mine[session] = name, boot, described
+        return Session(session, name, boot)
+
+    def _register(self, session: str, name: str, described: tuple[str, str, str, str]) -> int:
+        connection = self._open()
+        with connection:  # commits, or rolls back
+            connection.execute("BEGIN IMMEDIATE")
+            (boot,) = connection.execute(_NEXT_BOOT, (name,)).fetchone()
+            connection.execute(_REGISTER, (session, name, boot, *described, self._host_boot, now_ms()))
+            old = connection.execute(_OLD, (session, self._host_boot, now_ms() - KEPT_MS)).fetchall()
+            gone = [row for row in old if self._locks.look(row[0]) is not Hold.HELD]
+            connection.executemany("DELETE FROM sessions WHERE session = ?", gone)
+        for (each,) in gone:
+            self._locks.remove(each)
+        return int(boot)
+
+    def renew(
+        self,
+        session: str,
+        *,
+        ready: bool = True,
+        draining: bool = False,
+        capacity: int = 0,
+        group: str | None = None,
+    ) -> RenewalResult:
+        """Renews a session and records its sidecar's status.
+
+        Args:
+            session: the session id.
+            ready: the agent is usable.
+            draining: the sidecar is shutting down.
+            capacity: how many more handoffs the sidecar would accept.
+            group: the agent group, which may be known only after the agent's card is read. None leaves it
+                unchanged.
+
+        Raises:
+            StoreError: the outcome is unknown; the session is not necessarily lost.
+        """
+        reach("session.before_renew")
+        with suppress(OSError):  # a timely renewal is enough; the next one retries the lock file
+            self._locks.keep(session)
+        values = (now_ms(), ready, draining, capacity, group, session, self._host_boot)
+        for _ in range(2):
+            if self._execute(_RENEW, values).rowcount == 1:
+                return RenewalResult.RENEWED
+            with self._mutex, translated(f"renewing {session} in {self._path}"):
+                if not self._again(session):
+                    break
+        return RenewalResult.FENCED
+
+    def _again(self, session: str) -> bool:
+        """Restores the missing row of one of our sessions, unless its name has a newer boot. True on success."""
+        if session not in self._mine:
+            return False
+        name, boot, described = self._mine[session]
+        connection = self._open()
+        with connection:
+            connection.execute("BEGIN IMMEDIATE")
+            (newer,) = connection.execute(_NEWEST, (session, boot, name)).fetchone()
+            if not newer:
+                connection.execute(_BOOT_AGAIN, (name, boot))
+                connection.execute(_REGISTER, (session, name, boot, *described, self._host_boot, now_ms()))
+        return not newer
+
+    def release(self, session: str) -> None:
+        """Ends a session, so that other processes may take over its handoffs at once."""
+        self._execute("UPDATE sessions SET released = 1 WHERE session = ?", (session,))
+        self._mine.pop(session, None)
+        self._locks.let_go(session)
+
+    def rows(self, session: str | None = None) -> list[SessionRow]:
+        """Returns all sessions, or only the given one."""
+        if session is None:
+            found = self._execute(f"{_ROWS} ORDER BY name, s.boot").fetchall()
+        else:
+            found = self._execute(f"{_ROWS} WHERE session = ?", (session,)).fetchall()
+        now = now_ms()
+        return [self._row(row, now) for row in found]
+
+    def blocks(self, session: str) -> bool:
+        """Returns whether a session still blocks claims on its handoffs, as decided by ``bridge.lease``."""
+        rows = self.rows(session)
+        if not rows:
+            return self._locks.look(session) is Hold.HELD
+        row, now = rows[0], now_ms()
+        lease = Lease(
+            session, now - row.age_ms, self._ttl_ms, self._margin_ms, self._host_boot if row.this_boot else "-"
+        )
+        return not may_claim(lease, row.evidence, now, boot=self._host_boot)
+
+    def wait_for_death(self, session: str) -> None:
+        """Blocks until no process holds a session's lock. Any thread may call it."""
+        self._locks.wait(session)
+
+    def close(self) -> None:
+        """Frees the locks and closes the database. Unreleased sessions look as if their process had died."""
+        self._locks.close()
+        with self._mutex:
+            if self._connection is not None:
+                self._connection.close()
+                self._connection = None
+
+    def _row(self, row: Any, now: int) -> SessionRow:
+        (session, name, boot, group, role, url, address, host_boot, renewed, *flags) = row
+        ready, draining, capacity, released, fenced = flags
+        age_ms, hold = max(0, now - renewed), self._locks.look(session)
+        # A session that renewed in time is alive, even if its lock file was removed.
+        silent = released or age_ms >= self._ttl_ms + self._margin_ms
+        free = hold is Hold.FREE or (hold is Hold.MISSING and bool(silent))
+        return SessionRow(
+            session, name, boot, group, role, url, address, bool(ready), bool(draining), capacity,
+            age_ms, host_boot == self._host_boot, free, bool(fenced), bool(released),
+        )  # fmt: skip
+
+    def _open(self) -> sqlite3.Connection:
+        if self._connection is not None and self._place != self._there():
+            self._connection.close()  # the file was removed or replaced
+            self._connection = None
+        if self._connection is None:
+            create(self._path)
+            connection = connect(self._path, synchronous="NORMAL")
+            try:
+                connection.execute("PRAGMA journal_mode=WAL")
+                connection.executescript(_SCHEMA)
+            except BaseException:
+                connection.close()
+                raise
+            self._connection, self._place = connection, self._there()
+        return self._connection
+
+    def _there(self) -> tuple[int, int] | None:
+        try:
+            return place_of(self._path)
+        except FileNotFoundError:
+            return None
+
+    def _execute(self, statement: str, values: tuple[Any, ...] = ()) -> sqlite3.Cursor:
+        with self._mutex, translated(f"using {self._path}"):
+            try:
+                return self._open().execute(statement, values)
+            except sqlite3.Error:
+                if self._connection is not None:
+                    self._connection.close()
+                    self._connection = None
+                raise
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The asynchronous interface to sessions: which sidecars use the store, and the evidence that one has died.
+
+
+T = TypeVar("T")
+
+
+class Sessions:
+    """The sessions of a store, for use from the event loop.
+
+    Args:
+        files: the blocking implementation.
+        wake: receives the addresses of the live sessions after every renewal.
+    """
+
+    def __init__(self, files: SessionFile, wake: Wake) -> None:
+        self._files = files
+        self._wake = wake
+        # A dedicated thread, so that a renewal never queues behind other blocking work.
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="store-sessions")
+        self._deaths = DeathWatch(files.wait_for_death)
+        self._mine: set[str] = set()
+
+    async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
+        """See ``SessionFile.register``."""
+        address = self._wake.address
+        session = await self._run(self._files.register, name, group=group, role=role, url=url, address=address)
+        self._mine.add(session.session)
+        await self.list()
+        return session
+
+    async def renew(
+        self, session: Session, *, ready: bool = True, draining: bool = False, capacity: int = 0,
+        group: str | None = None,
+    ) -> RenewalResult:  # fmt: skip
+        """See ``SessionFile.renew``."""
+        renewal = await self._run(
+            self._files.renew, session.session, ready=ready, draining=draining, capacity=capacity, group=group
+        )
+        await self.list()
+        return renewal
+
+    async def list(self) -> list[SessionRow]:
+        """Returns all sessions, including ended ones, and updates the wake-up peers and death watchers."""
+        rows = await self._run(self._files.rows)
+        living = [row for row in rows if row.evidence is None]
+        self._wake.set_peers(row.address for row in living)
+        self._deaths.watch(row.session for row in living if row.session not in self._mine)
+        return rows
+
+    def on_death(self, listener: OnDeath) -> None:
+        """Adds a listener that is called when another session's process dies."""
+        self._deaths.on_death(listener)
+
+    async def row(self, session: str) -> SessionRow | None:
+        """Returns one session, or None if it is unknown."""
+        rows = await self._run(self._files.rows, session)
+        return rows[0] if rows else None
+
+    async def release(self, session: Session) -> None:
+        """See ``SessionFile.release``."""
+        await self._run(self._files.release, session.session)
+
+    async def close(self) -> None:
+        """Frees the locks of all this process's sessions and stops the thread."""
+        await self._run(self._files.close)
+        self._thread.shutdown()
+
+    async def _run(self, work: Callable[..., T], /, *values: object, **named: object) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, partial(work, *values, **named))

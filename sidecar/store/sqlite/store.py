@@ -1,0 +1,270 @@
+"""The ``SqliteStore`` class, which opens a sidecar's files and connects the writer, voter, readers and sessions.
+
+One SQLite file holds the journals, and any number of processes on one host may share it. Next to it are the
+sessions database (``<db>-sessions``), the writers' fair lock (``-turns``), the lock files (``-locks``, ``-open``,
+``-use``) and the wake-up sockets (``-wake``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+from bridge.journal import Entry
+from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
+from bridge.tombstone import Tombstone
+from sidecar.errors import StoreUnavailable
+from sidecar.ports import Leases, OnChange, Voter
+from sidecar.records import Caller, HandoffRow, IdleTask, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
+from sidecar.store.changes import Changes, Recent, cut
+from sidecar.store.placement import SingleVoterPlacement
+from sidecar.store.sqlite import operations, retention
+from sidecar.store.sqlite.connection import beside, boot_id, path_of, translated
+from sidecar.store.sqlite.database import Use, check, prepare, recognise
+from sidecar.store.sqlite.notify import Wake
+from sidecar.store.sqlite.reads import Reads
+from sidecar.store.sqlite.sessions import SessionFile, Sessions
+from sidecar.store.sqlite.voter import Heard, HolderBlocks, LocalVoter, SqlVoter
+from sidecar.store.sqlite.writer import Writer
+
+
+class SqliteStore(SingleVoterPlacement):
+    """The SQLite ``ports.Store``. Create it with ``open`` and use it only from the event loop that opened it.
+
+    Attributes:
+        path: the database.
+        voter_id: the id under which it votes (``bridge.voterid``).
+        voter: this store as a voter.
+        sessions: the sessions of the processes that use the store.
+        reads: read access, which never waits for the writer.
+        recent: the cache of recent entries for subscribed tasks.
+        wake: change notifications between processes.
+        writer: this process's writer thread.
+    """
+
+    def __init__(self, path: Path, given: Opened, holder_blocks: HolderBlocks | None, *, alone: bool) -> None:
+        boot, files = boot_id(), given.files
+        self.path, self.voter_id, self._use = path, given.voter_id, given.use
+        self.reads = Reads(path, boot)
+        self.wake = Wake(beside(path, "wake"))
+        self.recent = Recent()
+        self.writer = Writer(path, boot, self._committed, replaceable=alone)
+        self.wake.look = self.writer.look
+        self.voter: Voter = SqlVoter(
+            self.writer, self.reads.entries, holder_blocks or _by_sessions(files), alone=alone
+        )
+        self.sessions: Leases = Sessions(files, self.wake)
+        self._closed = False
+
+    @classmethod
+    async def open(
+        cls,
+        url: str | Path,
+        *,
+        ttl_ms: int = LEASE_TTL_MS,
+        margin_ms: int = LEASE_MARGIN_MS,
+        holder_blocks: HolderBlocks | None = None,
+        alone: bool = True,
+        restored: bool = False,
+    ) -> Self:
+        """Opens a store, creating or migrating it.
+
+        Args:
+            url: ``sqlite:///relative``, ``sqlite:////absolute`` or a path.
+            ttl_ms: how long a session's renewal lasts.
+            margin_ms: the extra time that other processes wait before they treat a lease as expired.
+            holder_blocks: decides whether an owner's session blocks a claim. The default uses this store's
+                sessions.
+            alone: this store is the only voter of its handoffs, and any number of processes may share it.
+                Otherwise
+                it is one voter of several (``local_voter``), and only this process may open it.
+            restored: the operator has declared that the file was restored from a backup, so it gets a new voter
+                id.
+
+        Raises:
+            StoreError: see the subclasses.
+            ConfigError: the URL does not name a SQLite file.
+        """
+        path = path_of(url)
+        files = await asyncio.to_thread(
+            opened, path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=alone, restored=restored
+        )
+        return cls(path, files, holder_blocks, alone=alone)
+
+    def local_voter(self, heard: Heard, *, listed: bool = True) -> LocalVoter:
+        """Returns this store as one voter of a cluster.
+
+        Args:
+            heard: this host's record of sessions.
+            listed: the member list in this store determines each handoff's voters. False in a pair.
+        """
+        return LocalVoter(self.voter_id, self.writer, self.reads, heard, listed=listed)
+
+    async def close(self) -> None:
+        """Commits queued writes, waits for running reads and frees the locks of unreleased sessions."""
+        if not self._closed:
+            self._closed = True
+            await self.writer.close()
+            self.wake.close()
+            await self.reads.close()
+            await self.sessions.close()
+            self._use.end()
+
+    @property
+    def commits(self) -> int:
+        """The number of transactions that this process has committed."""
+        return self.writer.commits
+
+    async def entries(
+        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
+    ) -> list[Entry]:
+        """See ``Reads.entries``."""
+        return await self.reads.entries(task, after, limit, bytes_max)
+
+    async def view(self, task: str) -> TaskView | None:
+        """See ``Reads.view``."""
+        return await self.reads.view(task)
+
+    async def handoff_row(self, task: str) -> HandoffRow | None:
+        """See ``Reads.handoff_row``."""
+        return await self.reads.handoff_row(task)
+
+    async def open_handoffs(self) -> list[HandoffRow]:
+        """See ``Reads.open_handoffs``."""
+        return await self.reads.open_handoffs()
+
+    async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
+        """See ``Reads.handoffs_at_work``."""
+        return await self.reads.handoffs_at_work(but_of, promised)
+
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
+        """See ``Reads.list_tasks``."""
+        return await self.reads.list_tasks(query, caller, body_max)
+
+    async def keys(self, key_hash: str) -> list[KeyRow]:
+        """See ``Reads.keys``."""
+        return await self.reads.keys(key_hash)
+
+    def inbox_put(self, task: str, kind: str, body: bytes) -> Coroutine[Any, Any, int]:
+        """See ``operations.put``.
+
+        Returns:
+            The item's journal position if the owner has already consumed it; 0 while it waits.
+        """
+        return operations.put(self.writer, task, kind, body)
+
+    def attempt(self) -> Coroutine[Any, Any, None]:
+        """See ``operations.attempt``."""
+        return operations.attempt(self.writer)
+
+    def keep(self, name: str, value: str) -> Coroutine[Any, Any, None]:
+        """See ``operations.keep``."""
+        return operations.keep(self.writer, name, value)
+
+    async def kept(self, name: str) -> str | None:
+        """See ``operations.kept``."""
+        return await operations.kept(self.reads, name)
+
+    async def over(self, before_ms: int, limit: int) -> list[str]:
+        """See ``retention.over``."""
+        return await retention.over(self.reads, before_ms, limit)
+
+    async def idling(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
+        """See ``operations.idle``."""
+        return await operations.idle(self.reads, before_ms, limit)
+
+    def report_idle(self, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, list[IdleTask]]:
+        """See ``operations.report``."""
+        return operations.report(self.writer, tasks)
+
+    def purge(self, task: str) -> Coroutine[Any, Any, bool]:
+        """See ``retention.purge``."""
+        return retention.purge(self.writer, task)
+
+    def _committed(self, changes: Changes) -> None:
+        self.recent.committed(changes)  # update the cache first: notified listeners read it at once
+        self.wake.committed(changes)
+
+    async def erase(self, stone: Tombstone) -> Sequence[str]:
+        """Erases the content of a finished task.
+
+        Returns:
+            The names of unreachable hosts that may still have content. They erase it when they return.
+        """
+        await retention.erased(self.writer, self.path, stone)
+        return ()
+
+    async def kept_names(self, prefix: str) -> set[str]:
+        """See ``operations.kept_names``."""
+        return await operations.kept_names(self.reads, prefix)
+
+    async def inbox_take(self, task: str) -> list[InboxRow]:
+        """See ``Reads.inbox_take``."""
+        return await self.reads.inbox_take(task)
+
+    async def inbox_waiting(self) -> list[str]:
+        """See ``Reads.inbox_waiting``."""
+        return await self.reads.inbox_waiting()
+
+    def on_change(self, listener: OnChange) -> None:
+        """See ``Wake.on_change``."""
+        self.wake.on_change(listener)
+
+    async def latest(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
+        """Returns committed entries from the local file, using the cache of recent entries when possible."""
+        found = self.recent.since(task, after, limit)
+        if found is None:
+            return await self.reads.entries(task, after, limit, bytes_max)
+        return cut(found, bytes_max)
+
+    async def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
+        """Returns the same as ``entries``, for subscribers that read again when notified (see ``watch``)."""
+        return await self.entries(task, after, limit, bytes_max)
+
+    def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:  # noqa: ARG002
+        """Returns a context in which new entries of a task are reliably noticed; see ``Wake.watch``."""
+        return self.wake.watch()
+
+
+class Opened(NamedTuple):
+    """An opened store's voter id, its sessions database and this process's lock on it."""
+
+    voter_id: str
+    files: SessionFile
+    use: Use
+
+
+def opened(path: Path, files: Callable[[], SessionFile], *, alone: bool, restored: bool) -> Opened:
+    """Opens a store's files. The arguments are those of ``SqliteStore.open``."""
+    check(path)
+    use = Use(path, shared=alone)
+    try:
+        return Opened(prepare(path, restored=restored, alone=alone), files(), use)
+    except BaseException:
+        use.end()
+        raise
+
+
+def _by_sessions(files: SessionFile) -> HolderBlocks:
+    return lambda holder, _: files.blocks(holder)
+
+
+def readable_path(url: str | Path) -> Path:
+    """Returns the path of an existing store, after checking without writing that this release can read it.
+
+    Raises:
+        StoreUnavailable: the file does not exist.
+        StoreCorrupt, SchemaNewer: the file is not a store that this release can read.
+    """
+    path = path_of(url)
+    with translated(f"reading the store {path}"):
+        there = path.exists()
+    if not there:
+        raise StoreUnavailable(
+            f"{path}: no such store", "no sidecar has run with this store; give --store or DHP_SIDECAR_STORE"
+        )
+    recognise(path)
+    return path

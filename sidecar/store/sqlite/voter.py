@@ -1,0 +1,463 @@
+"""The SQLite voters: one for a store that sidecars share, one for a cluster member's own store."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from bridge.errors import BrokenChain
+from bridge.journal import Entry, Kind, Tip, check_link
+from bridge.placement import MEMBERS, MemberList, leased, member_list, misplaced
+from bridge.quorum import (
+    Append,
+    Appended,
+    AppendPlan,
+    Claim,
+    Granted,
+    Refused,
+    VoterView,
+    decide_append,
+    decide_claim,
+    decide_dispatch,
+)
+from bridge.session import Renewal
+from bridge.voterid import misdirected
+from bridge.voterset import alone
+from sidecar.records import NO_RIDERS, KeyRow, Riders, SessionCard, TaskView
+from sidecar.store.sqlite.batch import Held, Rows
+from sidecar.store.sqlite.connection import now_ms
+from sidecar.store.sqlite.reads import Reads
+from sidecar.store.sqlite.writer import OPERATION_BYTES, Writer
+
+# -----------------------------------------------------------------------------------------------------------------
+# The store as a voter: claims and appends run as conditional transactions.
+#
+# ``bridge.quorum`` decides on rows read in the same transaction that writes the result, and the answer is sent
+# after the commit. So no write can come between a fence check and its append. With a single voter every stored
+# entry is committed; in a cluster (``LocalVoter``) the owner reports the committed position.
+
+
+T = TypeVar("T")
+
+Decide = Callable[
+    [VoterView, Append, Callable[[int], str | None]], tuple[VoterView, AppendPlan, Appended] | Refused
+]
+"""The rule that decides an append: ``quorum.decide_append`` or a wrapper, with the number of voters bound."""
+
+HolderBlocks = Callable[[str, str], bool]
+"""Returns whether the holder's session (first argument) blocks a claim by the candidate (second argument).
+
+The writer calls it inside the transaction.
+"""
+
+
+class SqlVoter:
+    """A ``ports.Voter`` backed by this process's writer.
+
+    Args:
+        writer: commits the operations.
+        read: reads committed entries.
+        holder_blocks: decides whether the owner's session blocks a claim.
+        alone: this is the only voter, so stored entries are committed. Otherwise the owner reports the commits.
+    """
+
+    def __init__(
+        self,
+        writer: Writer,
+        read: Callable[[str, int, int], Awaitable[list[Entry]]],
+        holder_blocks: HolderBlocks,
+        *,
+        alone: bool = True,
+    ) -> None:
+        self._writer = writer
+        self._read = read
+        self._holder_blocks = holder_blocks
+        voters = 1 if alone else 2
+        self._decide = partial(decide_append, voters=voters)
+        self._decide_dispatch = partial(decide_dispatch, voters=voters)
+
+    def claim(
+        self,
+        claim: Claim,
+        known: Sequence[Entry] = (),  # noqa: ARG002 - with one voter, the candidate reads missing entries itself
+    ) -> Coroutine[Any, Any, Granted | Refused]:
+        """Queues a claim at once and returns a coroutine for the answer.
+
+        Raises:
+            StoreError: the write failed or its outcome is unknown. It is safe to retry.
+        """
+        future: asyncio.Future[Granted | Refused] = asyncio.get_running_loop().create_future()
+        self._writer.submit(Claiming(future, claim, self._holder_blocks))
+        return answer(future)
+
+    def append(
+        self,
+        append: Append,
+        view: TaskView | None = None,
+        keys: Sequence[KeyRow] = (),
+        inbox: Sequence[int] = (),
+    ) -> Coroutine[Any, Any, Appended | Refused]:
+        """Queues an append at once and returns a coroutine for the answer. See ``ports.Voter``."""
+        return answer(self.append_soon(append, view, keys, inbox))
+
+    def dispatch(
+        self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()
+    ) -> Coroutine[Any, Any, Appended | Refused]:
+        """Claims a new journal and writes its first entries, in one transaction."""
+        future: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
+        self._writer.submit(_Append(future, append, view, keys, (), self._decide_dispatch))
+        return answer(future)
+
+    def append_soon(
+        self,
+        append: Append,
+        view: TaskView | None = None,
+        keys: Sequence[KeyRow] = (),
+        inbox: Sequence[int] = (),
+        *,
+        may_wait: bool = False,
+    ) -> asyncio.Future[Appended | Refused]:
+        """Queues an append and returns a future. For pipelining: a future costs a tenth of an asyncio task."""
+        future: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
+        self._writer.submit(_Append(future, append, view, keys, inbox, self._decide), may_wait=may_wait)
+        return future
+
+    async def read(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
+        """Returns the committed entries of a journal after a position."""
+        return await self._read(task, after, limit)
+
+
+def continued(rows: Rows, append: Append, decide: Decide, view: TaskView | None) -> Appended | Refused:
+    """Decides an append against the voter's row and applies it in the same transaction.
+
+    Args:
+        rows: the transaction's working set.
+        append: the request.
+        decide: the rule to apply.
+        view: the task view to store with the entries; None leaves the stored view unchanged.
+    """
+    held = rows.held(append.task)
+    decision = decide(held.view, append, lambda seq: rows.stored_hash(held, seq))
+    if isinstance(decision, Refused):
+        return decision
+    after, plan, appended = decision
+    rows.put(held, after, plan.add, plan.cut_from)
+    if view is not None:
+        rows.show(held, view)
+    return appended
+
+
+def size_of(append: Append) -> int:
+    """Returns the approximate memory, in bytes, that a queued append occupies."""
+    return OPERATION_BYTES + sum([256 + len(entry.body or b"") for entry in append.entries])
+
+
+async def answer(future: asyncio.Future[T]) -> T:
+    """Wraps a future in a coroutine."""
+    return await future
+
+
+class Claiming:
+    """The writer operation that decides a claim or a pre-vote.
+
+    Args:
+        future: receives the answer.
+        claim: the request.
+        holder_blocks: decides whether the last owner's session blocks the claim.
+        ask: this is a pre-vote, so nothing is written.
+    """
+
+    __slots__ = ("_ask", "_claim", "_holder_blocks", "future", "size")
+
+    def __init__(
+        self,
+        future: asyncio.Future[Granted | Refused],
+        claim: Claim,
+        holder_blocks: HolderBlocks,
+        *,
+        ask: bool = False,
+    ) -> None:
+        self.future = future
+        self.size = OPERATION_BYTES
+        self._claim, self._holder_blocks, self._ask = claim, holder_blocks, ask
+
+    def run(self, rows: Rows) -> Granted | Refused:
+        """Decides the claim against the voter's row."""
+        claim = self._claim
+        held = rows.held(claim.task)
+        holder = held.view.tip.fence.session
+        blocks = (
+            holder not in ("", claim.candidate)
+            and not held.gist.released
+            and self._holder_blocks(holder, claim.candidate)
+        )
+        decision = decide_claim(held.view, claim, holder_blocks=blocks, now_ms=now_ms(), over=held.over)
+        if isinstance(decision, Refused):
+            return decision
+        view, granted = decision
+        if not self._ask:
+            rows.put(held, view)
+        return granted
+
+
+class _Append:
+    __slots__ = ("_append", "_decide", "_inbox", "_keys", "_view", "future", "size")
+
+    def __init__(
+        self,
+        future: asyncio.Future[Appended | Refused],
+        append: Append,
+        view: TaskView | None,
+        keys: Sequence[KeyRow],
+        inbox: Sequence[int],
+        decide: Decide,
+    ) -> None:
+        self._decide = decide
+        self.future = future
+        self.size = size_of(append)
+        self._append = append
+        self._view = view
+        self._keys = keys
+        self._inbox = inbox
+
+    def run(self, rows: Rows) -> Appended | Refused:
+        answered = continued(rows, self._append, self._decide, self._view)
+        if not isinstance(answered, Refused):
+            rows.key(self._keys)
+            rows.inbox_done(self._inbox)
+        return answered
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The local store as one voter in a cluster; the counterpart of ``RemoteVoter``.
+#
+# A handoff's owner, local or on a peer, sends the requests (``bridge.proposer``) and reports the committed
+# position. Requests run in arrival order, are decided by ``bridge.quorum`` inside the write transaction, and are
+# answered after the commit. Task views and inbox deletions wait until their entries are committed (``batch``).
+#
+# A peer's request names the voter id that it is meant for, and a store with a different id refuses it. Entries
+# from peers are verified against their hashes, because the next owner could adopt a damaged entry.
+
+
+ONLY_KEPT = 20_000
+
+
+class Heard(Protocol):
+    """This host's record of session renewals, timed by its own clock (``bridge.session.SessionsHeard``)."""
+
+    def renewed(self, renewal: Renewal, card: SessionCard) -> bool:
+        """Records a renewal and returns whether this voter accepts the session."""
+        ...
+
+    def released(self, renewal: Renewal) -> None:
+        """Records that a session has released all its handoffs."""
+        ...
+
+    def blocks(self, holder: str, candidate: str) -> bool:
+        """Implements ``HolderBlocks``. Called in the writer thread."""
+        ...
+
+
+class LocalVoter:
+    """One voter of a cluster, backed by the local store. Use it only from the store's event loop.
+
+    Args:
+        voter: the voter id (``bridge.voterid``).
+        writer: the store's writer.
+        reads: the store's readers.
+        heard: this host's record of sessions.
+        listed: the member list, a journal in this store, determines each handoff's voters. False in a pair.
+    """
+
+    def __init__(self, voter: str, writer: Writer, reads: Reads, heard: Heard, *, listed: bool = True) -> None:
+        self.voter = voter
+        self._writer, self._reads, self._heard = writer, reads, heard
+        self._members = _Members() if listed else None
+        self._only = None if listed else _Only(voter)
+
+    def pre_vote(self, claim: Claim, *, asked: str | None = None) -> Coroutine[Any, Any, Granted | Refused]:
+        """Returns the answer that a claim would get, without changing anything.
+
+        The request is queued before this method returns.
+
+        Args:
+            claim: the claim to test.
+            asked: the voter id that a peer addressed; None for a local request.
+
+        Raises:
+            StoreError: the store could not answer.
+        """
+        return self._claiming(claim, asked, ask=True)
+
+    def claim(self, claim: Claim, *, asked: str | None = None) -> Coroutine[Any, Any, Granted | Refused]:
+        """Grants or refuses a candidate's claim. Ordering, arguments and errors are those of ``pre_vote``."""
+        return self._claiming(claim, asked, ask=False)
+
+    async def read_prefix(
+        self, task: str, tip: Tip, after: int, *, asked: str | None = None
+    ) -> tuple[Entry, ...] | None:
+        """Returns the next chunk of the journal that ends at ``tip``, or None if this voter does not have it.
+
+        Raises:
+            StoreError: the read failed.
+        """
+        return None if self._misdirected(task, asked) else await self._reads.prefix(task, tip, after)
+
+    def append_soon(
+        self, append: Append, riders: Riders = NO_RIDERS, *, asked: str | None = None, may_wait: bool = False
+    ) -> asyncio.Future[Appended | Refused]:
+        """Queues an append behind all earlier requests.
+
+        Args:
+            append: the entries and their position.
+            riders: the task view, message keys and inbox ids sent with the entries. A peer's inbox ids refer to
+                its own store and are ignored.
+            asked: the voter id that a peer addressed; None for a local request.
+            may_wait: see ``ports.Voter.append_soon``.
+
+        Returns:
+            A future for the answer. It raises StoreError if the write failed or its outcome is unknown, and
+            BrokenChain, with nothing written, if a peer's entries do not match their hashes.
+        """
+        future: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
+        if asked is not None:
+            refused = self._misdirected(append.task, asked)
+            riders = replace(riders, inbox=()) if riders.inbox else riders
+            if refused is not None:
+                future.set_result(refused)
+                return future
+            broken = _broken(append)
+            if broken is not None:
+                future.set_exception(broken)
+                return future
+        self._writer.submit(_LocalAppend(future, append, riders, self._members, self._only), may_wait=may_wait)
+        return future
+
+    async def renew(self, renewal: Renewal, card: SessionCard, *, asked: str | None = None) -> bool:
+        """Records a session's renewal and returns whether this voter accepts the session."""
+        stands = self._heard.renewed(renewal, card)
+        return stands and asked in (None, self.voter)
+
+    async def release(self, renewal: Renewal) -> None:
+        """Records that a session has released all its handoffs."""
+        self._heard.released(renewal)
+
+    def _misdirected(self, task: str, asked: str | None) -> Refused | None:
+        return (
+            None if asked is None or asked == self.voter else misdirected(VoterView.empty(task), asked, self.voter)
+        )
+
+    def _claiming(self, claim: Claim, asked: str | None, *, ask: bool) -> Coroutine[Any, Any, Granted | Refused]:
+        future: asyncio.Future[Granted | Refused] = asyncio.get_running_loop().create_future()
+        refused = self._misdirected(claim.task, asked)
+        if refused is None:
+            blocks = self._heard.blocks if leased(claim.task) else _never
+            self._writer.submit(Claiming(future, claim, blocks, ask=ask))
+        else:
+            future.set_result(refused)
+        return answer(future)
+
+
+def _never(holder: str, candidate: str) -> bool:  # noqa: ARG001
+    return False
+
+
+def _broken(append: Append) -> BrokenChain | None:
+    # ``decide_append`` checks the position; this checks only the hash chain from that position on.
+    tip = Tip(append.entries[0].fence if append.entries else append.fence, append.after_seq, append.after_hash)
+    try:
+        for entry in append.entries:
+            tip = check_link(tip, entry)
+    except BrokenChain as error:
+        return error
+    return None
+
+
+class _Members:
+    """A cache of this store's member list, reloaded when its journal changes. Writer thread only."""
+
+    def __init__(self) -> None:
+        self._at: tuple[str, int] | None = None
+        self._list = MemberList(0, ())
+
+    def held(self, rows: Rows) -> MemberList:
+        held = rows.held(MEMBERS)
+        at = held.view.tip.hash, held.view.committed
+        if at != self._at:
+            self._list = member_list(rows.journal(held), held.view.committed)
+            self._at = at
+        return self._list
+
+
+class _Only:
+    """A cache of the handoffs whose journals name this voter as their only one. Writer thread only.
+
+    For such a handoff an entry is committed as soon as this voter stores it (``decide_append``).
+    """
+
+    def __init__(self, me: str) -> None:
+        self._me = me
+        self._known: dict[str, bool] = {}
+
+    def one(self, rows: Rows, held: Held, append: Append) -> bool:
+        """Returns whether this voter is the handoff's only voter once the append is applied."""
+        names = append.entries and (
+            not append.after_seq or any(each.kind is Kind.VOTERS for each in append.entries)
+        )
+        known = self._known.get(append.task)
+        if known is None or names:
+            before = rows.journal(held) if held.id else []
+            after = [*before[: append.after_seq], *append.entries]
+            if after and len(before) > len(after) and before[len(after) - 1].hash == after[-1].hash:
+                after = before  # the stored journal already contains the append and is kept whole
+            known = alone(after, held.view.committed, self._me)
+            if len(self._known) >= ONLY_KEPT:
+                self._known.clear()
+            self._known[append.task] = known
+            if not after or any(each.kind is Kind.VOTERS for each in after):  # depends on the commit position
+                del self._known[append.task]
+        return known
+
+
+class _LocalAppend:
+    __slots__ = ("_append", "_members", "_only", "_riders", "future", "size")
+
+    def __init__(
+        self,
+        future: asyncio.Future[Appended | Refused],
+        append: Append,
+        riders: Riders,
+        members: _Members | None,
+        only: _Only | None,
+    ) -> None:
+        self.future = future
+        self.size = size_of(append) + len(riders.view.finished or b"" if riders.view else b"")
+        self._append, self._riders, self._members, self._only = append, riders, members, only
+
+    def run(self, rows: Rows) -> Appended | Refused:
+        append = self._append
+        held = rows.held(append.task)
+        before = held.view
+        if self._members is not None and not append.after_seq and append.task != MEMBERS:  # a new task
+            refused = misplaced(before, append, self._members.held(rows))
+            if refused is not None:
+                return refused
+
+        def decide(voters: int) -> tuple[VoterView, AppendPlan, Appended] | Refused:
+            return decide_append(before, append, lambda seq: rows.stored_hash(held, seq), voters=voters)
+
+        decision = decide(2)
+        if not isinstance(decision, Refused) and self._only is not None and self._only.one(rows, held, append):
+            decision = decide(1)
+        if isinstance(decision, Refused):
+            return decision
+        view, plan, appended = decision
+        if plan.add or view != before:  # skip the disk write if the append changes nothing
+            rows.put(held, view, plan.add, plan.cut_from)
+        rows.ride(held, append.fence, append.after_seq + len(append.entries), self._riders)
+        if view.committed > before.committed:
+            rows.moved(held)
+        return appended

@@ -1,0 +1,512 @@
+"""The single writer: it gathers writes into group commits and runs their transactions."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+
+from bridge.errors import InvariantViolation
+from sidecar.errors import StoreCorrupt, StoreError, StoreUnavailable
+from sidecar.failpoints import reach
+from sidecar.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
+from sidecar.store.changes import Changes
+from sidecar.store.sqlite.batch import Rows
+from sidecar.store.sqlite.connection import InPlace, beside, connect, translate, write_ahead
+from sidecar.store.sqlite.locks import Turns
+
+# -----------------------------------------------------------------------------------------------------------------
+# Batching of write operations in the event loop, before they go to the writer thread.
+#
+# Operations from one loop iteration stay together. An operation that may wait, such as an event in the middle of a
+# stream, is delayed briefly if a batch was just sent. So many streams share commits, which saves CPU time for the
+# agents, while a lone event is not delayed.
+
+
+PACE_S = 0.005
+"""The minimum interval between batches that contain only operations that may wait."""
+
+WAITING_BYTES_MAX = 64 << 10
+"""A larger batch is sent at once, so that only the disk limits a dense stream."""
+
+
+class Sized(Protocol):
+    """An object with a size in bytes."""
+
+    size: int
+
+
+T = TypeVar("T", bound=Sized)
+
+
+class Gathering(Generic[T]):
+    """A buffer of operations not yet sent to the writer. Use it only from the running event loop.
+
+    Args:
+        pass_on: receives each batch, in order.
+    """
+
+    def __init__(self, pass_on: Callable[[list[T]], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._to = pass_on
+        self._gathered: list[T] = []
+        self._bytes = 0
+        self._timer: asyncio.Handle | None = None
+        self._soon = False
+        self._passed_at = 0.0
+
+    def add(self, operation: T, *, may_wait: bool) -> None:
+        """Adds an operation to the end of the buffer and schedules a flush.
+
+        Args:
+            operation: the operation to buffer.
+            may_wait: allow a delay of up to ``PACE_S``. Otherwise the buffer is flushed in the next loop
+                iteration.
+        """
+        self._gathered.append(operation)
+        self._bytes += operation.size
+        if self._soon:
+            return
+        due_s = self._passed_at + PACE_S - self._loop.time() if may_wait else 0.0
+        if due_s <= 0 or self._bytes > WAITING_BYTES_MAX:
+            self._forget_timer()
+            self._soon = True
+            self._timer = self._loop.call_soon(self.pass_on)
+        elif self._timer is None:
+            self._timer = self._loop.call_later(due_s, self.pass_on)
+
+    def pass_on(self) -> None:
+        """Flushes the buffer now."""
+        self._forget_timer()
+        self._soon = False
+        if self._gathered:
+            gathered, self._gathered, self._bytes = self._gathered, [], 0
+            self._passed_at = self._loop.time()
+            self._to(gathered)
+
+    def _forget_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# A watchdog that fails pending writes when the writer thread hangs.
+#
+# A write that never returns (a hung disk, a frozen file system) would block every caller while the sidecar still
+# reports ready. If no write completes for ``STUCK_S``, pending operations fail with an unknown outcome, and new
+# ones are refused until the thread makes progress. The failed operations may still be committed later.
+
+
+STUCK_S = 2.5
+"""Longer than the longest bounded wait: the fair lock (0.4 s) plus SQLite's busy handler (2 s)."""
+
+LOOK_S = 0.25
+
+
+class Patience:
+    """Tracks the operations pending in the writer thread. Use it only from the event loop.
+
+    Args:
+        path: the database, for error messages.
+
+    Attributes:
+        stuck: no operation has completed within the timeout.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.stuck = False
+        self._path = path
+        self._loop = asyncio.get_running_loop()
+        self._waiting: deque[asyncio.Future[Any]] = deque()
+        self._moved_at = self._due_at = 0.0
+        self._looking = False
+        self._extra_s = 0.0
+        self._last_large: asyncio.Future[Any] | None = None
+
+    def wait_for(self, future: asyncio.Future[Any], size: int = 0) -> None:
+        """Tracks a newly queued operation of ``size`` bytes. A large operation extends the timeout."""
+        self._waiting.append(future)
+        if size > QUEUE_CHARGE_MAX:
+            self._extra_s += size / SLOWEST_BYTES_PER_S
+            self._last_large = future
+        if not self._looking:
+            self._moved_at = self._loop.time()
+            self._look_later()
+
+    def came_back(self, count: int) -> None:
+        """Records that the oldest ``count`` pending operations have completed."""
+        if count:
+            self.stuck, self._moved_at = False, self._loop.time()
+        for _ in range(count):
+            if self._waiting.popleft() is self._last_large:
+                self._extra_s, self._last_large = 0.0, None
+
+    def refusal(self) -> StoreUnavailable:
+        """Returns the error for pending and new operations while the writer is stuck."""
+        told = f"{self._path}: a write has not completed for {STUCK_S:g} s"
+        return StoreUnavailable(
+            told, "the disk may be hung; the outcome is unknown, so repeat the same request later"
+        )
+
+    def _look_later(self) -> None:
+        self._looking = True
+        self._due_at = self._loop.time() + LOOK_S
+        self._loop.call_later(LOOK_S, self._look)
+
+    def _look(self) -> None:
+        self._looking = False
+        if not self._waiting:
+            return
+        now = self._loop.time()
+        if now - self._due_at > LOOK_S:
+            self._moved_at = now  # the whole process was paused, so results may still be on their way
+        if now - self._moved_at > STUCK_S + self._extra_s:
+            self.stuck = True
+            for future in self._waiting:
+                if not future.done():
+                    future.set_exception(self.refusal())
+        self._look_later()
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Group commit on one connection: take the fair lock, run a batch of operations, commit, return each outcome.
+#
+# Both ``Writer`` and ``blocking`` write through this part. A batch is atomic, and the connection is reopened after
+# a failed commit. An operation that raises fails alone, without affecting the rest of its batch.
+
+
+_MALFORMED = (sqlite3.DataError, sqlite3.InterfaceError, ValueError, OverflowError, TypeError, AttributeError)
+
+
+class Runnable(Protocol):
+    """An operation that changes rows inside a transaction."""
+
+    def run(self, rows: Rows) -> Any:
+        """Changes ``rows`` and returns the result. If it raises, it must not have changed anything."""
+        ...
+
+
+class Outcome(NamedTuple):
+    """The result of one operation, or the error that it raised."""
+
+    answer: Any
+    error: BaseException | None = None
+
+
+class Transactions:
+    """Runs write transactions on one connection. Only one thread may use it at a time.
+
+    Args:
+        path: the database.
+        boot: the host's boot id.
+        replaceable: see ``InPlace``.
+
+    Attributes:
+        commits, operations: totals since creation.
+        longest_wait_s: the longest wait for the fair lock.
+        halted: the invariant violation that occurred, if any. No further writes are allowed after one.
+        changes: the changes of recent commits. The caller takes them and sends the notifications.
+    """
+
+    def __init__(self, path: Path, boot: str, *, replaceable: bool = True) -> None:
+        self.commits = self.operations = 0
+        self.longest_wait_s = 0.0
+        self.halted: BaseException | None = None
+        self.changes = Changes()
+        self._path, self._log = path, beside(path, "wal")
+        self._rows = Rows(boot)
+        self._connection: sqlite3.Connection | None = None
+        self._in_place = InPlace(path, replaceable=replaceable)
+        self._turns: Turns | None = None
+        self._seen_version: int | None = None
+
+    @contextmanager
+    def turn(self) -> Iterator[None]:
+        """Holds the fair lock between processes (``Turns``) for the duration of the block."""
+        turns = self._ready()
+        turns.take()
+        try:
+            self.longest_wait_s = max(self.longest_wait_s, turns.waited_s)
+            yield
+        finally:
+            turns.give()
+
+    def commit(self, batch: Sequence[Runnable]) -> list[Outcome]:
+        """Runs and commits a batch. Call it inside ``turn``.
+
+        Returns:
+            One outcome for each operation, in order.
+
+        Raises:
+            Exception: the write failed or its outcome is unknown. Pass the error to ``failed``.
+        """
+        try:
+            return self._transaction(batch)
+        except _MALFORMED:
+            # A value cannot be stored. Retry each operation separately, so that only the faulty one fails.
+            return [self._alone(operation) for operation in batch]
+
+    def failed(self, batch: Sequence[Runnable], error: Exception) -> list[Outcome]:
+        """Drops the connection after a failed commit and returns an error outcome for each operation."""
+        self._rows.forget()
+        self.drop_connection()
+        fault = error if isinstance(error, StoreError) else translate(error, f"writing to {self._path}")
+        return [Outcome(None, type(fault)(fault.message, fault.hint)) for _ in batch]
+
+    def others_wrote(self) -> bool:
+        """Returns whether another process has committed since the last call; False if the check fails."""
+        try:
+            self._ready()
+            assert self._connection is not None
+            (version,) = self._connection.execute("PRAGMA data_version").fetchone()
+        except (sqlite3.Error, OSError, StoreUnavailable):
+            self.drop_connection()
+            return False
+        seen, self._seen_version = self._seen_version, version
+        return bool(seen != version)
+
+    def drop_connection(self) -> None:
+        """Closes the connection. The next use opens a new one."""
+        if self._connection is not None:
+            with suppress(sqlite3.Error):
+                self._connection.close()
+            self._connection = None
+            self._in_place.closed()
+
+    def close(self) -> None:
+        """Closes the connection and the fair lock."""
+        self.drop_connection()
+        if self._turns is not None:
+            self._turns.close()
+            self._turns = None
+
+    def _ready(self) -> Turns:
+        if self._turns is None:
+            self._turns = Turns(beside(self._path, "turns"))
+        if self._in_place.moved():
+            self.drop_connection()
+        self._in_place.check(self._connection)
+        if self._connection is None:
+            self._connection = connect(self._path, create=False)
+            self._rows.forget()
+            self._seen_version = None
+        return self._turns
+
+    def _alone(self, operation: Runnable) -> Outcome:
+        try:
+            return self._transaction([operation])[0]
+        except _MALFORMED as error:
+            return Outcome(None, StoreError(f"{self._path}: cannot store the value: {error}"))
+
+    def _transaction(self, batch: Sequence[Runnable]) -> list[Outcome]:
+        connection, rows = self._connection, self._rows
+        assert connection is not None
+        outcomes: list[Outcome] = []
+        reach("store.before_begin")
+        connection.execute("BEGIN IMMEDIATE")
+        try:
+            self._in_place.begun()
+            if self._in_place.log is not None:
+                write_ahead(self._log, self._in_place.log)
+            foreign = rows.begin(connection)
+            for operation in batch:
+                try:
+                    outcomes.append(Outcome(operation.run(rows)))
+                except (InvariantViolation, Exception) as error:
+                    if isinstance(error, sqlite3.Error):
+                        raise
+                    outcomes.append(Outcome(None, error))
+                    if isinstance(error, InvariantViolation):
+                        self.halted = error
+            rows.flush()
+            reach("store.before_commit")
+            connection.execute("COMMIT")
+        except BaseException:
+            rows.forget()
+            if connection.in_transaction:
+                connection.execute("ROLLBACK")
+            raise
+        reach("store.after_commit")
+        self._in_place.check(connection)  # never acknowledge a write that went to a removed WAL
+        self.commits += 1
+        self.operations += len(batch)
+        rows.tell(self.changes, foreign=foreign)
+        return outcomes
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The writer thread, which commits queued operations in batches with one fsync each (group commit).
+#
+# Operations arrive from the event loop (``Gathering``). The thread waits for the store's fair lock, runs the
+# accumulated operations inside BEGIN IMMEDIATE … COMMIT, and then resolves their futures in order with one wake-up
+# of the loop. A failed commit fails its whole batch (``Transactions``), and writing resumes when the disk
+# recovers.
+
+
+QUEUED_BYTES_MAX = 64 << 20
+BATCH_BYTES_MAX = 512 << 10
+"""A batch ends at this size, so that each of eight saturating processes gets the lock within half a second."""
+
+OPERATION_BYTES, CLOSE_LOOK_S = 512, 0.005
+
+
+class Operation(Protocol):
+    """A queued operation that changes rows inside a transaction.
+
+    Attributes:
+        future: receives the result after the commit.
+        size: the memory, in bytes, that it occupies while queued.
+    """
+
+    future: asyncio.Future[Any]
+    size: int
+
+    def run(self, rows: Rows) -> Any:
+        """Changes ``rows`` and returns the result. If it raises, it must not have changed anything."""
+        ...
+
+
+Committed = Callable[[Changes], None]
+"""Called in the event loop after a commit."""
+
+
+class Writer:
+    """The writer thread of one store in this process.
+
+    Args:
+        path: the database.
+        boot: the host's boot id.
+        committed: called after every commit, and when a poll finds another process's commit.
+        replaceable: see ``InPlace``.
+    """
+
+    def __init__(self, path: Path, boot: str, committed: Committed, *, replaceable: bool = True) -> None:
+        self._path = path
+        self._transactions = Transactions(path, boot, replaceable=replaceable)
+        self._committed = committed
+        self._loop = asyncio.get_running_loop()
+        self._queue: SimpleQueue[list[Operation] | None] = SimpleQueue()
+        self._gathering: Gathering[Operation] = Gathering(self._queue.put)
+        self._queued_bytes = 0
+        self._patience = Patience(path)
+        self._closed = False
+        self._backlog: deque[Operation] = deque()
+        self._thread = threading.Thread(target=self._work, name="store-writer", daemon=True)
+        self._thread.start()
+
+    @property
+    def commits(self) -> int:
+        """The number of commits so far."""
+        return self._transactions.commits
+
+    @property
+    def longest_wait_s(self) -> float:
+        """The longest wait for the fair lock so far."""
+        return self._transactions.longest_wait_s
+
+    def submit(self, operation: Operation, *, may_wait: bool = False) -> None:
+        """Queues an operation behind all earlier ones. Call it from the event loop's thread.
+
+        Args:
+            operation: the operation to commit.
+            may_wait: allow a short delay, so that it can share a commit with later operations.
+        """
+        refusal = self._refusal()
+        if refusal is not None:
+            operation.future.set_exception(refusal)
+            return
+        self._queued_bytes += min(operation.size, QUEUE_CHARGE_MAX)
+        self._patience.wait_for(operation.future, operation.size)
+        self._gathering.add(operation, may_wait=may_wait)
+
+    def look(self) -> None:
+        """Asks the writer to check for other processes' commits when it is idle."""
+        if not self._closed:
+            self._queue.put([])
+
+    async def close(self) -> None:
+        """Commits the queued operations and stops the thread. A stuck thread is abandoned."""
+        if not self._closed:
+            self._closed = True
+            self._gathering.pass_on()
+            self._queue.put(None)
+        while self._thread.is_alive() and not self._patience.stuck:  # noqa: ASYNC110 - waits for a thread
+            await asyncio.sleep(CLOSE_LOOK_S)
+
+    def _refusal(self) -> BaseException | None:
+        if self._closed:
+            return StoreUnavailable(f"{self._path}: the store is closed")
+        if (halted := self._transactions.halted) is not None:
+            return StoreCorrupt(f"{self._path}: this voter has halted: {halted}", "verify the store")
+        if self._patience.stuck:
+            return self._patience.refusal()
+        if self._queued_bytes > QUEUED_BYTES_MAX:
+            return StoreUnavailable(
+                f"{self._path}: the write queue is full ({self._queued_bytes} bytes)",
+                "try again in a moment",
+            )
+        return None
+
+    def _work(self) -> None:
+        open_for_more, transactions = True, self._transactions
+        while open_for_more or self._backlog:
+            if not self._backlog:
+                open_for_more = self._collect(self._queue.get())
+                if not self._backlog:
+                    if transactions.others_wrote():
+                        transactions.changes.foreign = True
+                        self._answer([], [])
+                    continue
+            outcomes: list[Outcome] = []
+            batch: list[Operation] = []
+            try:
+                with transactions.turn():
+                    while open_for_more and not self._queue.empty():
+                        open_for_more = self._collect(self._queue.get())
+                    batch = self._next_batch()
+                    outcomes = transactions.commit(batch)
+            except Exception as error:  # noqa: BLE001 - the thread must survive; the operations receive the error
+                batch = batch or self._next_batch()
+                outcomes = transactions.failed(batch, error)
+            self._answer(batch, outcomes)
+        transactions.close()
+
+    def _collect(self, operations: list[Operation] | None) -> bool:
+        if operations is None:
+            return False
+        self._backlog.extend(operations)
+        return True
+
+    def _next_batch(self) -> list[Operation]:
+        batch: list[Operation] = []
+        size = 0
+        while self._backlog and size < BATCH_BYTES_MAX:
+            operation = self._backlog.popleft()
+            size += operation.size
+            batch.append(operation)
+        return batch
+
+    def _answer(self, batch: list[Operation], outcomes: list[Outcome]) -> None:
+        changes, self._transactions.changes = self._transactions.changes, Changes()
+        with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
+            self._loop.call_soon_threadsafe(self._resolve, batch, outcomes, changes)
+
+    def _resolve(self, batch: list[Operation], outcomes: list[Outcome], changes: Changes) -> None:
+        self._committed(changes)
+        self._patience.came_back(len(batch))
+        for operation, (answer, error) in zip(batch, outcomes, strict=True):
+            self._queued_bytes -= min(operation.size, QUEUE_CHARGE_MAX)
+            future = operation.future
+            if future.done():
+                continue
+            if error is None:
+                future.set_result(answer)
+            else:
+                future.set_exception(error)

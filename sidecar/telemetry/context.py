@@ -1,0 +1,89 @@
+"""Helpers for logging: the task context of log lines, and rate-limited reports of lasting faults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+# -----------------------------------------------------------------------------------------------------------------
+# The logging context of the current coroutine: task, fence and session.
+#
+# Code that works on a task sets these fields once. ``logs`` adds them to every log line, including the lines of
+# coroutines that are started while they are set.
+
+
+_SUBJECT: ContextVar[Mapping[str, str | int]] = ContextVar("dhp_log_subject", default={})  # noqa: B039 - never changed
+
+
+@contextmanager
+def about(**fields: str | int) -> Iterator[None]:
+    """Adds fields (``task``, ``fence``, ``session``, …) to every line logged inside the block."""
+    mark = _SUBJECT.set({**_SUBJECT.get(), **fields})
+    try:
+        yield
+    finally:
+        _SUBJECT.reset(mark)
+
+
+def note(**fields: str | int) -> None:
+    """Adds fields to every line that this coroutine, or one that it starts, logs from now on."""
+    _SUBJECT.set({**_SUBJECT.get(), **fields})
+
+
+def subject() -> Mapping[str, str | int]:
+    """Returns the current logging fields."""
+    return _SUBJECT.get()
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Rate limiting for log lines about a persistent problem.
+#
+# A problem is logged when it starts, when it changes, periodically while it lasts, and when it ends.
+
+
+AGAIN_S = 60.0
+CHANGES_S = 5.0
+"""The shortest interval between two lines, however often the problem changes."""
+
+
+class Trouble:
+    """Decides when to log one recurring problem. The caller passes times in seconds, from any single clock.
+
+    Args:
+        after_s: a problem that ends sooner than this is not logged.
+        again_s: the interval at which an unchanged problem is logged again.
+    """
+
+    def __init__(self, after_s: float = 0.0, again_s: float = AGAIN_S) -> None:
+        self._after_s, self._again_s = after_s, again_s
+        self._since: float | None = None
+        self._told_at: float | None = None
+        self._told = ""
+
+    def wrong(self, what: str, now: float) -> float | None:
+        """Records that the problem is present, with this description.
+
+        Returns:
+            Its duration so far if a log line is due, else None.
+        """
+        if self._since is None:
+            self._since = now
+        if now - self._since < self._after_s:
+            return None
+        if self._told_at is not None:
+            pause = CHANGES_S if what != self._told else self._again_s
+            if now - self._told_at < pause:
+                return None
+        self._told_at, self._told = now, what
+        return now - self._since
+
+    def over(self, now: float) -> float | None:
+        """Records that the problem is absent.
+
+        Returns:
+            Its duration if it was logged, so that the caller logs the recovery; else None.
+        """
+        since, told = self._since, self._told_at is not None
+        self._since = self._told_at = None
+        return now - since if since is not None and told else None

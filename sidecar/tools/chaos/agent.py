@@ -1,0 +1,201 @@
+"""The chaos test's agent: plays every kind of ``script`` on the A2A SDK's server.
+
+    python -m sidecar.tools.chaos.agent --port P --bank DIRECTORY [--undeclared]
+
+Chunk boundaries and artifact ids vary between runs; the text does not.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import random
+import uuid
+from pathlib import Path
+from typing import Any
+
+import uvicorn
+from a2a.server.agent_execution import AgentExecutor, RequestContext
+from a2a.server.events import EventQueue
+from a2a.server.request_handlers import DefaultRequestHandler
+from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes, create_rest_routes
+from a2a.server.tasks import TaskUpdater
+from a2a.server.tasks.inmemory_task_store import InMemoryTaskStore
+from a2a.types import (
+    AgentCapabilities,
+    AgentCard,
+    AgentInterface,
+    AgentSkill,
+    Message,
+    Part,
+    Role,
+    TaskState,
+)
+from starlette.applications import Starlette
+
+from sidecar.tools.chaos.script import (
+    REST_PATH,
+    RPC_PATH,
+    Script,
+    parse,
+    part_of,
+    pay,
+    question,
+    receipt_of,
+    said_at,
+    was_paid,
+)
+from sidecar.worker import NOT_DONE, declare_durable, durable_run
+
+
+class Actor(AgentExecutor):
+    """An executor that plays the script in the message's text.
+
+    Args:
+        bank: the directory in which payments are recorded.
+    """
+
+    def __init__(self, bank: Path) -> None:
+        self._bank = bank
+
+    async def cancel(self, context: RequestContext, event_queue: EventQueue) -> None:
+        """Cancels the task at once."""
+        await TaskUpdater(event_queue, context.task_id or "", context.context_id or "").cancel()
+
+    async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
+        """Plays the script in the task's first message, continuing from the last checkpoint or answer."""
+        messages = _said_by_user(context)
+        script = parse(messages[0])
+        if script.kind == "echo":
+            parts = [Part(text=f"echo {script.nonce}")]
+            reply = Message(role=Role.ROLE_AGENT, message_id=str(uuid.uuid4()), parts=parts)
+            reply.context_id = context.context_id or ""
+            await event_queue.enqueue_event(reply)
+            return
+        run = await durable_run(context, event_queue)
+        if script.kind == "steady":
+            await self._steady(run, script)
+        elif script.kind == "paid":
+            await self._paid(run, script)
+        elif script.kind in ("prose", "twins"):
+            await self._pieces(run, script)
+        else:
+            await self._long(run, script, messages[1:])
+
+    async def _steady(self, run: Any, script: Script) -> None:
+        first = int(run.last_checkpoint or 0) + 1
+        if first == 1:
+            await run.start_work()
+        for step in range(first, script.steps + 1):
+            await asyncio.sleep(script.pace)
+            await _say(run, said_at(step))
+            kept = step if step % script.every == 0 else None
+            place: dict[str, Any] = {"append": step > 1, "last_chunk": step == script.steps}
+            await run.add_artifact(
+                [Part(text=script.chunk(step))], "result", name="result", checkpoint=kept, **place
+            )
+        await run.complete()
+
+    async def _paid(self, run: Any, script: Script) -> None:
+        first = int(run.last_checkpoint or 0) + 1
+        if first == 1:
+            await run.start_work()
+        for step in range(first, script.steps + 1):
+            await asyncio.sleep(script.pace)
+
+            async def call(key: str, step: int = step) -> str:
+                return pay(self._bank, key, script, step)
+
+            async def known(key: str, step: int = step) -> object:
+                return receipt_of(script, step) if was_paid(self._bank, key) else NOT_DONE
+
+            receipt = await run.effect(f"pay {step}", call, reconcile=known)
+            kept = step if step % script.every == 0 else None
+            place: dict[str, Any] = {"append": step > 1, "last_chunk": step == script.steps}
+            text = f"[paid {step} {receipt}]"
+            await run.add_artifact([Part(text=text)], "result", name="result", checkpoint=kept, **place)
+        await run.complete()
+
+    async def _long(self, run: TaskUpdater, script: Script, answers: list[str]) -> None:
+        part = len(answers)
+        await run.start_work()
+        begun = part > 0
+        if part:
+            await run.add_artifact([Part(text=f"<{answers[-1]}>")], "result", name="result", append=begun)
+        for step in range(script.steps * part + 1, script.steps * (part + 1) + 1):
+            await asyncio.sleep(script.pace)
+            if script.kind != "endless":
+                await _say(run, said_at(step))
+            await run.add_artifact([Part(text=script.chunk(step))], "result", name="result", append=begun)
+            begun = True
+        if part < script.questions:
+            await run.requires_input(run.new_agent_message([Part(text=question(part + 1))]))
+        else:
+            await run.complete()
+
+    async def _pieces(self, run: TaskUpdater, script: Script) -> None:
+        await run.start_work()
+        ids: dict[str, str] = {}
+        step = 1
+        while step <= script.steps:
+            size = random.randint(1, 5) if script.kind == "prose" else 1
+            await asyncio.sleep(script.pace * size)
+            name = part_of(script, step)
+            steps = range(step, min(step + size, script.steps + 1))
+            text = "".join(script.chunk(each, name) for each in steps)
+            append = name in ids
+            await run.add_artifact(
+                [Part(text=text)], ids.setdefault(name, str(uuid.uuid4())), name=name, append=append
+            )
+            step += size
+        await run.complete()
+
+
+async def _say(run: TaskUpdater, text: str) -> None:
+    await run.update_status(TaskState.TASK_STATE_WORKING, message=run.new_agent_message([Part(text=text)]))
+
+
+def _said_by_user(context: RequestContext) -> list[str]:
+    """Returns the texts of the client's messages on this task, ending with the current one."""
+    past = list(context.current_task.history) if context.current_task else []
+    now = context.message
+    messages = [each for each in past if each.role == Role.ROLE_USER and now and each.message_id != now.message_id]
+    return ["".join(part.text for part in each.parts) for each in [*messages, *([now] if now else [])]]
+
+
+def card_of(url: str) -> AgentCard:
+    """Returns the card that all agents of a storm use."""
+    interfaces = [
+        AgentInterface(url=url + path, protocol_binding=binding, protocol_version="1.0")
+        for path, binding in ((RPC_PATH, "JSONRPC"), (REST_PATH, "HTTP+JSON"))
+    ]
+    return AgentCard(
+        name="storm", description="plays the script that it is sent", version="1.0.0",
+        supported_interfaces=interfaces, capabilities=AgentCapabilities(streaming=True),
+        default_input_modes=["text/plain"], default_output_modes=["text/plain"],
+        skills=[AgentSkill(id="storm", name="storm", description="plays scripts", tags=["storm"])],
+    )  # fmt: skip
+
+
+async def main() -> None:
+    """Serves the agent until the process is killed."""
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--port", type=int, required=True)
+    parser.add_argument("--host", default="127.0.0.1")
+    parser.add_argument("--bank", type=Path, required=True)
+    parser.add_argument("--undeclared", action="store_true", help="the card does not declare durability")
+    args = parser.parse_args()
+    card = card_of(f"http://127.0.0.1:{args.port}")
+    if not args.undeclared:
+        card = declare_durable(card)
+    handler: Any = DefaultRequestHandler(
+        agent_executor=Actor(args.bank), task_store=InMemoryTaskStore(), agent_card=card
+    )
+    routes = [*create_agent_card_routes(card), *create_jsonrpc_routes(handler, RPC_PATH)]
+    app = Starlette(routes=[*routes, *create_rest_routes(handler, path_prefix=REST_PATH)])
+    config = uvicorn.Config(app, host=args.host, port=args.port, log_level="warning", access_log=False)
+    await uvicorn.Server(config).serve()
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -1,0 +1,451 @@
+"""The history checker: one function for each invariant that clients are promised.
+
+    python -m sidecar.tools.chaos.checks.checker FILE
+
+It shares no code with the product and has its own fold and text comparison. Each function returns a description of
+every violation; an empty list means that the invariant held.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from sidecar.tools.chaos.checks.observations import (
+    TERMINAL,
+    Folded,
+    folded,
+    looks_at,
+    terminal,
+    terminals,
+    text_of,
+)
+from sidecar.tools.chaos.history import STREAMS, Op, Record, read
+from sidecar.tools.chaos.script import outcome
+
+# -----------------------------------------------------------------------------------------------------------------
+# Classification of client errors. Each kind is expected only under its condition; any other is a violation.
+#
+# gateway          the connection to a gateway that was itself under a fault was lost; clients reconnect
+# ended            the task had ended, so it was too late to cancel, subscribe or answer
+# cancel_waits     during a fault, the owner could not carry out a cancel within 5 s; retry
+# behind           the replica with the newest state of the task was unavailable; retry
+# no_agent         no agent was available for longer than a new message waits; resend
+# draining         a gateway that is shutting down accepts nothing new; send to another
+# no_majority      too few voters were reachable (with one store per host); resend
+# store_held       a stopped process held SQLite's only write lock, which cannot be revoked
+# disk_full        a host's disk was full; resend, or send to another host
+# too_old          an accepted task that no client knew of could not start for a minute; send a new message
+# left             the client disconnected
+
+
+UNFORESEEN = "unforeseen"
+ABSENT_S = 1.5
+"""The minimum agent outage that explains ``no_agent``.
+
+A new message waits 4 s for an agent, but the outages in the history are only approximate.
+"""
+
+RECENT_S = 10.0
+TOO_OLD_S = 60.0
+NO_MAJORITY = re.compile(
+    "voters do not answer|(?:no voter|none of its voters) is reachable|no majority of its voters|is not known yet"
+    "|cannot be written|has not yet connected to|stored on the other host|the connection was lost"
+    "|members do not answer|cannot be reached"
+)
+NO_AGENT = re.compile("is not reachable|No agent of the group is reachable")
+FULL = re.compile("disk I/O error|disk is full|store_full")
+
+
+def kind(record: Record, op: Op) -> str:
+    """Returns the kind of an operation's error, or ``UNFORESEEN``."""
+    said = str(op.end.get("said", ""))
+    first_sent = record.first_sent.get(op.note.get("message", ""), op.begun)
+    gate = record.trouble(op.gate, op.begun, op.ended)
+    # Look back: a message that is resent before its response is journaled gets the same error again.
+    absent = (
+        record.total_trouble(record.topology.pairs, op.begun - RECENT_S, op.ended)
+        if NO_AGENT.search(said)
+        else 0.0
+    )
+    voters = [(name,) for name in record.topology.sidecars]
+    alone = gate or record.total_trouble(voters, op.begun - RECENT_S, op.ended, record.topology.enough) > 0
+    match op.error:
+        case "left":
+            return "left"
+        case "transport" if gate:
+            return "gateway"
+        case "-32002" | "-32004":
+            return "ended"
+        case "-32603" if "has not canceled it yet" in said and record.fault_within(op.begun - RECENT_S, op.ended):
+            return "cancel_waits"
+        case "-32603" if "replicas are behind" in said and record.fault_within(op.begun - RECENT_S, op.ended):
+            return "behind"
+        case "-32603" if NO_AGENT.search(said) and absent > ABSENT_S:
+            return "no_agent"
+        case "-32603" if NO_MAJORITY.search(said) and alone:
+            return "no_majority"
+        case "-32603" if "database is locked" in said and record.struck("stop", op.begun, op.ended):
+            return "store_held"
+        case "-32603" if FULL.search(said) and record.struck("full", op.begun - RECENT_S, op.ended):
+            return "disk_full"
+        case "-32603" if "too long to begin" in said and op.ended - first_sent > TOO_OLD_S:
+            return "too_old"
+        case "-32603" if "shutting down" in said and gate:
+            return "draining"
+    return UNFORESEEN
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The history checker: one function for each invariant that clients are promised.
+
+
+Json = dict[str, Any]
+BOUND_S = 60.0
+"""The time within which all tasks must end once every process has recovered."""
+
+FINAL = "final"
+
+
+def every_task_ends(record: Record) -> list[str]:
+    """Checks that every accepted task ended within ``BOUND_S`` of the recovery from the last fault."""
+    wrong = []
+    ended = terminals(record)
+    for task in record.scripts:
+        final = final_task(record, task)
+        state = (final.state if final else "") or "unknown"
+        if state not in TERMINAL:
+            wrong.append(f"task {task} ({record.scripts[task].kind}) is {state} at the end")
+        elif (late := ended.get(task, 0.0) - record.calm) > BOUND_S:
+            wrong.append(f"task {task} ended {late:.1f} s after all processes had recovered")
+    return wrong
+
+
+def ids_grow(record: Record) -> list[str]:
+    """Checks that every frame has an id and that the ids of a stream strictly increase."""
+    wrong = []
+    for op in _streams(record):
+        ids = [number for _, number, event in op.frames if "message" not in event]
+        if None in ids:
+            wrong.append(f"{_name(op)}: a frame without an id")
+        elif ids != sorted(set(ids), key=lambda each: each or 0):
+            wrong.append(f"{_name(op)}: ids do not grow: {ids}")
+        after = op.note.get("after")
+        if (
+            after is not None
+            and op.events
+            and (op.events[0][1] or 0) <= after
+            and len(op.events) == len(op.frames)
+        ):
+            wrong.append(f"{_name(op)}: repeats events before Last-Event-ID {after}")
+    return wrong
+
+
+def streams_agree(record: Record) -> list[str]:
+    """Checks that all streams of a task have the same event under each id, and that no stream skips an event."""
+    wrong = []
+    for task, ops in record.streams.items():
+        events: dict[int, Json] = {}
+        for op in ops:
+            for _, number, event in op.events:
+                if number is not None and events.setdefault(number, event) != event:
+                    wrong.append(f"task {task}: two events of id {number}: {event} and {events[number]}")
+        known = sorted(events)
+        for op in ops:
+            ids = [number for _, number, _ in op.events if number is not None]
+            if not ids:
+                continue
+            skipped = len(op.frames) - len(op.events)
+            begin = op.frames[0][1] if skipped else op.note.get("after")
+            begin = begin if begin is not None else (0 if op.first else ids[0] - 1)
+            missing = [each for each in known if begin < each <= ids[-1] and each not in set(ids)]
+            if missing:
+                wrong.append(f"{_name(op)}: misses {missing} of {known}")
+    return wrong
+
+
+def one_terminal(record: Record) -> list[str]:
+    """Checks that a task's one terminal event is its last, and that clean streams end there or at a question."""
+    wrong = []
+    for task, ops in record.streams.items():
+        ends = {number: terminal(event) for op in ops for _, number, event in op.events if terminal(event)}
+        last = max((number or 0 for op in ops for _, number, _ in op.frames), default=0)
+        if len(ends) > 1 or (ends and last > max(number or 0 for number in ends)):
+            wrong.append(f"task {task}: ends {ends}, last id {last}")
+        for op in ops:
+            event = op.frames[-1][2]
+            asks = "INPUT_REQUIRED" in json.dumps(event) and op.method == "SendStreamingMessage"
+            closed = not op.error and not op.end["left"]
+            if closed and not (terminal(event) or asks or "message" in event):
+                wrong.append(f"{_name(op)}: closed at {event}")
+            if closed and op.end["events"] != op.end["frames"]:
+                wrong.append(f"{_name(op)}: {op.end['frames']} frames, the SDK's client saw {op.end['events']}")
+    return wrong
+
+
+def reads_agree(record: Record) -> list[str]:
+    """Checks that a complete stream folds to the final GetTask result, and that all gateways agree on it."""
+    wrong = []
+    for task in record.scripts:
+        finals = [folded(op.end["answer"]) for op in record.gets.get(task, []) if op.client == FINAL]
+        if len({repr(each.whole) for each in finals}) > 1:
+            wrong.append(f"task {task}: gateways differ: {[each.whole for each in finals]}")
+        for op in record.streams.get(task, []):
+            if "task" not in op.frames[0][2] or not terminal(op.frames[-1][2]) or not finals:
+                continue
+            fold = Folded()
+            for _, _, event in op.frames:
+                fold.apply(event)
+            if fold.whole != finals[0].whole:
+                wrong.append(f"{_name(op)}: folds to {fold.whole}, GetTask says {finals[0].whole}")
+    return wrong
+
+
+def reads_never_go_back(record: Record) -> list[str]:
+    """Checks that a read includes everything that any client had seen before the read began.
+
+    All clients run in one process, so their timestamps are comparable.
+    """
+    wrong = []
+    for task in record.scripts:
+        looks = looks_at(record, task)
+        shown: list[tuple[float, tuple[int, int, bool]]] = sorted((seen, size) for _, seen, size, _ in looks)
+        at, most = 0, (0, 0, False)
+        for begun, _, size, op in sorted(looks, key=lambda look: look[0]):
+            while at < len(shown) and shown[at][0] < begun:
+                most = tuple(map(max, most, shown[at][1]))  # type: ignore[assignment]
+                at += 1
+            if any(a < b for a, b in zip(size, most, strict=True)):
+                wrong.append(
+                    f"{_name(op)}: shows {size} of task {task}, but {most} had been seen before the request"
+                )
+    return wrong
+
+
+def texts_are_the_agents(record: Record) -> list[str]:
+    """Checks that artifacts and statuses match the agent's script, with nothing missing or duplicated."""
+    wrong = []
+    for task, script in record.scripts.items():
+        final = final_task(record, task)
+        if script.kind == "echo" or final is None:
+            continue
+        answers = record.answers.get(task, [])
+        whole = outcome(script, [*answers, *[""] * script.questions])
+        said = [text for _, text in final.said]
+        if final.state == "COMPLETED":
+            if final.by_name != sorted(whole.artifacts.items()) or said != whole.said:
+                wrong.append(f"task {task} ({script.kind}): {final.by_name} {said}, not {whole}")
+        elif final.state == "CANCELED":
+            said = said[: len(whole.said)] if said[: len(whole.said)] == whole.said else said
+            kept = [text for text in said if text in whole.said]
+            if kept != whole.said[: len(kept)] or len(said) - len(kept) > 1:
+                wrong.append(f"task {task} ({script.kind}), canceled: {said}")
+            wrong += [
+                f"task {task} ({script.kind}), canceled: {name}: {text}"
+                for name, text in final.by_name
+                if not whole.artifacts.get(name, "").startswith(text)
+            ]
+        for op in record.gets.get(task, []):
+            wrong += [
+                f"{_name(op)}: {name} is {text}"
+                for name, text in folded(op.end["answer"]).by_name
+                if not whole.artifacts.get(name, "").startswith(text)
+            ]
+    return wrong
+
+
+def echoes_are_right(record: Record) -> list[str]:
+    """Checks that each Message reply has the text that the agent sent."""
+    wrong = []
+    for op in record.ops:
+        if op.method == "SendMessage" and "kind=echo" in op.note["text"] and not op.error:
+            said = text_of(op.end["answer"].get("message", {}))
+            nonce = op.note["text"].split("nonce=")[1].split()[0]
+            if said != f"echo {nonce}":
+                wrong.append(f"{_name(op)}: {op.end['answer']}")
+    return wrong
+
+
+def effects_count_once(record: Record) -> list[str]:
+    """Checks that no step was paid under two keys, and that every step of a completed task was paid."""
+    wrong = []
+    for task, script in record.scripts.items():
+        final = final_task(record, task)
+        if script.kind != "paid" or final is None:
+            continue
+        for step in range(1, script.steps + 1):
+            keys = record.paid.get((script.nonce, step), [])
+            if len(keys) > 1 or (not keys and final.state == "COMPLETED"):
+                wrong.append(f"task {task}: step {step} was paid under {keys or 'no key'}, it is {final.state}")
+    return wrong
+
+
+def cancels_hold(record: Record) -> list[str]:
+    """Checks that acknowledged cancels took effect, that no task was canceled unasked, and that none failed."""
+    wrong = []
+    cancels = [op for op in record.ops if op.method == "CancelTask"]
+    for task, script in record.scripts.items():
+        final = final_task(record, task)
+        state = final.state if final else ""
+        mine = [op for op in cancels if op.note["task"] == task]
+        if any(not op.error for op in mine) and state != "CANCELED":
+            wrong.append(f"task {task}: a cancel was answered with success, it is {state}")
+        if state == "CANCELED" and not mine:
+            wrong.append(f"task {task}: canceled without a cancel request")
+        if state in {"FAILED", "REJECTED"}:
+            wrong.append(f"task {task} ({script.kind}): {state}: {final and final.said[-1:]}")
+    return wrong
+
+
+def messages_count_once(record: Record) -> list[str]:
+    """Checks that a message creates one task however often it is sent, and that every gateway lists that task."""
+    wrong = []
+    begun: dict[str, set[str]] = {}
+    for op in record.ops:
+        if op.first and op.task:
+            begun.setdefault(op.note["message"], set()).add(op.task)
+    wrong += [f"message {message} created the tasks {tasks}" for message, tasks in begun.items() if len(tasks) > 1]
+    sent = Counter(op.note["message"] for op in record.ops if op.method.startswith("Send") and op.error[:1] == "-")
+    for task in record.scripts:
+        for op in record.gets.get(task, []):
+            said = [
+                each["messageId"] for each in op.end["answer"].get("history", []) if each["role"] == "ROLE_USER"
+            ]
+            # A message that is resent after an error response counts as a new one.
+            twice = [each for each, n in Counter(said).items() if n > 1 + sent[each]]
+            wrong += [f"{_name(op)}: has the message {each} twice" for each in twice]
+    for gate in {op.gate for op in record.ops if op.client == FINAL}:
+        pages = [op for op in record.ops if op.client == FINAL and op.gate == gate and op.method == "ListTasks"]
+        tasks = [task for op in pages if not op.error for task in op.end["answer"].get("tasks", [])]
+        firsts = Counter(task["history"][0]["messageId"] for task in tasks)
+        wrong += [f"{gate}: message {each} is in {n} listed tasks" for each, n in firsts.items() if n > 1]
+        listed = {task["id"] for task in tasks}
+        missing = [task for task, script in record.scripts.items() if task not in listed and script.kind != "echo"]
+        wrong += [f"{gate}: does not list {task}" for task in missing]
+    return wrong
+
+
+def errors_are_foreseen(record: Record) -> list[str]:
+    """Checks that every error that a client saw is explained by the conditions at the time (see ``kind``)."""
+    return [
+        f"{_name(op)}: {op.error}: {op.end.get('said')} (from {op.begun:.2f} to {op.ended:.2f})"
+        for op in record.ops
+        if op.error and kind(record, op) == UNFORESEEN
+    ]
+
+
+PROMISES: list[Callable[[Record], list[str]]] = [
+    every_task_ends, ids_grow, streams_agree, one_terminal, reads_agree, reads_never_go_back, texts_are_the_agents,
+    echoes_are_right, effects_count_once, cancels_hold, messages_count_once, errors_are_foreseen,
+]  # fmt: skip
+
+
+def judge(lines: list[Json]) -> dict[str, list[str]]:
+    """Returns the violations by invariant name; empty if all invariants held."""
+    record = Record(lines)
+    found = {promise.__name__: promise(record) for promise in PROMISES}
+    return {name: wrong for name, wrong in found.items() if wrong}
+
+
+def final_task(record: Record, task: str) -> Folded | None:
+    """Returns a task as GetTask reported it after the storm, or None."""
+    answers = [op.end["answer"] for op in record.gets.get(task, []) if op.client == FINAL]
+    return folded(answers[-1]) if answers else None
+
+
+def _streams(record: Record) -> list[Op]:
+    return [op for op in record.ops if op.method in STREAMS and op.frames]
+
+
+def _name(op: Op) -> str:
+    return f"{op.client} {op.method} {op.number} at {op.gate} (task {op.task[:8]})"
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Classification of damaged tasks as lost, repeated or forked.
+#
+# The checker reports violations by invariant; this part counts them by task and by their effect on a client. It
+# shares no code with the product.
+
+
+LOST, REPEATED, FORKED = "lost", "repeated", "forked"
+_IN_FILES = re.compile(r"task (\S+): (?:committed otherwise|it has \d+ ends|fence )")
+
+
+def harms(record: Record, wrong: Sequence[str]) -> dict[str, list[str]]:
+    """Returns the ids of the lost, repeated and forked tasks.
+
+    Args:
+        record: the storm's history.
+        wrong: the findings of ``databases.disagreements``.
+    """
+    found: dict[str, set[str]] = {LOST: set(), REPEATED: set(), FORKED: set()}
+    found[FORKED].update(match[1] for match in map(_IN_FILES.search, wrong) if match)
+    for task, script in record.scripts.items():
+        if script.kind == "echo":  # answered with a Message
+            continue
+        for harm in (*_of_streams(record, task), *_of_the_end(record, task)):
+            found[harm].add(task)
+    begun: dict[str, set[str]] = {}
+    for op in record.ops:
+        if op.first and op.task:
+            begun.setdefault(op.note["message"], set()).add(op.task)
+    for tasks in begun.values():
+        found[REPEATED].update(tasks if len(tasks) > 1 else ())
+    return {harm: sorted(tasks) for harm, tasks in found.items()}
+
+
+def _of_streams(record: Record, task: str) -> Iterator[str]:
+    events: dict[int, Json] = {}
+    ends = set()
+    for op in record.streams.get(task, []):
+        seen = Counter(number for _, number, _ in op.frames if number is not None)
+        if any(times > 1 for times in seen.values()):
+            yield REPEATED
+        for _, number, event in op.events:
+            if number is not None and events.setdefault(number, event) != event:
+                yield FORKED
+            if terminal(event):
+                ends.add(number)
+    if len(ends) > 1:
+        yield REPEATED
+
+
+def _of_the_end(record: Record, task: str) -> Iterator[str]:
+    final = final_task(record, task)
+    if final is None or final.state not in TERMINAL:
+        yield LOST
+        return
+    at_gates = [folded(op.end["answer"]) for op in record.gets.get(task, []) if op.client == FINAL]
+    if any(each.whole != final.whole for each in at_gates):
+        yield FORKED
+    script = record.scripts[task]
+    if script.kind == "paid" and any(len(keys) > 1 for (by, _), keys in record.paid.items() if by == script.nonce):
+        yield REPEATED
+    if final.state == "COMPLETED":
+        yield from _of_the_words(record, task, final)
+
+
+def _of_the_words(record: Record, task: str, final: Folded) -> Iterator[str]:
+    script = record.scripts[task]
+    whole = outcome(script, [*record.answers.get(task, []), *[""] * script.questions])
+    said = [text for _, text in final.said]
+    if said != whole.said:
+        yield LOST if len(said) < len(whole.said) else REPEATED
+    shown = dict(final.by_name)
+    if len(final.by_name) != len(shown) or shown.keys() - whole.artifacts.keys():
+        yield REPEATED
+    for name, text in whole.artifacts.items():
+        if shown.get(name, "") != text:
+            yield LOST if len(shown.get(name, "")) < len(text) else REPEATED
+
+
+if __name__ == "__main__":
+    lines = read(Path(sys.argv[1]))
+    for name, wrong in judge(lines).items():
+        sys.stdout.write("\n".join([f"{name}: {len(wrong)}", *(f"  {each[:600]}" for each in wrong[:10]), ""]))

@@ -1,0 +1,135 @@
+"""The tasks as clients saw them: an independent fold of events, and each task's progress over time."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sidecar.tools.chaos.history import Op, Record
+
+# -----------------------------------------------------------------------------------------------------------------
+# A minimal fold of events into a Task, following the A2A specification.
+#
+# It is independent of the product's fold, so that a bug there cannot hide from the checker.
+
+
+Json = dict[str, Any]
+TERMINAL = frozenset({"COMPLETED", "FAILED", "CANCELED", "REJECTED"})
+
+
+class Folded:
+    """A client's view of a task after a sequence of events.
+
+    Attributes:
+        texts: each artifact's full text, by artifact id.
+        names: each artifact's name, by artifact id.
+        said: (message id, text) of each of the agent's status messages, in order.
+        state: the task state without its prefix.
+        letters: the total length of all artifacts.
+        replaced: how often an existing artifact was replaced.
+        loose: how many chunks were appended to an unknown artifact.
+    """
+
+    def __init__(self) -> None:
+        self.texts: dict[str, str] = {}
+        self.names: dict[str, str] = {}
+        self.said: list[tuple[str, str]] = []
+        self.state = ""
+        self.replaced = self.loose = 0
+        self.letters = 0
+
+    def apply(self, event: Json) -> None:
+        """Applies one StreamResponse."""
+        if task := event.get("task"):
+            history = [each for each in task.get("history", []) if each["role"] == "ROLE_AGENT"]
+            self.said = [(each["messageId"], text_of(each)) for each in history]
+            self._status(task["status"])
+            artifacts = {each["artifactId"]: each for each in task.get("artifacts", [])}
+            self.texts = {name: text_of(each) for name, each in artifacts.items()}
+            self.names = {name: each.get("name", "") for name, each in artifacts.items()}
+            self.letters = sum(map(len, self.texts.values()))
+        elif update := event.get("statusUpdate"):
+            self._status(update["status"])
+        elif update := event.get("artifactUpdate"):
+            artifact = update["artifact"]
+            name = artifact["artifactId"]
+            appended = bool(update.get("append"))
+            self.loose += appended and name not in self.texts
+            self.replaced += not appended and name in self.texts
+            before = self.texts.get(name, "")
+            self.texts[name] = (before if appended else "") + text_of(artifact)
+            self.letters += len(self.texts[name]) - len(before)
+            self.names[name] = artifact.get("name") or self.names.get(name, "")
+
+    def _status(self, status: Json) -> None:
+        self.state = state_of(status)
+        if message := status.get("message"):
+            self.said.append((message["messageId"], text_of(message)))
+
+    @property
+    def by_name(self) -> list[tuple[str, str]]:
+        """The artifacts as sorted (name, text) pairs."""
+        return sorted((self.names[each], text) for each, text in self.texts.items())
+
+    @property
+    def size(self) -> tuple[int, int, bool]:
+        """The task's progress: the number of status messages, the artifacts' length and whether it has ended."""
+        return len(self.said), self.letters, self.state in TERMINAL
+
+    @property
+    def whole(self) -> tuple[Any, ...]:
+        """Everything that two readers of the same task must agree on."""
+        return self.state, self.said, sorted((each, self.names[each], text) for each, text in self.texts.items())
+
+
+def text_of(content: Json) -> str:
+    """Returns the text of a message or an artifact."""
+    return "".join(part.get("text", "") for part in content.get("parts", []))
+
+
+def state_of(status: Json) -> str:
+    """Returns a status's state without its prefix."""
+    return str(status["state"]).removeprefix("TASK_STATE_")
+
+
+def terminal(event: Json) -> str:
+    """Returns an event's terminal state, or "" if the event is not terminal."""
+    status = (event.get("statusUpdate") or event.get("task") or {}).get("status")
+    state = state_of(status) if status else ""
+    return state if state in TERMINAL else ""
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Clients' observations of task progress over time, for the invariants about timing and order.
+
+
+def folded(task: Json) -> Folded:
+    """Returns the fold of a single Task object."""
+    fold = Folded()
+    fold.apply({"task": task})
+    return fold
+
+
+def terminals(record: Record) -> dict[str, float]:
+    """Returns the time at which a stream first showed each task's terminal event."""
+    return {
+        task: min(t for op in ops for t, _, event in op.frames if terminal(event))
+        for task, ops in record.streams.items()
+        if any(terminal(event) for op in ops for _, _, event in op.frames)
+    }
+
+
+def looks_at(record: Record, task: str) -> list[tuple[float, float, tuple[int, int, bool], Op]]:
+    """Returns (request time, response time, progress, operation) for every observation of a task."""
+    found = []
+    for op in record.streams.get(task, []):
+        if "task" not in op.frames[0][2]:
+            continue
+        fold = Folded()
+        for index, (t, _, event) in enumerate(op.frames):
+            fold.apply(event)
+            # Only a snapshot is a read: a send starts at the task's beginning, and later frames may lag.
+            read = index == 0 and op.method == "SubscribeToTask"
+            found.append((op.begun if read else float("inf"), t, fold.size, op))
+    gets = record.gets.get(task, [])
+    found += [(op.begun, op.ended, folded(op.end["answer"]).size, op) for op in gets]
+    return [look if look[0] < float("inf") else (-1.0, *look[1:]) for look in found]

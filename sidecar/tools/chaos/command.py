@@ -1,0 +1,129 @@
+"""The ``dhp-sidecar chaos`` command: runs each round as a storm in its own directory.
+
+The seed is printed first, so that the fault schedule can be reproduced. A failed round's directory is kept.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import random
+import shutil
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from sidecar.errors import ConfigError
+from sidecar.tools.chaos import clocks, network, report
+from sidecar.tools.chaos.arguments import KILL_EVERY_S, SECONDS
+from sidecar.tools.chaos.plan import Plan
+from sidecar.tools.chaos.run import storm
+from sidecar.tools.chaos.topology import PAIR, PEERS, SHARED, Topology
+
+Json = dict[str, Any]
+
+
+def carry_out(given: argparse.Namespace, arguments: Sequence[str], *, colour: bool) -> int:
+    """Runs the requested storms and returns the exit status.
+
+    Args:
+        given: the parsed options that ``arguments.add`` defines.
+        arguments: the raw arguments, without the command's name.
+        colour: whether the report may use colour.
+
+    Raises:
+        ConfigError: the options conflict.
+    """
+    topology = topology_of(given)
+    networked = given.net and _networked(given, arguments)
+    seed = random.randrange(10**6) if given.seed is None else given.seed
+    plans = [plan_of(given, topology, seed + n, networked=networked) for n in range(given.rounds)]
+    if given.schedule:
+        for plan in plans:
+            _say_schedule(plan)
+        return 0
+    told: list[Json] = []
+    for plan in plans:
+        told.append(_round(plan, given, colour=colour))
+        if not report.clean(told[-1]):
+            break
+    if given.json:
+        given.json.write_text(json.dumps(told if len(plans) > 1 else told[0], indent=1) + "\n", "utf-8")
+    if len(plans) > 1:
+        _say(f"{sum(map(report.clean, told))} of {len(plans)} rounds were clean, from seed {seed} on")
+    return 0 if all(map(report.clean, told)) else 1
+
+
+def topology_of(given: argparse.Namespace) -> Topology:
+    """Returns the topology that the options select.
+
+    Raises:
+        ConfigError: the options conflict.
+    """
+    if given.shared and given.net:
+        raise ConfigError("--shared cannot be combined with --net", "a shared store is on a single host")
+    if given.shared and given.host_kills:
+        raise ConfigError("--shared cannot be combined with --host-kills", "a shared store is on a single host")
+    if given.as_pair and given.gateways:
+        raise ConfigError("--pair has no gateways", "clients connect directly to both hosts of the pair")
+    if given.as_pair:
+        return Topology(PAIR, 2, 0)
+    return Topology(
+        SHARED if given.shared else PEERS, 2 if given.shared else given.hosts or 3, given.gateways or 1
+    )
+
+
+def plan_of(given: argparse.Namespace, topology: Topology, seed: int, *, networked: bool) -> Plan:
+    """Returns the plan for one round."""
+    seconds = given.seconds or 60 * (given.minutes or 0)
+    seconds = seconds or max(SECONDS, KILL_EVERY_S * given.host_kills)
+    return Plan(
+        seed, seconds, given.clients, topology, declared=not given.undeclared, networked=networked,
+        host_kills=given.host_kills, clocks=clocks.library(),
+    )  # fmt: skip
+
+
+def _networked(given: argparse.Namespace, arguments: Sequence[str]) -> bool:
+    """Enters private namespaces by re-executing the command. Returns False if that is not permitted."""
+    if given.entered:
+        network.entered()
+    elif why := network.permitted():
+        _say(
+            "network namespaces are unavailable, so hosts run as processes on loopback, without network faults: "
+            f"{why}"
+        )
+        return False
+    else:
+        network.enter("sidecar.cli", ["chaos", *arguments, "--entered"])
+    return True
+
+
+def _round(plan: Plan, given: argparse.Namespace, *, colour: bool) -> Json:
+    directory = Path(tempfile.mkdtemp(prefix=f"dhp-chaos-{plan.seed}-", dir=given.directory))
+    _say(f"seed {plan.seed}: {plan.seconds:.0f} s, {len(plan.faults())} faults planned; {directory}")
+    try:
+        told = asyncio.run(storm(plan, directory, loud=True))
+    except KeyboardInterrupt:
+        _say(f"interrupted; all started processes were stopped, and their files are in {directory}")
+        raise
+    _say(report.text(told, colour=colour))
+    if report.clean(told) and not given.keep:
+        shutil.rmtree(directory)
+    else:
+        _say(f"logs, stores and history.jsonl are kept: {directory}")
+    return told
+
+
+def _say_schedule(plan: Plan) -> None:
+    _say(f"seed {plan.seed}: {len(plan.faults())} faults in {plan.seconds:.0f} s")
+    for fault in plan.faults():
+        by = f" by {fault.by:+.0f} s" if fault.by else ""
+        _say(f"{fault.at:8.3f}  {fault.kind:<45} {fault.hold}{by}")
+
+
+def _say(text: str) -> None:
+    sys.stdout.write(text + "\n")
+    sys.stdout.flush()

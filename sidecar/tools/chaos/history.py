@@ -1,0 +1,233 @@
+"""The history of a storm: one timestamped JSON line for each client operation, received event and fault.
+
+It is written during the storm and read by the checker afterwards.
+"""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import orjson
+
+from sidecar.tools.chaos.script import Script, parse
+from sidecar.tools.chaos.topology import Topology
+
+# -----------------------------------------------------------------------------------------------------------------
+# The history of a storm: one timestamped JSON line for each client operation, received event and fault.
+
+
+Json = dict[str, Any]
+
+
+class History:
+    """Writes a history. Times are seconds since it was opened or restarted."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.began = time.monotonic()
+        self._file = path.open("wb")
+        self._ops = itertools.count(1)
+
+    def restart(self) -> None:
+        """Resets the history's clock to zero."""
+        self.began = time.monotonic()
+
+    def now(self) -> float:
+        """Returns the history's current time."""
+        return time.monotonic() - self.began
+
+    def note(self, what: str, **more: Any) -> None:
+        """Appends a line. Does nothing once the file is closed, as after an interruption."""
+        if self._file.closed:
+            return
+        self._file.write(orjson.dumps({"t": round(self.now(), 4), "what": what, **more}) + b"\n")
+
+    def begin(self, client: str, gate: str, method: str, **more: Any) -> int:
+        """Records the start of a client operation and returns its number."""
+        op = next(self._ops)
+        self.note("begin", op=op, client=client, gate=gate, method=method, **more)
+        return op
+
+    def close(self) -> None:
+        """Flushes and closes the file."""
+        self._file.close()
+
+
+def read(path: Path) -> list[Json]:
+    """Returns all lines of a history, parsed."""
+    with path.open("rb") as file:
+        return [orjson.loads(line) for line in file]
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# A history indexed for the checker: operations with their frames, tasks, and each process's outages.
+#
+# It shares no code with the product.
+
+
+FOREVER = float("inf")
+STREAMS = frozenset({"SendStreamingMessage", "SubscribeToTask"})
+
+
+@dataclass(slots=True)
+class Op:
+    """One client operation.
+
+    Attributes:
+        number, client, gate, method, begun: from the operation's ``begin`` line.
+        note: the other fields of that line.
+        frames: the received events as (time, SSE id, event).
+        end: the ``end`` line; empty if the operation never ended.
+    """
+
+    number: int
+    client: str
+    gate: str
+    method: str
+    begun: float
+    note: Json
+    frames: list[tuple[float, int | None, Json]] = field(default_factory=list)
+    end: Json = field(default_factory=dict)
+
+    @property
+    def ended(self) -> float:
+        """The time at which the operation ended; infinity if it never did."""
+        return float(self.end.get("t", FOREVER))
+
+    @property
+    def error(self) -> str:
+        """The error's name, or "" on success."""
+        return str(self.end.get("error") or ("" if self.end else "never ended"))
+
+    @property
+    def first(self) -> bool:
+        """Whether the operation sends the first message of a task."""
+        return self.method.startswith("Send") and not self.note["to"]
+
+    @property
+    def events(self) -> list[tuple[float, int | None, Json]]:
+        """The journaled events of a stream. A subscription's initial Task is a snapshot and is left out."""
+        skip = self.method == "SubscribeToTask" and bool(self.frames) and "task" in self.frames[0][2]
+        return self.frames[skip:] if self.method in STREAMS else []
+
+    @property
+    def task(self) -> str:
+        """The id of the operation's task, or "" if the client never learned it."""
+        known = self.note.get("task") or self.note.get("to")
+        if known:
+            return str(known)
+        for _, _, event in self.frames:
+            for kind in ("task", "statusUpdate", "artifactUpdate"):
+                if kind in event:
+                    return str(event[kind].get("taskId") or event[kind].get("id"))
+        return str(self.end.get("answer", {}).get("task", {}).get("id", ""))
+
+
+class Record:
+    """A parsed history.
+
+    Attributes:
+        ops: all operations, in start order.
+        streams: the operations that received frames, by task.
+        gets: the successful GetTask operations, by task.
+        scripts: the agent's script, by task.
+        first_sent: the time of each message's first send, by message id.
+        paid: the payment keys, by script nonce and step.
+        answers: the client's follow-up messages in order, by task.
+        calm: the time at which all processes had recovered from the last fault.
+        topology: the hosts and processes.
+    """
+
+    def __init__(self, lines: list[Json]) -> None:
+        by_number: dict[int, Op] = {}
+        self._trouble: dict[str, list[list[float]]] = {}
+        self._struck: dict[str, list[list[float]]] = {}
+        self.calm = FOREVER
+        self.topology = Topology()
+        self.paid: dict[tuple[str, int], list[str]] = {}
+        for line in lines:
+            match line["what"]:
+                case "begin":
+                    keys = ("t", "what", "op", "client", "gate", "method")
+                    note = {key: value for key, value in line.items() if key not in keys}
+                    op = Op(line["op"], line["client"], line["gate"], line["method"], line["t"], note)
+                    by_number[op.number] = op
+                case "frame":
+                    by_number[line["op"]].frames.append((line["t"], line["id"], line["event"]))
+                case "end":
+                    by_number[line["op"]].end = line
+                case "fault":
+                    for target in line["targets"]:
+                        self._trouble.setdefault(target, []).append([line["t"], FOREVER])
+                    self._struck.setdefault(line["action"], []).append([line["t"], line["t"] + line["hold"]])
+                case "ready":
+                    self._trouble[line["target"]][-1][1] = line["t"]
+                case "calm":
+                    self.calm = line["t"]
+                case "paid":
+                    self.paid.setdefault((line["nonce"], line["step"]), []).append(line["key"])
+                case "topology":
+                    self.topology = Topology(line["kind"], line["size"], line["gateways"])
+                case _:
+                    pass
+        self.ops = list(by_number.values())
+        self.streams: dict[str, list[Op]] = {}
+        self.gets: dict[str, list[Op]] = {}
+        self.scripts: dict[str, Script] = {}
+        self.answers: dict[str, list[str]] = {}
+        self.first_sent: dict[str, float] = {}
+        self._sort()
+
+    def trouble(self, target: str, begin: float, end: float, slack: float = 1.0) -> bool:
+        """Returns whether a process was under a fault, or within ``slack`` after one, during the interval."""
+        return any(a <= end and begin <= b + slack for a, b in self._trouble.get(target, []))
+
+    def total_trouble(
+        self, groups: Sequence[tuple[str, ...]], begin: float, end: float, enough: int = 1
+    ) -> float:  # fmt: skip
+        """Returns the longest span of the interval in which fewer than ``enough`` groups were fully healthy."""
+        cuts = sorted(
+            {
+                begin,
+                end,
+                *(t for spans in self._trouble.values() for span in spans for t in span if begin < t < end),
+            }
+        )
+        longest = run = 0.0
+        for a, b in pairwise(cuts):
+            whole = sum(not any(self.trouble(each, a + 1e-6, b - 1e-6, 0.0) for each in group) for group in groups)
+            run = 0.0 if whole >= enough else run + b - a
+            longest = max(longest, run)
+        return longest
+
+    def fault_within(self, begin: float, end: float) -> bool:
+        """Returns whether any process was under a fault during the interval."""
+        return any(self.trouble(target, begin, end) for target in self._trouble)
+
+    def struck(self, action: str, begin: float, end: float) -> bool:
+        """Returns whether a fault with this action was active during the interval."""
+        return any(a <= end and begin <= b for a, b in self._struck.get(action, []))
+
+    def _sort(self) -> None:
+        given: dict[tuple[str, str], None] = {}
+        for op in self.ops:
+            task = op.task
+            if op.method.startswith("Send"):
+                self.first_sent.setdefault(op.note["message"], op.begun)
+            if not task:
+                continue
+            if op.method == "GetTask" and not op.error:
+                self.gets.setdefault(task, []).append(op)
+            if op.frames:
+                self.streams.setdefault(task, []).append(op)
+            if op.first:
+                self.scripts[task] = parse(op.note["text"])
+            elif op.method.startswith("Send") and (task, op.note["message"]) not in given:
+                given[task, op.note["message"]] = None
+                self.answers.setdefault(task, []).append(op.note["text"])

@@ -1,0 +1,221 @@
+"""Fault injection: applies the schedule to a storm's processes and restarts them.
+
+Every fault and recovery is written to the history, so the checker knows each process's outages. Only processes
+started by the storm are ever signalled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+import signal
+from contextlib import suppress
+from pathlib import Path
+
+import httpx
+
+from sidecar.testing.processes import Process, SidecarProcess, wait_for
+from sidecar.tools.chaos import clocks, schedule
+from sidecar.tools.chaos.checks.leaks import Samples
+from sidecar.tools.chaos.history import History
+from sidecar.tools.chaos.processes import Actor, Cast, Stage
+from sidecar.tools.chaos.schedule import DRAIN_S, Fault
+from sidecar.tools.chaos.topology import PAIR
+
+SIGNALS = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP, "term": signal.SIGTERM}
+AGENT_GRACE_S = 2.0
+EXIT_S = DRAIN_S + 5.0
+READY_S = 60.0
+SAMPLE_S = 1.0
+FREE_S = 30.0
+FULL_BYTES = 4096
+"""The file size limit (RLIMIT_FSIZE) that simulates a full disk: writes beyond this offset fail."""
+
+
+class World:
+    """All processes of one storm.
+
+    Args:
+        stage: their environment; its directory must be empty.
+        history: records faults and recoveries.
+
+    Attributes:
+        faults: the number of injected faults, by kind.
+        skipped: the number of faults skipped because their targets were unavailable.
+        wrong: descriptions of process failures that the history does not show.
+    """
+
+    def __init__(self, stage: Stage, history: History) -> None:
+        self.history, self._stage = history, stage
+        self.samples = Samples()
+        self.faults: dict[str, int] = {}
+        self.skipped = 0
+        self.wrong: list[str] = []
+        self._recovering: set[str] = set()
+        self._web = httpx.AsyncClient(timeout=5)
+        self._cast = Cast(stage)
+        self.processes, self.stores = self._cast.processes, self._cast.stores
+        self._lives = {_life(process.pid) for process in self.processes.values()}
+
+    @property
+    def frames(self) -> dict[str, int]:
+        """The switch's counts of passed and lost frames; empty without simulated hosts."""
+        hosts = self._stage.hosts
+        return {"passed": hosts.switch.passed, "lost": hosts.switch.lost} if hosts else {}
+
+    @property
+    def gates(self) -> dict[str, str]:
+        """The URLs for clients, by name: the gateways, or both sidecars of a pair."""
+        topology = self._stage.topology
+        names = topology.sidecars if topology.kind == PAIR else topology.gates
+        found = {name: self.processes[name] for name in names}
+        return {name: process.url for name, process in found.items() if isinstance(process, SidecarProcess)}
+
+    async def ready(self) -> None:
+        """Waits until all processes report that they are ready."""
+        await asyncio.gather(*(self._ready(process, wholly=True) for process in self.processes.values()))
+
+    async def blow(self, faults: list[Fault]) -> None:
+        """Injects the scheduled faults, and returns once all their targets have recovered."""
+        await asyncio.gather(*(self._carry_out(fault) for fault in faults))
+
+    async def sample(self) -> None:
+        """Measures every process periodically, until cancelled."""
+        while True:
+            await asyncio.sleep(SAMPLE_S)
+            for name, process in self.processes.items():
+                if process.alive:
+                    self.samples.take(self.history.now(), name, process.pid)
+            self.samples.stored(self.history.now(), self.stores)
+
+    async def stop(self) -> None:
+        """Stops all processes with SIGTERM, sidecars first, and lists those that fail to exit in ``wrong``."""
+        named = sorted(self.processes.items(), key=lambda item: item[0], reverse=True)
+        for name, process in named:
+            process.signal(signal.SIGTERM)
+            if isinstance(process, Actor):
+                with suppress(AssertionError):
+                    await process.exited(AGENT_GRACE_S)
+                process.kill()
+            else:
+                await self._exits(name, process)
+        left = sorted(pid for pid, began in self._lives if began and _life(pid) == (pid, began))
+        if left:
+            self.wrong.append(f"left running: {left}")
+
+    async def close(self) -> None:
+        """Kills all remaining processes."""
+        self._cast.close()
+        await self._web.aclose()
+
+    async def _carry_out(self, fault: Fault) -> None:
+        await asyncio.sleep(max(0.0, fault.at - self.history.now()))
+        if fault.action == "clock":  # a clock jump does not count as an outage
+            self._strike(fault, fault.action)
+            self.faults["clock"] = self.faults.get("clock", 0) + 1
+            self.history.note("clock", targets=fault.targets, by=fault.by)
+            return
+        if fault.must:
+            # Wait for recoveries. With slow starts, hosts would otherwise die faster than they return, and
+            # without a quorum little is tested.
+            with suppress(AssertionError):
+                await wait_for(lambda: not self._recovering, FREE_S)
+            with suppress(AssertionError):  # after that timeout, wait only for this fault's targets
+                await wait_for(lambda: self._recovering.isdisjoint(fault.targets), READY_S)
+        # On a busy machine a target may still be recovering from the previous fault.
+        free = [name for name in fault.targets if name not in self._recovering]
+        hit = [name for name in free if self.processes[name].alive]
+        if not hit or (len(hit) < len(fault.targets) and (fault.must or fault.action not in SIGNALS)):
+            self.skipped += 1
+            return
+        self.faults[fault.kind] = self.faults.get(fault.kind, 0) + 1
+        self.history.note("fault", action=fault.action, targets=hit, hold=fault.hold)
+        for name in hit if fault.action in SIGNALS else ():
+            self.processes[name].signal(SIGNALS[fault.action])
+        self._recovering.update(hit)
+        if fault.action in SIGNALS:
+            await asyncio.gather(*(self._recover(name, fault) for name in hit))
+        else:
+            await self._spoil(fault)
+        self._recovering.difference_update(hit)
+
+    async def _spoil(self, fault: Fault) -> None:
+        """Applies a network or disk fault for its duration, and waits for the targets to recover."""
+        self._strike(fault, fault.action)
+        await asyncio.sleep(fault.hold)
+        self._strike(fault, "clear")
+        for name in fault.targets:
+            await self._is_back(name, self.processes[name])
+
+    def _strike(self, fault: Fault, action: str) -> None:
+        if fault.action == "clock":
+            for name in fault.targets:
+                clocks.move(self._stage.directory, name, fault.by)
+        elif fault.action == "full":
+            most = FULL_BYTES if action == "full" else resource.RLIM_INFINITY
+            for name in fault.targets:
+                with suppress(ProcessLookupError):
+                    resource.prlimit(
+                        self.processes[name].pid, resource.RLIMIT_FSIZE, (most, resource.RLIM_INFINITY)
+                    )
+        elif self._stage.hosts is not None:
+            schedule.strike(self._stage.hosts.switch, action, fault.targets, self._stage.topology.hosts)
+
+    async def _recover(self, name: str, fault: Fault) -> None:
+        process = self.processes[name]
+        if fault.action == "stop":
+            await asyncio.sleep(fault.hold)
+            process.signal(signal.SIGCONT)
+            self.history.note("continued", target=name)
+            await self._is_back(name, process)
+            return
+        if fault.action == "term" and isinstance(process, Actor):
+            with suppress(AssertionError):  # the agent may be waiting for its streams to end
+                await process.exited(AGENT_GRACE_S)
+            process.kill()
+        elif fault.action == "term":
+            await self._exits(name, process)
+        else:
+            process.kill()
+        self.history.note("ended", target=name)
+        await asyncio.sleep(fault.hold)
+        process.start()
+        self._lives.add(_life(process.pid))
+        await self._is_back(name, process)
+
+    async def _is_back(self, name: str, process: Process) -> None:
+        try:
+            await self._ready(process)
+        except AssertionError as error:
+            self.wrong.append(str(error)[:500])
+        else:
+            self.history.note("ready", target=name)
+
+    async def _exits(self, name: str, process: Process) -> None:
+        try:
+            status = await process.exited(EXIT_S)
+        except AssertionError:
+            self.wrong.append(f"{name} did not end within {EXIT_S} s of SIGTERM")
+            process.kill()
+        else:
+            if status:
+                self.wrong.append(f"{name} ended with {status} after SIGTERM")
+
+    async def _ready(self, process: Process, *, wholly: bool = False) -> None:
+        async def answers() -> bool:
+            assert process.alive, f"{process.name} exited during startup: {process.lines()[-5:]}"
+            answer = await self._web.get(process.probe)
+            if wholly or answer.status_code != httpx.codes.SERVICE_UNAVAILABLE:
+                return answer.status_code == httpx.codes.OK
+            # A sidecar that lacks only its agent has recovered; the agent's outage is recorded separately.
+            reasons = answer.json().get("reasons", [])
+            return bool(reasons) and all("no agent" in each for each in reasons)
+
+        await wait_for(answers, READY_S, f"{process.name} is ready")
+
+
+def _life(pid: int) -> tuple[int, str]:
+    """Returns a pid with its process's start time, which distinguishes it from a later process with that pid."""
+    with suppress(OSError):
+        return pid, Path(f"/proc/{pid}/stat").read_text("ascii", "replace").rpartition(") ")[2].split()[19]
+    return pid, ""

@@ -1,0 +1,119 @@
+"""Startup of a storm's agents, sidecars and gateways according to its topology.
+
+Agents are forked, because they restart often. Sidecars are started from the command line, as users start them.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+from sidecar.testing.nursery import Nursery
+from sidecar.testing.processes import AgentProcess, Process, SidecarProcess, free_port
+from sidecar.tools.chaos.network import Hosts
+from sidecar.tools.chaos.script import RPC_PATH
+from sidecar.tools.chaos.topology import PAIR, Topology
+
+AGENT_PORT = 9_000
+ACTOR = "sidecar.tools.chaos.agent"
+BANK = "bank"
+
+
+class Actor(AgentProcess):
+    """An agent of a storm."""
+
+
+class Sidecar(SidecarProcess):
+    """A sidecar or gateway of a storm."""
+
+
+class Stage(NamedTuple):
+    """The environment in which a storm's processes run.
+
+    Attributes:
+        directory: holds the stores and logs.
+        topology: the processes and their hosts.
+        declared: whether the agents' card declares the durability extension.
+        drain_s: how long a sidecar lets its tasks finish after SIGTERM.
+        hosts: the network namespaces, each agent sharing its sidecar's; None runs everything on loopback.
+        env: additional environment variables, by sidecar name.
+    """
+
+    directory: Path
+    topology: Topology
+    declared: bool
+    drain_s: float
+    hosts: Hosts | None = None
+    env: Mapping[str, Mapping[str, str]] | None = None
+
+
+class Cast:
+    """All processes of a storm, started on construction.
+
+    Args:
+        stage: their environment.
+
+    Attributes:
+        processes: the processes, by name.
+        stores: the database files.
+    """
+
+    def __init__(self, stage: Stage) -> None:
+        self._stage, self._topology = stage, stage.topology
+        hosts, topology = stage.hosts, stage.topology
+        spaces = {name: hosts.namespaces[topology.host_of(name)] for name in topology.agents} if hosts else {}
+        self._nursery = Nursery([ACTOR, "uvicorn", "uvicorn.lifespan.on"], spaces)
+        if hosts is not None:
+            Sidecar.popen = staticmethod(hosts.popen)
+        Actor.popen = staticmethod(self._nursery.popen)
+        apart = topology.hosts if topology.apart else ()
+        self._peer_ports = {name: free_port() for name in apart}
+        self.stores = [stage.directory / f"{name}.db" for name in (topology.sidecars if apart else ("journal",))]
+        self.processes: dict[str, Process] = {}
+        for agent, sidecar in topology.pairs:
+            self.processes[agent] = actor = self._agent(agent)
+            self.processes[sidecar] = self._sidecar(sidecar, agent=actor.url, drain_s=stage.drain_s)
+        for gate in topology.gates:
+            self.processes[gate] = self._sidecar(gate, agent="", gateway=True, drain_s=stage.drain_s / 2)
+
+    def close(self) -> None:
+        """Kills all remaining processes."""
+        for process in self.processes.values():
+            process.kill()
+        self._nursery.close()
+
+    def _agent(self, name: str) -> Actor:
+        stage, hosts = self._stage, self._stage.hosts
+        # In namespaces all agents have the same loopback URL, which reaches a different agent on each host.
+        port = AGENT_PORT if hosts else free_port()
+        bank = stage.directory / BANK
+        bank.mkdir(exist_ok=True)
+        command = [sys.executable, "-m", ACTOR, "--port", str(port), "--bank", str(bank)]
+        command += [] if stage.declared else ["--undeclared"]
+        if hosts is None:
+            return Actor(name, port, command, stage.directory, RPC_PATH)
+        actor = Actor(name, port, [*command, "--host", "0.0.0.0"], stage.directory, RPC_PATH)  # noqa: S104
+        actor.probe = actor.probe.replace("127.0.0.1", hosts.addresses[self._topology.host_of(name)])
+        return actor
+
+    def _sidecar(self, name: str, **options: object) -> Sidecar:
+        stage = self._stage
+        store = stage.directory / f"{name if self._topology.apart else 'journal'}.db"
+        given = {
+            "name": name, "port": free_port(), "control_port": free_port(), "store": f"sqlite:///{store}",
+            "takeover__attempts_max": 1000, **options,
+        }  # fmt: skip
+        if self._peer_ports:
+            where = stage.hosts.addresses if stage.hosts else dict.fromkeys(self._peer_ports, "127.0.0.1")
+            voters = (f"http://{where[each]}:{self._peer_ports[each]}" for each in self._topology.sidecars)
+            belongs = "pair" if self._topology.kind == PAIR else "peers"
+            given["join" if name in self._topology.gates else belongs] = ",".join(voters)
+            given["peer_port"] = self._peer_ports[name]
+        if stage.hosts is not None:
+            given |= {
+                "host": stage.hosts.addresses[name], "insecure": True, "cluster_secret": "of this storm alone",
+            }  # fmt: skip
+        settings = {key: str(value) for key, value in given.items()}
+        return Sidecar(name, settings, stage.directory, RPC_PATH, env=(stage.env or {}).get(name))

@@ -1,0 +1,167 @@
+"""The course of one storm: clients and faults, then recovery, then the checks.
+
+While faults are injected, only safety is required. Once they stop and every process has restarted, all tasks must
+finish. Finally the history is checked, the stores are verified, and no process may be left running.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from sidecar.tools.chaos import clocks, report
+from sidecar.tools.chaos.checks.checker import BOUND_S, FINAL, harms, judge
+from sidecar.tools.chaos.checks.databases import disagreements
+from sidecar.tools.chaos.client import Wire
+from sidecar.tools.chaos.history import History, Record, read
+from sidecar.tools.chaos.injector import World
+from sidecar.tools.chaos.network import Hosts
+from sidecar.tools.chaos.plan import Plan
+from sidecar.tools.chaos.processes import BANK, Stage
+from sidecar.tools.chaos.schedule import DRAIN_S
+from sidecar.tools.chaos.script import payments
+from sidecar.tools.chaos.topology import PAIR
+from sidecar.tools.chaos.workload import Board, StormClient
+
+Json = dict[str, Any]
+TOLD_EVERY_S = 30.0
+TOLD_ON_A_TERMINAL_S = 1.0
+PAGE_SIZE = 100
+VOTERS = 3
+"""The number of hosts that store each task, if the cluster has that many."""
+
+
+async def storm(plan: Plan, directory: Path, *, loud: bool = False) -> Json:
+    """Runs one storm and checks it.
+
+    Args:
+        plan: the storm's parameters.
+        directory: an empty directory for the logs, stores and history.
+        loud: whether to print progress.
+
+    Returns:
+        The storm's result; ``report.clean`` says whether it passed.
+    """
+    logging.getLogger("httpx").setLevel(logging.WARNING)
+    history = History(directory / "history.jsonl")
+    hosts = Hosts(plan.topology.hosts, plan.seed) if plan.networked else None
+    moved = clocks.variables(plan.clocks, directory, plan.topology.sidecars) if plan.clocks else {}
+    world = World(Stage(directory, plan.topology, plan.declared, DRAIN_S, hosts, moved), history)
+    board = Board(world.gates, history, plan.seed, until=plan.seconds, steps=plan.steps, receipts=plan.declared)
+    wrong: list[str] = []
+    helping: list[asyncio.Task[None]] = []
+    running: dict[asyncio.Task[None], StormClient] = {}
+    try:
+        await world.ready()
+        history.restart()
+        history.note("topology", **asdict(plan.topology))
+        helping.append(asyncio.create_task(world.sample()))
+        if loud:
+            helping.append(asyncio.create_task(_tell(board, world)))
+        clients = [StormClient(number, board) for number in range(plan.clients)]
+        running |= {asyncio.create_task(each.run()): each for each in clients}
+        await world.blow(plan.faults())
+        await asyncio.sleep(max(0.0, plan.seconds - history.now()))
+        history.note("calm")
+        done, stuck = await asyncio.wait(running, timeout=BOUND_S)
+        wrong += [f"{running[each].name} still waits: {running[each].doing} {_where(each)}" for each in stuck]
+        await _ended(stuck)
+        wrong += [f"{running[task].name} failed: {task.exception()!r}" for task in done if task.exception()]
+        await _look_at_everything(board)
+        await _ended(helping)
+        await world.stop()
+        for key, nonce, step in payments(directory / BANK):
+            history.note("paid", key=key, nonce=nonce, step=step)
+    finally:
+        # Cancel before the event loop closes, or a connection that is just being opened emits a warning.
+        await _ended([*running, *helping])
+        await world.close()
+        history.close()
+        if hosts is not None:
+            hosts.close()
+    for store in world.stores:
+        wrong += await _verified(store)
+    voters = 1 if plan.topology.kind == PAIR else VOTERS
+    differ = await asyncio.to_thread(disagreements, world.stores, voters)
+    wrong += world.wrong + world.samples.wrong()
+    return await asyncio.to_thread(_judged, plan, world, (wrong, differ))
+
+
+async def _ended(tasks: Iterable[asyncio.Task[None]]) -> None:
+    """Cancels asyncio tasks and waits for them to end."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _where(task: asyncio.Task[Any]) -> list[str]:
+    """Returns the stack at which an asyncio task is waiting, outermost call first."""
+    found: list[str] = []
+    at: Any = task.get_coro()
+    while at is not None:
+        frame = getattr(at, "cr_frame", None) or getattr(at, "ag_frame", None) or getattr(at, "gi_frame", None)
+        if frame is not None:
+            found.append(f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} {frame.f_code.co_name}")
+        at = getattr(at, "cr_await", None) or getattr(at, "ag_await", None) or getattr(at, "gi_yieldfrom", None)
+    return found
+
+
+def _judged(plan: Plan, world: World, found: tuple[list[str], list[str]]) -> Json:
+    wrong, differ = found
+    path = world.history.path
+    lines = read(path)
+    record = Record(lines)
+    begun = [op.begun for op in record.ops if op.first]
+    wrong = [*wrong, *differ, *world.samples.swollen(begun)]
+    growth = world.samples.figures() | {"bytes_a_task": world.samples.bytes_a_task(begun)}
+    return {
+        "plan": asdict(plan), "harms": harms(record, differ), "wrong": wrong,
+        "broken": judge(lines), **report.figures(lines, path.parent), "faults": world.faults,
+        "frames": world.frames, "faults_skipped": world.skipped, "growth": growth,
+    }  # fmt: skip
+
+
+async def _look_at_everything(board: Board) -> None:
+    """Reads every task with GetTask, and all pages of ListTasks, at every gateway."""
+    for gate, url in board.gates.items():
+        wire = Wire(FINAL, gate, url, board.history, streaming=False)
+        for task in sorted(board.known):
+            await wire.get(task)
+        token = ""
+        while True:
+            seen = await wire.page(token, PAGE_SIZE)
+            token = seen.answer.get("nextPageToken", "")
+            if not token:
+                break
+        await wire.close()
+
+
+async def _verified(store: Path) -> list[str]:
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "sidecar.cli", "verify", "--store", f"sqlite:///{store}",
+        stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
+    )  # fmt: skip
+    out, _ = await process.communicate()
+    return [] if process.returncode == 0 else [f"verify {store.name}: {out.decode()[-1000:]}"]
+
+
+async def _tell(board: Board, world: World) -> None:
+    """Prints progress: one updated line on a terminal, otherwise a new line every 30 s."""
+    terminal = sys.stdout.isatty()
+    with suppress(asyncio.CancelledError):
+        while True:
+            await asyncio.sleep(TOLD_ON_A_TERMINAL_S if terminal else TOLD_EVERY_S)
+            line = (
+                f"{board.history.now():6.0f} s  {len(board.known)} tasks, {len(board.alive)} at work, "
+                f"{sum(world.faults.values())} faults"
+            )
+            sys.stdout.write(f"\r\x1b[K{line}" if terminal else f"{line}\n")
+            sys.stdout.flush()
+    if terminal:
+        sys.stdout.write("\r\x1b[K")

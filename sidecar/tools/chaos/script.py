@@ -1,0 +1,145 @@
+"""Task scripts, from which the agent produces its output and the checker derives the expected output.
+
+The message's text is the whole script, such as ``kind=long steps=12 pace=0.05 nonce=k3f``. It determines the
+agent's output completely, whichever process runs the task and however often it is killed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+# -----------------------------------------------------------------------------------------------------------------
+# Task scripts, from which the agent produces its output and the checker derives the expected output.
+
+
+RPC_PATH, REST_PATH = "/a2a/jsonrpc", "/a2a/rest"
+"""The endpoint paths of every agent in a storm."""
+
+KINDS = ("steady", "paid", "long", "prose", "twins", "ask", "endless", "echo")
+
+
+@dataclass(frozen=True, slots=True)
+class Script:
+    """One task's script.
+
+    Attributes:
+        kind: ``steady`` writes checkpoints; ``paid`` also pays for each step; ``long`` does neither; ``prose``
+            streams chunks of random size under random artifact ids; ``twins`` alternates between two such
+            artifacts; ``ask`` asks for input; ``endless`` runs until it is canceled; ``echo`` replies with a
+            Message.
+        nonce: makes the task's output unique.
+        steps: the number of steps.
+        pace: the delay before each step, in seconds.
+        every: the number of steps between checkpoints.
+        questions: how many times ``ask`` asks for input.
+    """
+
+    kind: str
+    nonce: str
+    steps: int = 10
+    pace: float = 0.05
+    every: int = 1
+    questions: int = 0
+
+    @property
+    def text(self) -> str:
+        """The script as message text."""
+        return (
+            f"kind={self.kind} nonce={self.nonce} steps={self.steps} pace={self.pace:.3f} every={self.every} "
+            f"questions={self.questions}"
+        )
+
+    def chunk(self, step: int, name: str = "result") -> str:
+        """Returns the text that a step appends to an artifact."""
+        if self.kind == "paid":
+            return f"[paid {step} {receipt_of(self, step)}]"
+        if self.kind == "prose":
+            return f"w{step} {self.nonce * (step % 4)}é "
+        return f"[{name} {step} {self.nonce}]"
+
+
+@dataclass(slots=True)
+class Outcome:
+    """The expected output of a completed task.
+
+    Attributes:
+        artifacts: each artifact's text, by name.
+        said: the status texts, in order.
+    """
+
+    artifacts: dict[str, str] = field(default_factory=dict)
+    said: list[str] = field(default_factory=list)
+
+
+def parse(text: str) -> Script:
+    """Parses a script from a message's text."""
+    words = dict(word.partition("=")[::2] for word in text.split())
+    return Script(
+        words["kind"], words["nonce"], int(words["steps"]), float(words["pace"]), int(words["every"]),
+        int(words["questions"]),
+    )  # fmt: skip
+
+
+def receipt_of(script: Script, step: int) -> str:
+    """Returns the deterministic receipt for a step's payment."""
+    return f"{script.nonce}-{step}"
+
+
+def question(number: int) -> str:
+    """Returns the text of an ``ask`` script's n-th question."""
+    return f"question {number}?"
+
+
+def said_at(step: int) -> str:
+    """Returns the status text of a step."""
+    return f"step {step}"
+
+
+def part_of(script: Script, step: int) -> str:
+    """Returns the name of the artifact to which a step writes."""
+    return ("left", "right")[step % 2] if script.kind == "twins" else "result"
+
+
+def outcome(script: Script, answers: list[str]) -> Outcome:
+    """Returns a script's expected output; for ``endless``, the output if it had reached its last step."""
+    whole = Outcome()
+    for part in range(script.questions + 1):
+        if part:
+            whole.artifacts["result"] = whole.artifacts.get("result", "") + f"<{answers[part - 1]}>"
+        for step in range(script.steps * part + 1, script.steps * (part + 1) + 1):
+            name = part_of(script, step)
+            whole.artifacts[name] = whole.artifacts.get(name, "") + script.chunk(step, name)
+            if script.kind in ("steady", "long", "ask"):
+                whole.said.append(said_at(step))
+        if part < script.questions:
+            whole.said.append(question(part + 1))
+    return whole
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# A fake payment service for the storm's agents: a directory with one symlink per idempotency key.
+#
+# The link's target names the paid step, so a payment is atomic even if the agent is killed. Paying again under the
+# same key has no effect. The checker detects a step that was paid under two keys.
+
+
+def pay(directory: Path, key: str, script: Script, step: int) -> str:
+    """Pays for a step, at most once per key, and returns the receipt."""
+    with suppress(FileExistsError):
+        (directory / key.replace("/", "-")).symlink_to(f"{script.nonce} {step}")
+    return receipt_of(script, step)
+
+
+def was_paid(directory: Path, key: str) -> bool:
+    """Returns whether a payment exists under a key."""
+    return (directory / key.replace("/", "-")).is_symlink()
+
+
+def payments(directory: Path) -> Iterator[tuple[str, str, int]]:
+    """Yields (key, nonce, step) for every payment."""
+    for link in sorted(directory.iterdir()):
+        nonce, step = str(link.readlink()).split()
+        yield link.name, nonce, int(step)

@@ -1,0 +1,168 @@
+"""The ``dhp-chaos`` command: its options and its rounds, each on a new store.
+
+The seed is printed first, so that the kill schedule can be reproduced. A failed round's directory is kept.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import random
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from sidecar.console import Parser, directory, ended, file, positive, whole
+from sidecar.tools.chaos.workers.plan import Plan
+
+Json = dict[str, Any]
+
+NAME: Final = "dhp-chaos"
+TOLD_EVERY_S, TOLD_ON_A_TERMINAL_S = 10.0, 0.5
+
+_ABOUT = """\
+Runs a chaos test of a workers' store. Workers and supervisors are killed with SIGKILL on a seeded schedule while
+they claim, checkpoint and pay. Some kill themselves just before, during or after a commit. Then every handoff must
+finish, and a checker that shares no rule with the product compares the workers' notes, the payments and the
+store's contents.
+
+Everything runs on this machine, in its own processes and directory: your stores are not touched."""
+
+_EXAMPLES = """\
+the checker looks for
+  lost      a missing handoff, acknowledged checkpoint, result or receipt
+  repeated  a stored step that was run again, a second payment or end, or more than one step redone per kill
+  stuck     a handoff that has not ended a minute after the last kill
+
+examples:
+  dhp-chaos                               a hundred kills, with a random seed
+  dhp-chaos --seed 7 --kills 300          the same seed gives the same schedule of kills
+  dhp-chaos --rounds 10 --seed 1          ten stores, seeds 1 to 10; stops at the first failure
+  dhp-sidecar chaos                       the same for agents, sidecars and hosts
+
+exit codes: 0 all guarantees held, 1 one was violated (the directory is kept and printed), 2 usage error"""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Runs the command and returns its exit code."""
+    return ended(NAME, lambda: carry_out(build().parse_args(argv)))
+
+
+def build() -> Parser:
+    """Returns the argument parser."""
+    plan = Plan(0)
+    parser = Parser(
+        prog=NAME, description=_ABOUT, epilog=_EXAMPLES, allow_abbrev=False,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )  # fmt: skip
+    parser.add_argument(
+        "--rounds", type=positive, default=1, metavar="N", help="number of storms to run in sequence (default: 1)"
+    )
+    parser.add_argument("--seed", type=whole, metavar="S", help="seed of the first round (default: random)")
+    for name, default, text in (
+        ("kills", plan.kills, "number of processes killed per round"),
+        ("workers", plan.workers, "number of concurrent workers"),
+        ("supervisors", plan.supervisors, "number of concurrent supervisors"),
+    ):
+        parser.add_argument(f"--{name}", type=positive, default=default, metavar="N", help=f"{text} ({default})")
+    parser.add_argument("--json", type=file, metavar="FILE", help="write the full report to this file")
+    parser.add_argument("--keep", action="store_true", help="keep the working directory even after a clean run")
+    parser.add_argument(
+        "--directory",
+        type=directory,
+        metavar="DIR",
+        help="where to create the working directory (default: a temporary directory)",
+    )
+    return parser
+
+
+def carry_out(given: argparse.Namespace) -> int:
+    """Runs the rounds, stopping at the first failure, and returns the exit code."""
+    from sidecar.tools.chaos.workers.report import clean  # noqa: PLC0415 - not for --help
+
+    seed = random.randrange(10**6) if given.seed is None else given.seed
+    told: list[Json] = []
+    for number in range(seed, seed + given.rounds):
+        told.append(_round(Plan(number, given.kills, given.workers, given.supervisors), given))
+        if not clean(told[-1]):
+            break
+    if given.json:
+        given.json.write_text(json.dumps(told if given.rounds > 1 else told[0], indent=1) + "\n", "utf-8")
+    if given.rounds > 1:
+        _say(f"{sum(map(clean, told))} of {given.rounds} rounds were clean, from seed {seed} on")
+    return 0 if all(map(clean, told)) else 1
+
+
+def storm(plan: Plan, where: Path, *, loud: bool = False) -> Json:
+    """Runs one round in an empty directory and returns its checked result."""
+    from sidecar.tools.chaos.checks.databases import disagreements  # noqa: PLC0415
+    from sidecar.tools.chaos.workers import notes, report  # noqa: PLC0415
+    from sidecar.tools.chaos.workers.checker import journals, judge, pauses, runs  # noqa: PLC0415
+    from sidecar.tools.chaos.workers.injector import World  # noqa: PLC0415
+
+    world = World(plan, where)
+    try:
+        world.blow(_Progress(plan.kills) if loud else lambda *_: None)
+    finally:
+        world.close()
+    store = where / notes.STORE / "handoffs.db"
+    written = [*notes.Tail(where / notes.NOTES).notes()]
+    said, kept, paid = runs(written), journals(store), notes.paid(where / notes.BANK)
+    wrong = [*world.wrong, *disagreements([store], 1), *_verified(store)]
+    found = judge(world.jobs, said, kept, paid), pauses(written, world.deaths), wrong
+    return report.figures(plan, world.jobs, said, kept, world.deaths, found)
+
+
+def _round(plan: Plan, given: argparse.Namespace) -> Json:
+    from sidecar.tools.chaos.workers import report  # noqa: PLC0415
+
+    where = Path(tempfile.mkdtemp(prefix=f"dhp-chaos-workers-{plan.seed}-", dir=given.directory))
+    _say(f"seed {plan.seed}: {plan.kills} kills; {where}")
+    try:
+        told = storm(plan, where, loud=True)
+    except KeyboardInterrupt:
+        _say(f"interrupted; all started processes were stopped, and their files are in {where}")
+        raise
+    _say(report.text(told, colour=sys.stdout.isatty()))
+    if report.clean(told) and not given.keep:
+        shutil.rmtree(where)
+    else:
+        _say(f"store, notes and logs are kept: {where}")
+    return told
+
+
+def _verified(store: Path) -> list[str]:
+    command = [sys.executable, "-m", "sidecar.cli", "verify", "--store", f"sqlite:///{store}"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    return [] if done.returncode == 0 else [f"verify: {(done.stdout + done.stderr)[-1000:]}"]
+
+
+class _Progress:
+    """Prints progress: one updated line on a terminal, otherwise a new line every 10 s."""
+
+    def __init__(self, kills: int) -> None:
+        self._kills, self._began, self._told = kills, time.monotonic(), time.monotonic()
+        self._terminal = sys.stdout.isatty()
+
+    def __call__(self, killed: int, handoffs: int) -> None:
+        now = time.monotonic()
+        if now - self._told < (TOLD_ON_A_TERMINAL_S if self._terminal else TOLD_EVERY_S):
+            return
+        self._told = now
+        line = f"{now - self._began:6.0f} s  {killed} of {self._kills} killed, {handoffs} handoffs"
+        sys.stdout.write(f"\r\x1b[K{line}\r" if self._terminal else f"{line}\n")
+        sys.stdout.flush()
+
+
+def _say(text: str) -> None:
+    sys.stdout.write(text + "\n")
+    sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

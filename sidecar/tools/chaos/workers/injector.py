@@ -1,0 +1,209 @@
+"""The processes of a worker storm: killed as planned and restarted at once.
+
+There are enough open jobs for all workers but one, which acts as a standby. Only processes started by the storm
+are ever killed.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sqlite3
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from sidecar.testing.nursery import Forked, Nursery
+from sidecar.tools.chaos.workers import plan as planned
+from sidecar.tools.chaos.workers.notes import BEGUN, ENDED, JOBS, NOTES, STORE, Note, Tail
+from sidecar.tools.chaos.workers.plan import Job, Kill, Plan
+
+LIFE: Final = "sidecar.tools.chaos.workers.child"
+IMPORTED: Final = (LIFE, "sidecar.store.sqlite.backend", "sidecar.supervisor.watch", "jsonschema")
+DUE_S: Final = 3.0
+LOOK_S: Final = 0.01
+CALM_S: Final = 60.0
+"""The time within which all handoffs must end after the last kill."""
+
+WORKER, SUPERVISOR = "worker", "supervisor"
+BY_ITSELF = "kills itself"
+
+
+class Death(NamedTuple):
+    """The record of one killed process.
+
+    Attributes:
+        at: the time in seconds, on the same clock as the notes.
+        pid, role: the process's id and role.
+        eldest: whether the active supervisor was killed at the same moment.
+        point: the failpoint at which the process killed itself, or "".
+    """
+
+    at: float
+    pid: int
+    role: str
+    eldest: bool
+    point: str
+
+
+class _Life:
+    """A worker or supervisor slot and its current process."""
+
+    def __init__(self, role: str, name: str, directory: Path) -> None:
+        self.role, self.name, self.log = role, name, directory / f"{name}.log"
+        self.point, self.killed = "", True
+        self._directory, self._log_began = directory, 0
+        self._process: Forked | None = None
+
+    @property
+    def pid(self) -> int:
+        return self._process.pid if self._process else 0
+
+    @property
+    def alive(self) -> bool:
+        return self._process is not None and self._process.poll() is None
+
+    def start(self, nursery: Nursery, point: str) -> None:
+        self.point, self.killed = point, False
+        with self.log.open("ab") as log:
+            self._log_began = log.tell()
+            words = [self.role, str(self._directory), self.name, *([point] if point else [])]
+            self._process = nursery.popen(["", "-m", LIFE, *words], env={"PATH": os.defpath}, stdout=log)
+
+    def said(self) -> str:
+        """Returns the log output since the last start."""
+        with self.log.open("rb") as log:
+            log.seek(self._log_began)
+            return log.read().decode("utf-8", "replace")
+
+
+class World:
+    """The workers, supervisors and jobs of one storm.
+
+    Args:
+        plan: the storm's parameters.
+        directory: an empty directory.
+
+    Attributes:
+        jobs: the issued jobs, by number.
+        deaths: the killed processes, in order.
+        wrong: descriptions of unexpected process exits.
+    """
+
+    def __init__(self, plan: Plan, directory: Path) -> None:
+        self.jobs: dict[int, Job] = {}
+        self.deaths: list[Death] = []
+        self.wrong: list[str] = []
+        self._plan, self._directory = plan, directory
+        self._wanted, self._open = plan.jobs(), dict[int, dict[str, Any]]()
+        self._notes = Tail(directory / NOTES)
+        self._at_work: dict[int, int] = {}
+        self._points: dict[str, str] = {}
+        self._nursery = Nursery(IMPORTED)
+        workers = [_Life(WORKER, f"worker-{n}", directory) for n in range(plan.workers)]
+        supervisors = [_Life(SUPERVISOR, f"supervisor-{n}", directory) for n in range(plan.supervisors)]
+        self._lives = [*workers, *supervisors]
+        self._write()
+
+    def blow(self, told: Callable[[int, int], None]) -> None:
+        """Kills processes as planned, then waits for all handoffs to end.
+
+        Args:
+            told: a progress callback, called with the numbers of kills and of jobs so far.
+        """
+        for kill in self._plan.deaths():
+            self._tend(time.monotonic() + kill.after, more=True)
+            told(len(self.deaths), len(self.jobs))
+            if len(self.deaths) >= self._plan.kills:
+                break
+            self._strike(kill)
+        self._points.clear()
+        until = time.monotonic() + CALM_S
+        while time.monotonic() < until and (self._open or self._unended()):
+            self._tend(time.monotonic() + 0.1, more=False)
+
+    def close(self) -> None:
+        """Kills all remaining processes."""
+        self._nursery.close()
+
+    def _tend(self, until: float, *, more: bool) -> None:
+        while True:
+            for note in self._notes.notes():
+                self._heard(note)
+            if more:
+                self._give()
+            for life in self._lives:
+                if not life.alive:
+                    self._again(life)
+            if time.monotonic() >= until:
+                return
+            time.sleep(LOOK_S)
+
+    def _heard(self, note: Note) -> None:
+        if note.word == BEGUN:
+            self._at_work[note.pid] = note.job
+        elif note.word == ENDED:
+            self._at_work.pop(note.pid, None)
+            if self._open.pop(note.job, None) is not None:
+                self._write()
+
+    def _give(self) -> None:
+        """Issues jobs until there is one fewer than there are workers, not counting late and doomed jobs."""
+        before = len(self._open)
+        while sum(job["kind"] in (planned.STEPS, planned.PAID) for job in self._open.values()) < max(
+            1, self._plan.workers - 1
+        ):
+            job = next(self._wanted)
+            self.jobs[job.number] = job
+            self._open[job.number] = {**job._asdict(), "due": time.time() + DUE_S}
+        if len(self._open) != before:
+            self._write()
+
+    def _write(self) -> None:
+        new = self._directory / f"{JOBS}.new"
+        new.write_text(json.dumps([*self._open.values()]), "utf-8")
+        new.replace(self._directory / JOBS)
+
+    def _again(self, life: _Life) -> None:
+        if not life.killed:
+            if life.point and BY_ITSELF in life.said():
+                self.deaths.append(Death(time.monotonic(), life.pid, life.role, eldest=False, point=life.point))
+            else:
+                self.wrong.append(f"{life.name} ended by itself: {life.said()[-800:]}")
+        life.start(self._nursery, self._points.pop(life.name, ""))
+
+    def _strike(self, kill: Kill) -> None:
+        victims = [*self._victims(kill)]
+        eldest = any(life.role == SUPERVISOR for life in victims)
+        at = time.monotonic()
+        for life in victims:
+            life.killed = True
+            with suppress(ProcessLookupError):  # it has just killed itself
+                os.kill(life.pid, signal.SIGKILL)
+            self.deaths.append(Death(at, life.pid, life.role, eldest, ""))
+        if victims and kill.point:
+            self._points[victims[0].name] = kill.point
+
+    def _victims(self, kill: Kill) -> Iterator[_Life]:
+        alive = [life for life in self._lives if life.alive]
+        workers = [life for life in alive if life.role == WORKER]
+        busy = [life for life in workers if life.pid in self._at_work] or workers
+        if kill.who in (planned.WORKERS, planned.ALL):
+            yield from workers
+        elif kill.who in (planned.WORKER, planned.BOTH) and busy:
+            yield busy[kill.pick % len(busy)]
+        supervisors = [life for life in alive if life.role == SUPERVISOR]
+        if kill.who == planned.ALL:
+            yield from supervisors
+        elif kill.who in (planned.SUPERVISOR, planned.BOTH) and supervisors:
+            yield next((life for life in supervisors if '"acts"' in life.said()), supervisors[0])
+
+    def _unended(self) -> bool:
+        file = sqlite3.connect(f"file:{self._directory / STORE / 'handoffs.db'}?mode=ro", uri=True)
+        try:
+            return bool(file.execute("SELECT 1 FROM handoffs WHERE terminal_seq = 0 LIMIT 1").fetchone())
+        finally:
+            file.close()

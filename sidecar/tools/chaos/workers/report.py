@@ -1,0 +1,81 @@
+"""The statistics of a worker storm and their text report."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from statistics import median
+from typing import Any
+
+from sidecar.tools.chaos.workers.checker import HARMS, Broken, Journal, Pause, Runs
+from sidecar.tools.chaos.workers.injector import SUPERVISOR, WORKER, Death
+from sidecar.tools.chaos.workers.plan import DOOMED, LATE, Job, Plan
+
+Json = dict[str, Any]
+GREEN, RED = 32, 31
+
+
+def figures(
+    plan: Plan, jobs: Mapping[int, Job], said: Mapping[int, Runs], kept: Mapping[int, Journal],
+    deaths: Sequence[Death], found: tuple[Sequence[Broken], Sequence[Pause], Sequence[str]],
+) -> Json:  # fmt: skip
+    """Returns a storm's statistics and violations."""
+    broken, pauses, wrong = found
+    rework = [steps for run in said.values() for steps in run.rework]
+    return {
+        "plan": asdict(plan),
+        "handoffs": dict(Counter(job.kind for job in jobs.values())),
+        "kills": {role: sum(death.role == role for death in deaths) for role in (WORKER, SUPERVISOR)},
+        "at_commits": sum(bool(death.point) for death in deaths),
+        "harms": {harm: sorted({each.job for each in broken if each.harm == harm}) for harm in HARMS},
+        "broken": [f"job {job}: {harm}: {how}" for harm, job, how in broken],
+        "steps": sum(len(journal.steps) for journal in kept.values()),
+        "rework": {"steps": sum(rework), "most": max(rework, default=0), "runs": len(rework)},
+        "payments": sum(len(journal.receipts) for journal in kept.values()),
+        "orphans": sum(journal.found for journal in kept.values()),
+        "pauses_s": [round(each.seconds, 4) for each in pauses if not each.eldest],
+        "pauses_with_eldest_s": [round(each.seconds, 4) for each in pauses if each.eldest],
+        "wrong": [*wrong],
+    }  # fmt: skip
+
+
+def text(told: Json, *, colour: bool = False) -> str:
+    """Formats a storm's result as a text report."""
+    plan, kills, rework, handoffs = told["plan"], told["kills"], told["rework"], told["handoffs"]
+    lost, repeated, stuck = (len(told["harms"][each]) for each in HARMS)
+    killed = ", ".join(f"{times} {role}s" for role, times in kills.items())
+    ended = f"{handoffs.get(LATE, 0)} past their deadline, {handoffs.get(DOOMED, 0)} without an attempt left"
+    rows = [
+        f"storm: seed {plan['seed']}, {plan['workers']} workers and {plan['supervisors']} supervisors at a store",
+        f"  harm         lost {lost}, repeated {repeated}, stuck {stuck} of {sum(handoffs.values())} handoffs",
+        f"  kills        {sum(kills.values())} by SIGKILL: {killed}; {told['at_commits']} around a commit",
+        f"  rework       {rework['steps']} of {told['steps']} steps begun twice, at most {rework['most']} a kill",
+        f"  effects      {told['payments']} payments{_receipts(told['broken'])}",
+        f"  goes on      after {_times(told['pauses_s'])}",
+        f"               after {_times(told['pauses_with_eldest_s'])}, the acting supervisor killed with it",
+        f"  supervisors  {told['orphans']} orphans recorded; ended: {ended}",
+    ]
+    rows += [f"  BROKEN {each[:700]}" for each in told["broken"][:30]]
+    rows += [f"  WRONG {each[:1000]}" for each in told["wrong"][:20]]
+    verdict = f"STORM: {'CLEAN' if clean(told) else 'BROKEN'} (seed {plan['seed']})"
+    rows.append(f"\x1b[1;{GREEN if clean(told) else RED}m{verdict}\x1b[0m" if colour else verdict)
+    return "\n".join(rows)
+
+
+def clean(told: Json) -> bool:
+    """Returns whether the storm found no violation."""
+    return not told["broken"] and not told["wrong"]
+
+
+def _receipts(broken: Sequence[str]) -> str:
+    """Returns the verdict on receipts. Another violation can end a job's check before its payments."""
+    if any(" was paid " in each for each in broken):
+        return ", NOT each with one receipt"
+    return "" if broken else ", each with one receipt"
+
+
+def _times(seconds: Sequence[float]) -> str:
+    if not seconds:
+        return "(no worker was killed at work)"
+    return f"{median(seconds):.2f} s (median of {len(seconds)}), {max(seconds):.2f} s at most"

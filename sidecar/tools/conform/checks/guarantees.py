@@ -1,0 +1,77 @@
+"""Checks for the five guarantees, G1 to G5, each as an ordinary use of the library."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sidecar.tools.conform import actors
+from sidecar.tools.conform.checks.limits import WHOLE
+from sidecar.tools.conform.fixture import Broken, Stand
+
+
+def no_result_is_lost(at: Stand) -> None:
+    """Kills a worker midway; a second worker finishes the handoff and a third reads the result."""
+    handoff = at.fresh("conform.count", {"target": 20})
+    first = at.start(actors.counts, handoff, 20)
+    told = 0
+    while told < 10:
+        told = first.hear()
+    first.kill()
+    work = at.takes(handoff)
+    state = at.lib.last_checkpoint(at.store, handoff)
+    if state["n"] < told:
+        raise Broken(f"{told} checkpoints were acknowledged, but the standby resumes after {state['n']}")
+    for number in range(state["n"] + 1, 21):
+        work.checkpoint({"n": number})
+    work.complete({"n": 20})
+    found = at.state(handoff, at.open())
+    if (found["status"], found["result"], found["checkpoints"]) != ("completed", {"n": 20}, 20):
+        raise Broken(
+            f"the handoff is {found['status']} with {found['result']} after {found['checkpoints']} checkpoints"
+        )
+
+
+def no_inputs_are_crossed(at: Stand) -> None:
+    """Dispatches two handoffs with different inputs and claims them from another session."""
+    other, wanted = at.open(), {at.fresh("conform", {"n": number}): {"n": number} for number in (1, 2)}
+    for handoff, inputs in wanted.items():
+        work = at.lib.claim(other, handoff, "w")
+        if work.inputs != inputs:
+            raise Broken(f"dispatched with {inputs}, but the worker got {work.inputs}")
+        work.complete(inputs)
+
+
+def no_result_is_untyped(at: Stand) -> None:
+    """Submits results that violate the contract's schema."""
+    wrongs: tuple[Any, ...] = ({"n": "x"}, {}, [], None)
+    for wrong in wrongs:
+        work = at.lib.claim(at.store, at.fresh("conform", {}, WHOLE), "w")
+        at.refuses(f"the result {wrong}", work.complete, wrong)
+        if at.state(work.handoff)["status"] == "completed":
+            raise Broken("the result was refused, but the handoff is completed")
+
+
+def no_budget_is_overrun(at: Stand) -> None:
+    """Reports steps and spend beyond their caps."""
+    for cap in ("max_steps", "max_spend_usd"):
+        work = at.lib.claim(at.store, at.fresh("conform", {}, None, {cap: 2}), "w")
+        note = work.note_step if cap == "max_steps" else work.note_spend
+        note(1)
+        note(1)
+        at.refuses(f"more than {cap}", note, 1)
+        found = at.state(work.handoff)
+        if found["status"] != "failed" or not found["reason"]:
+            raise Broken(f"after exceeding {cap} the handoff is {found['status']}, with no reason recorded")
+
+
+def no_runner_is_needed(at: Stand) -> None:
+    """Suspends a handoff, exports it and completes it in another store."""
+    other, handoff = at.elsewhere(), at.fresh("conform", {"n": 1})
+    work = at.lib.claim(at.store, handoff, "here")
+    work.checkpoint({"n": 1})
+    work = at.lib.resume(other, work.suspend(), "there")
+    if (work.inputs, at.lib.last_checkpoint(other, handoff)) != ({"n": 1}, {"n": 1}):
+        raise Broken("the inputs or the checkpoint did not reach the other host")
+    work.complete({"n": 2})
+    if at.state(handoff, other)["result"] != {"n": 2}:
+        raise Broken("the result is missing")

@@ -1,0 +1,130 @@
+"""The ``dhp-conform`` command: argument parsing, output and exit status."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import sidecar
+from sidecar.console import Parser, place
+from sidecar.tools.conform.actors import quiet
+from sidecar.tools.conform.catalog import KINDS
+from sidecar.tools.conform.runner import Verdict, tried
+
+_ABOUT: Final = """\
+Tests a workers' store against five guarantees (G1 to G5) and 24 kinds of fault. Workers are paused before each
+of their store calls, hang, are killed with SIGKILL and come back; files are torn and clocks jump. A run takes
+about half a minute."""
+
+_EXAMPLES: Final = """\
+STORE is
+  a directory        as for sidecar.worker.Store, or sqlite:///FILE. The checks run in a new directory inside it
+                     (for a file: beside it), which is removed afterwards. Your data is not touched.
+  module:factory     a function that returns a sidecar.worker.Voter, for your own store. Each call stands for one
+                     more process. The test handoffs stay in that store; all are ended or given up.
+  omitted            a temporary directory
+
+examples:
+  dhp-conform ./demo-dhp             is this disk good enough?
+  dhp-conform --only 2,3,G1          run some kinds; --list describes each
+  dhp-conform mystore:open_voter     does my own store keep the guarantees?
+  dhp-conform --json | jq .failed    for scripts
+
+exit codes: 0 all guarantees held, 1 one was violated, 2 usage error, 3 the store cannot be opened
+
+docs/guarantees.md describes each kind and lists the project's tests for it."""
+
+_COLOURS: Final = {"passed": "32", "failed": "31;1", "not here": "33"}
+
+
+def carry_out(arguments: Sequence[str], env: Mapping[str, str]) -> int:
+    """Runs the selected checks and returns the exit code.
+
+    Args:
+        arguments: the command-line arguments.
+        env: the environment; only ``NO_COLOR`` is read.
+
+    Raises:
+        SidecarError: the arguments or the store are unusable.
+    """
+    given = _parser().parse_args(arguments)
+    if given.list:
+        return _listed()
+    quiet()
+    colour, verdicts = sys.stdout.isatty() and not env.get("NO_COLOR"), list[Verdict]()
+    for verdict in tried(given.store, _numbers(given.only)):
+        verdicts.append(verdict)
+        if not given.json:
+            _say(line(verdict, colour=colour))
+    told = summary(given.store, verdicts)
+    counted = f"{told['passed']} passed, {told['failed']} failed, {told['not_here']} cannot be shown here"
+    _say(json.dumps(told, indent=1) if given.json else counted)
+    return 1 if told["failed"] else 0
+
+
+def line(verdict: Verdict, *, colour: bool = False) -> str:
+    """Formats a verdict as one line, plus a line with the reason if there is one."""
+    result = f"{verdict.result:<8}"
+    if colour:
+        result = f"\x1b[{_COLOURS[verdict.result]}m{result}\x1b[0m"
+    why = f"\n{'':14}{verdict.why}" if verdict.why else ""
+    return f"{verdict.number:>2}  {result}  {KINDS[verdict.number].promise}{why}"
+
+
+def summary(where: str, verdicts: Sequence[Verdict]) -> dict[str, Any]:
+    """Returns all verdicts and their counts as one JSON object."""
+    counts = {
+        name.replace(" ", "_"): sum(each.result == name for each in verdicts)
+        for name in ("passed", "failed", "not here")
+    }
+    kinds = [
+        {
+            "kind": each.number, "promise": KINDS[each.number].promise, "result": each.result.replace(" ", "_"),
+            "why": each.why, "later": KINDS[each.number].later, "seconds": round(each.seconds, 2),
+        }
+        for each in verdicts
+    ]  # fmt: skip
+    return {"store": where, "version": sidecar.__version__, **counts, "kinds": kinds}
+
+
+def _parser() -> Parser:
+    parser = Parser(
+        prog="dhp-conform", description=_ABOUT, epilog=_EXAMPLES, allow_abbrev=False,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )  # fmt: skip
+    parser.add_argument(
+        "store", metavar="STORE", type=place, nargs="?", default="", help="the store to test (see below)"
+    )
+    parser.add_argument(
+        "--only", type=_kinds, default=frozenset(KINDS), metavar="N,N", help="run only these kinds"
+    )
+    parser.add_argument("--json", action="store_true", help="print one JSON document instead of lines")
+    parser.add_argument("--list", action="store_true", help="describe each kind and exit")
+    parser.add_argument("--version", action="version", version=f"dhp-conform {sidecar.__version__}")
+    return parser
+
+
+def _kinds(text: str) -> frozenset[str]:
+    asked = frozenset(each.strip().upper() for each in text.split(","))
+    if unknown := sorted(asked - {*KINDS}):
+        raise argparse.ArgumentTypeError(f"{', '.join(unknown)}: no such kind; there are G1 to G5 and 1 to 24")
+    return asked
+
+
+def _numbers(asked: frozenset[str]) -> list[str]:
+    return [number for number in KINDS if number in asked]
+
+
+def _listed() -> int:
+    for number, kind in KINDS.items():
+        does = (kind.tried.__doc__ or "").partition("\n")[0]
+        _say(f"{number:>2}  {kind.promise}\n    {does}" + (f"\n    {kind.later}" if kind.later else ""))
+    return 0
+
+
+def _say(text: str) -> None:
+    sys.stdout.write(text + "\n")
+    sys.stdout.flush()

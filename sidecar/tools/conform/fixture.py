@@ -1,0 +1,239 @@
+"""``Stand``: the fixture that gives a check its stores, new handoffs, worker processes and assertions.
+
+A check passes by returning, fails by raising ``Broken`` and is skipped by raising ``NotHere``. Its stores and
+processes are closed when it ends. Only the library's typed errors count as refusals, so a call that crashes for
+another reason cannot pass a check.
+"""
+
+from __future__ import annotations
+
+import itertools
+import multiprocessing
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Final, NamedTuple, Self
+
+from sidecar.tools.conform import actors
+from sidecar.tools.conform.adapter import is_factory
+from sidecar.tools.conform.faults import Halted, Halts, Watch
+
+PATIENCE_S: Final = 30.0
+"""How long a check waits for a dead worker to be replaced."""
+
+PLACES_MAX: Final = 24
+_ANSWER_S: Final = 120.0
+_PROCESSES: Final = multiprocessing.get_context("forkserver")
+_PROCESSES.set_forkserver_preload(
+    ["sidecar.tools.conform.actors", "sidecar.tools.conform.adapter", "sidecar.store.sqlite.backend"]
+)
+
+
+class Broken(Exception):
+    """A check failed; the message says how."""
+
+
+class NotHere(Exception):
+    """A check cannot run on this store; the message says why."""
+
+
+class Subject(NamedTuple):
+    """The library and store under test.
+
+    Attributes:
+        library: the name of a module with the functions of ``sidecar.tools.conform.adapter``.
+        where: the store's location.
+        elsewhere: a directory for stores that represent other hosts.
+        run: a prefix that makes this run's handoffs unique.
+    """
+
+    library: str
+    where: str
+    elsewhere: Path
+    run: str
+
+
+class Stand:
+    """The fixture of one check.
+
+    Attributes:
+        lib: the library under test.
+        store: the opened store.
+    """
+
+    def __init__(self, subject: Subject) -> None:
+        self.lib: Any = import_module(subject.library)
+        self._subject, self._numbers = subject, itertools.count(1)
+        self._stores: list[Any] = []
+        self._halts: list[Halts] = []
+        self._processes: list[Any] = []
+        self.store: Any = self.open()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, value: object, traceback: TracebackType | None) -> None:
+        for halts in self._halts:
+            halts.wake()
+        for process in self._processes:
+            process.kill()
+            process.join()
+        for store in self._stores:
+            with suppress(Exception):  # closing is not under test
+                store.close()
+
+    @property
+    def is_place(self) -> bool:
+        """Whether the store is a directory or a file rather than a custom ``Voter``."""
+        return not is_factory(self._subject.where)
+
+    def open(self, watch: Watch | None = None, *, brief: bool = False) -> Any:
+        """Opens the same store again, as another process would."""
+        if isinstance(watch, Halts):
+            self._halts.append(watch)
+        self._stores.append(self.lib.opened(self._subject.where, watch, brief=brief))
+        return self._stores[-1]
+
+    def elsewhere(self) -> Any:
+        """Opens an empty store that represents another host."""
+        self._stores.append(self.lib.opened(str(self._subject.elsewhere / str(next(self._numbers)))))
+        return self._stores[-1]
+
+    def fresh(self, kind: str = "conform", *arguments: Any, **named: Any) -> str:
+        """Dispatches a new, unique handoff and returns its id."""
+        key = f"{self._subject.run}-{next(self._numbers)}"
+        handoff: str = self.lib.dispatch(self.store, kind, *arguments, **{"key": key, **named})
+        return handoff
+
+    def refuses(self, what: str, call: Callable[..., Any], *with_what: Any, **named: Any) -> None:
+        """Asserts that the library refuses a call with one of its typed errors.
+
+        Raises:
+            Broken: the call succeeded or raised another exception.
+        """
+        try:
+            call(*with_what, **named)
+        except self.lib.REFUSED:
+            return
+        except Exception as error:
+            raise Broken(f"{what}: raised an untyped {type(error).__name__}: {error}"[:200]) from error
+        raise Broken(f"{what}: accepted")
+
+    def does(self, call: Callable[..., Any], *with_what: Any, **named: Any) -> bool:
+        """Makes a call and returns True if it succeeded, or False if the library refused it."""
+        try:
+            call(*with_what, **named)
+        except self.lib.REFUSED:
+            return False
+        return True
+
+    def takes(self, handoff: str, store: Any = None, worker: str = "standby") -> Any:
+        """Claims a dead or hung worker's handoff as a standby, and returns the context.
+
+        Raises:
+            Broken: the claim is refused, or does not succeed within ``PATIENCE_S``.
+        """
+        try:
+            return self.lib.recover(store or self.store, handoff, worker, wait_s=PATIENCE_S)
+        except self.lib.REFUSED as refused:
+            raise Broken(f"a standby can never claim the handoff: {refused}"[:300]) from refused
+
+    def state(self, handoff: str, store: Any = None) -> Any:
+        """Returns a handoff's status."""
+        return self.lib.status(store or self.store, handoff)
+
+    def start(self, play: Callable[..., None], *arguments: Any) -> Actor:
+        """Starts a worker process that runs ``play``, a routine from ``actors``.
+
+        Raises:
+            NotHere: other processes cannot see this store.
+        """
+        if play is not actors.sees and not self.is_place:  # a directory or file must be visible to other processes
+            self._need_processes()
+        here, there = _PROCESSES.Pipe()
+        process = _PROCESSES.Process(
+            target=actors.enter,
+            args=(play, there, self._subject.library, self._subject.where, *arguments),
+            daemon=True,
+        )
+        process.start()
+        there.close()
+        self._processes.append(process)
+        return Actor(process, here)
+
+    def killed(self, handoffs: Sequence[str], state: Any = None) -> None:
+        """Starts a worker that claims the handoffs, and kills it."""
+        actor = self.start(actors.owns, handoffs, state)
+        actor.hear()
+        actor.kill()
+
+    def _need_processes(self) -> None:
+        if not self.start(actors.sees, self.fresh()).hear():
+            raise NotHere("this Voter's data is not visible to other processes")
+
+
+class Actor:
+    """A handle to a worker process."""
+
+    def __init__(self, process: Any, pipe: Any) -> None:
+        self._process, self._pipe = process, pipe
+
+    def hear(self) -> Any:
+        """Returns the worker's next message, or None if it has exited.
+
+        Raises:
+            Broken: the worker did not answer in time.
+        """
+        if not self._pipe.poll(_ANSWER_S):
+            raise Broken("a worker's process did not answer")
+        try:
+            return self._pipe.recv()
+        except EOFError:
+            return None
+
+    def say(self, word: str) -> None:
+        """Sends a message to the worker."""
+        self._pipe.send(word)
+
+    def answers(self, word: str) -> Any:
+        """Sends a message to the worker and returns its reply."""
+        self.say(word)
+        return self.hear()
+
+    def kill(self) -> None:
+        """Sends SIGKILL and waits for the exit."""
+        self._process.kill()
+        self._process.join()
+
+    def survived(self) -> bool:
+        """Waits for the process to end, and returns whether it exited normally."""
+        self._process.join()
+        return bool(self._process.exitcode == 0)
+
+
+def everywhere(begin: Callable[[], Any], do: Callable[[Any], Any]) -> list[tuple[Any, Halted]]:
+    """Runs an operation repeatedly, pausing the n-th run before its n-th store call.
+
+    Args:
+        begin: creates the argument for one run.
+        do: the operation.
+
+    Returns:
+        Each run's argument and paused thread. The last thread has run to its end without pausing.
+    """
+    found = []
+    for place in range(1, PLACES_MAX + 1):
+        subject = begin()
+        each = Halted(place, do, subject)
+        found.append((subject, each))
+        if not each.reached:
+            break
+    return found
+
+
+def pause(seconds: float) -> None:
+    """Sleeps; for checks in which elapsed time is the thing under test."""
+    time.sleep(seconds)

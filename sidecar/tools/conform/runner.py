@@ -1,0 +1,113 @@
+"""The check runner: runs several checks at once, each on its own store, and returns a verdict for each.
+
+For a directory or a file, the checks run in a temporary directory on the same disk, which is removed afterwards.
+With a custom ``Voter``, the test handoffs stay in that store, all ended or released.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from sidecar.errors import ConfigError
+from sidecar.tools.conform.adapter import is_factory, opened
+from sidecar.tools.conform.catalog import KINDS
+from sidecar.tools.conform.fixture import Broken, NotHere, Stand, Subject
+
+OURS: Final = "sidecar.tools.conform.adapter"
+AT_ONCE: Final = 4
+"""The number of concurrent checks. They mostly wait for leases to expire and processes to die."""
+
+Result = Literal["passed", "failed", "not here"]
+
+
+class Verdict(NamedTuple):
+    """The outcome of one check.
+
+    Attributes:
+        number: the key in ``KINDS``.
+        result: whether the check passed.
+        why: why it failed or could not run; "" if it passed.
+        seconds: its duration.
+    """
+
+    number: str
+    result: Result
+    why: str
+    seconds: float
+
+
+def tried(where: str, numbers: Sequence[str], library: str = OURS, at_once: int = AT_ONCE) -> Iterator[Verdict]:
+    """Runs checks and yields their verdicts in the order of ``numbers``, each as soon as it is ready.
+
+    Args:
+        where: see ``sidecar.tools.conform.adapter.opened``; "" means the system's temporary directory.
+        numbers: keys of ``KINDS``.
+        library: the name of the module under test.
+        at_once: the number of concurrent checks.
+
+    Raises:
+        ConfigError: the location does not exist or is not writable.
+        StoreError: the store cannot be opened.
+    """
+    with _place(where) as place, ThreadPoolExecutor(at_once) as pool:
+
+        def judge(number: str) -> Verdict:
+            own = where if is_factory(where) else str(place / number)
+            return _judged(number, Subject(library, own, place / f"{number}-elsewhere", f"{place.name}-{number}"))
+
+        yield from pool.map(judge, numbers)
+
+
+def _judged(number: str, subject: Subject) -> Verdict:
+    start = time.monotonic()
+    result: Result = "passed"
+    why = ""
+    try:
+        with Stand(subject) as stand:
+            KINDS[number].tried(stand)
+    except Broken as broken:
+        result, why = "failed", str(broken)
+    except NotHere as reason:
+        result, why = "not here", str(reason)
+    except Exception as error:  # noqa: BLE001 - an unexpected exception fails the check
+        result, why = "failed", f"{type(error).__name__}: {error}"
+    return Verdict(number, result, " ".join(why.split()), time.monotonic() - start)
+
+
+@contextmanager
+def _place(where: str) -> Iterator[Path]:
+    """Provides a temporary directory on the same disk as the store."""
+    beside = _beside(where) if where else None
+    try:
+        place = Path(tempfile.mkdtemp(prefix="conform-", dir=beside))
+    except OSError as error:
+        raise ConfigError(f"cannot write to {beside}: {error.strerror}") from None
+    try:
+        yield place
+    finally:
+        shutil.rmtree(place, ignore_errors=True)
+
+
+def _beside(where: str) -> Path | None:
+    if is_factory(where):
+        opened(where).close()  # a store that cannot be opened is a setup error, not a failed check
+        return None
+    named = where.removeprefix("sqlite:///")
+    if "://" in named or "\0" in named:
+        told = f"{where!r} is not a workers' store"
+        raise ConfigError(told, "give a directory, sqlite:///FILE, or module:factory")
+    if Path(named).is_file():
+        from sidecar.store.sqlite.database import check_format  # noqa: PLC0415 - SQLAlchemy: not for --help
+
+        check_format(Path(named))  # rejects another program's file
+    beside = Path(named) if Path(named).is_dir() else Path(named).parent
+    if not beside.is_dir():
+        raise ConfigError(f"{beside} is not a directory", "create it first; its contents will not be changed")
+    return beside

@@ -1,0 +1,362 @@
+"""The ``dhp-sidecar doctor`` command, which checks whether a sidecar would work with an agent.
+
+It uses the sidecar's own agent link, so it finds the same card and the same endpoint. It reads the card and asks
+for a task that does not exist; it sends a message only if asked to. It opens no store and no port.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+import time
+import uuid
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+from bridge.a2a.card import GRPC as GRPC_WAYS
+from bridge.a2a.card import SPOKEN
+from bridge.a2a.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, V10
+from bridge.a2a.interfaces import interfaces
+from bridge.a2a.labels import GRPC
+from bridge.a2a.source import default_group
+from sidecar.agent import AgentSettings, HttpAgentLink
+from sidecar.agent.address import Address, UnusableCard, target_of, without_queries
+from sidecar.agent.endpoint import Endpoint, Grade, Survey
+from sidecar.config import Config
+from sidecar.config.options import is_loopback
+from sidecar.errors import AgentError, AgentRefuses, ConfigError
+from sidecar.ports import EndKind, RunEnd
+from sidecar.records import Json
+
+_LINE_MAX = 400
+_EXCERPT_MAX = 120
+_SECRET_LEAST = 6
+"""Shorter query values are redacted only after their name, because alone they could match ordinary words."""
+_OVERRIDES = "--agent-endpoint, --agent-binding and --agent-protocol-version"
+
+
+@dataclass(slots=True)
+class Report:
+    """The lines of a report. Everything in them may come from the agent, so all of it is escaped.
+
+    Attributes:
+        secrets: texts that are never shown.
+        facts: (label, text).
+        findings: (severity, text, fix). A "problem" keeps the sidecar from working; a "warning" does not.
+    """
+
+    secrets: list[str] = field(default_factory=list)
+    facts: list[tuple[str, str]] = field(default_factory=list)
+    findings: list[tuple[str, str, str]] = field(default_factory=list)
+
+    @property
+    def failed(self) -> bool:
+        """Whether there is a problem."""
+        return any(severity == "problem" for severity, _, _ in self.findings)
+
+    def fact(self, label: str, text: str) -> None:
+        """Adds a line."""
+        self.facts.append((label, text))
+
+    def problem(self, text: str, fix: str) -> None:
+        """Adds a finding that keeps the sidecar from working."""
+        self.findings.append(("problem", text, fix))
+
+    def warning(self, text: str, fix: str) -> None:
+        """Adds a finding that the sidecar can work around."""
+        self.findings.append(("warning", text, fix))
+
+    def clean(self, text: object, longest: int = _EXCERPT_MAX) -> str:
+        """Returns the text as one printable, truncated line with secrets redacted."""
+        line = str(text)
+        for secret in sorted(filter(None, self.secrets), key=len, reverse=True):
+            line = line.replace(secret, "***")
+        line = without_queries(line[: 4 * longest])
+        line = "".join(char if char.isprintable() else repr(char)[1:-1] for char in line)
+        return line if len(line) <= longest else line[: longest - 1] + "…"
+
+    def text(self) -> str:
+        """Renders the report."""
+        rows = list(self.facts)
+        for severity, text, fix in self.findings:
+            rows += [(severity, text), ("  fix", fix)]
+        rows.append(("result", "a sidecar would not work yet" if self.failed else "a sidecar will work"))
+        return "".join(f"{label:<15}{self.clean(text, _LINE_MAX)}\n" for label, text in rows)
+
+
+def run(config: Config, message: str | None, wait_s: float) -> int:
+    """Examines the agent and prints the report; returns 1 if there is a problem, else 0.
+
+    Raises:
+        ConfigError: no agent is named.
+    """
+    if not config.agent.url:
+        raise ConfigError("no agent is configured", "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT")
+    logging.disable()  # the report has the same information, escaped
+    try:
+        report = asyncio.run(examine(config, message, wait_s))
+    finally:
+        logging.disable(logging.NOTSET)
+    encoding = sys.stdout.encoding or "utf-8"
+    sys.stdout.write(report.text().encode(encoding, "backslashreplace").decode(encoding))
+    return int(report.failed)
+
+
+async def examine(config: Config, message: str | None, wait_s: float) -> Report:
+    """Examines the agent. If ``message`` is given, sends it and waits up to ``wait_s`` for the response."""
+    link = HttpAgentLink(config.agent.url, AgentSettings.of(config))
+    try:
+        return await _Doctor(config, link).examine(message, wait_s)
+    finally:
+        await link.close()
+
+
+class _Doctor:
+    def __init__(self, config: Config, link: HttpAgentLink) -> None:
+        self._config, self._link = config, link
+        self._address = Address.parse(config.agent.url, config.agent.endpoint)
+        self._headers = link.own_headers()
+        authorization = self._headers.get("authorization", "")
+        self._report = Report([authorization, authorization.partition(" ")[2]])
+
+    async def examine(self, message: str | None, wait_s: float) -> Report:
+        link, report = self._link, self._report
+        await link.refresh()
+        self._hide_queries()
+        chosen = link.chosen
+        if chosen is None or not link.ready:
+            report.fact("agent", self._address.card_origin + self._address.prefix)
+            self._no_card()
+            return report
+        survey = None if chosen.view.interface.binding == GRPC else await chosen.examine(self._headers, keep=True)
+        sent = None if message is None else await self._send(message, wait_s)
+        failure = await self._probe_grpc() if survey is None else None if survey.conclusive else survey.best.end
+        answers = sent is not None or (failure is None if survey is None else survey.conclusive)
+        self._describe(chosen, survey, failure, answers=answers)
+        if sent is not None:
+            report.fact("message", sent)
+        if answers:
+            self._check_labels(chosen, survey)
+        else:
+            self._no_endpoint(chosen, failure)
+        return report
+
+    def _hide_queries(self) -> None:
+        """Marks query values as secrets, since they may be keys, unless the card itself shows them in a path."""
+        paths = " ".join(urlsplit(each.url).path for each in interfaces(self._link.card or {}))
+        for query in (self._address.query, urlsplit(self._config.agent.endpoint).query):
+            pairs = [*parse_qsl(query), *(pair.partition("=")[::2] for pair in query.split("&"))]
+            self._report.secrets += [f"{name}={value}" for name, value in pairs if value]
+            values = (value or name for name, value in pairs)
+            self._report.secrets += [each for each in values if len(each) >= _SECRET_LEAST and each not in paths]
+
+    def _no_card(self) -> None:
+        fault = self._link.fault
+        if isinstance(fault, AgentError) and fault.hint:
+            self._report.problem(fault.message, fault.hint)
+        elif isinstance(fault, UnusableCard):
+            self._report.problem(str(fault), f"correct the card, or override it with {_OVERRIDES}")
+        else:
+            self._report.problem(self._link.reason, "start the agent, or correct scheme, host and port of --agent")
+
+    async def _probe_grpc(self) -> RunEnd | None:
+        try:
+            await self._link.get(str(uuid.uuid4()), self._headers)
+        except AgentError as error:
+            return RunEnd(EndKind.HTTP_FAILURE, error.message, 401 if isinstance(error, AgentRefuses) else 0)
+        return None
+
+    def _describe(self, chosen: Endpoint, survey: Survey | None, failure: RunEnd | None, *, answers: bool) -> None:
+        report, config, view, source = self._report, self._config, chosen.view, chosen.found.source
+        group = report.clean(config.group or default_group(chosen.card))
+        report.fact("agent", f"{report.clean(chosen.card.get('name') or 'no name')} (group: {group})")
+        report.fact("card", self._address.card_origin + source.path + ("?…" if source.query else ""))
+        state = "answers" if answers else "not confirmed"
+        report.fact("endpoint", f"{_way(chosen)} at {self._where(chosen)}: {state}")
+        ways = {(each.binding, each.version) for each in interfaces(chosen.card)}
+        ways |= {(each.interface.binding, each.interface.version) for each in (survey.working if survey else ())}
+        served = {way for way in ways if way in SPOKEN or (way in GRPC_WAYS and config.grpc_port)}
+        served |= {(binding, V10) for binding, _ in served}
+        report.fact("versions", f"clients of the sidecar may use {_listed(served)}")
+        polled = f"not declared: the sidecar polls the agent, at least every {config.agent.poll_interval_ms} ms"
+        report.fact("streaming", "declared" if view.streaming else polled)
+        report.fact("authentication", self._authentication(chosen, failure, answers=answers))
+        kept = "; callers' credentials, encrypted" if config.agent.keep_credentials else ""
+        report.fact("journal", f"every task's messages, events and result{kept}. Other requests pass through")
+        report.fact("a kill costs", self._cost(chosen))
+        if unserved := ways - served:
+            text = f"the card offers {report.clean(_listed(unserved))}, which the sidecar does not serve"
+            report.warning(text, f"have clients use {_listed(served)}")
+        if config.agent.authorization_file and not self._headers:
+            text = f"{config.agent.authorization_file} cannot be read, or does not hold exactly one line"
+            report.warning(text, "put a header value such as 'Bearer …' into --agent-authorization-file")
+
+    def _where(self, chosen: Endpoint) -> str:
+        view = chosen.view
+        over_grpc = view.interface.binding == GRPC
+        return self._address.beside(view.interface.url) if over_grpc else self._address.origin + view.path
+
+    def _authentication(self, chosen: Endpoint, failure: RunEnd | None, *, answers: bool) -> str:
+        schemes = chosen.card.get("securitySchemes")
+        named = ", ".join(schemes) if isinstance(schemes, dict) else ""
+        parts = [f"the card declares {self._report.clean(named) or 'none'}"]
+        if chosen.found.source.private:
+            parts.append("the card itself needs credentials")
+        if failure is not None and failure.refuses_caller:
+            parts.append("the endpoint needs credentials, and the sidecar passes on each client's")
+        elif answers:
+            parts.append(f"the endpoint answers {'with the given' if self._headers else 'without'} credentials")
+        return "; ".join(parts)
+
+    def _cost(self, chosen: Endpoint) -> str:
+        if self._config.mode == "observe":
+            return "the running tasks: observe mode never runs a task again"
+        if chosen.view.durable:
+            return "the work since the last checkpoint: the agent declares the durability extension"
+        return (
+            "the running turn: it starts again from its message, so model calls and side effects repeat; "
+            "earlier turns that the agent held only in memory are forgotten"
+        )
+
+    def _check_labels(self, chosen: Endpoint, survey: Survey | None) -> None:
+        report, view, agent = self._report, chosen.view, self._config.agent
+        declared, written = interfaces(chosen.declared), interfaces(chosen.found.card)
+        overridden = agent.endpoint or agent.binding != "auto" or agent.protocol_version != "auto"
+        moved = view.interface.binding != GRPC and view.path != target_of(view.interface.url)
+        if not overridden and (view.interface not in written or moved):
+            said = ", ".join(f"{each.binding} {each.version} at {each.url!r}" for each in written) or "nothing"
+            wrong = view.interface not in declared or not moved
+            report.warning(
+                f"the card says {report.clean(said)}; the agent answers {_way(chosen)} at {view.path}",
+                "none needed, the sidecar adapts" + ("; correct the card for other clients" if wrong else ""),
+            )
+        if survey is not None and survey.best.grade is Grade.JSON_RPC:
+            report.warning(
+                "the agent has no GetTask, so its version is not confirmed and its runs cannot be polled",
+                "implement GetTask (tasks/get); --send TEXT shows whether messages work",
+            )
+
+    def _no_endpoint(self, chosen: Endpoint, failure: RunEnd | None) -> None:
+        report, where = self._report, self._where(chosen)
+        if failure is not None and failure.refuses_caller:
+            if self._headers:
+                text = f"the endpoint refuses the credentials of --agent-authorization-file ({failure.status})"
+                report.problem(text, "replace the credentials in that file")
+            else:
+                text = (
+                    f"the endpoint answers {failure.status} without credentials, so its version is not confirmed"
+                )
+                report.warning(text, "to check it, give --agent-authorization-file")
+            return
+        if failure is not None and failure.status in (400, 422):  # an agent that knows only how to take messages
+            text = f"the endpoint answers GetTask with {failure.status}, so its version is not confirmed"
+            report.warning(text, "--send TEXT shows whether messages work")
+            return
+        fix = f"specify how to call the agent with {_OVERRIDES}; --send TEXT tries a real message"
+        named = urlsplit(chosen.view.interface.url)
+        if chosen.view.interface.binding == GRPC:
+            fix = "start the agent's gRPC server, or give its address with --agent-endpoint http://HOST:PORT"
+        elif not self._config.agent.endpoint and not _same_server(named.netloc, urlsplit(where).netloc):
+            url = named._replace(netloc=named.netloc.rpartition("@")[2]).geturl()
+            fix = (
+                f"the card names another server; if the agent is there, give --agent-endpoint {report.clean(url)}"
+            )
+        report.problem(f"no A2A endpoint answers at {where}: {self._failure(failure)}", fix)
+
+    async def _send(self, text: str, wait_s: float) -> str | None:
+        """Sends one message and returns a summary of the response, or None if there was none."""
+        report, answer, began = self._report, _Answer(), time.monotonic()
+        params = {"message": {"role": "ROLE_USER", "messageId": str(uuid.uuid4()), "parts": [{"text": text}]}}
+        run = await self._link.start(params, self._headers, params if self._link.streaming else None)
+        try:
+            async with asyncio.timeout(wait_s):
+                async for batch in run.batches():
+                    answer.take(batch)
+                    if answer.state in INTERRUPTED:
+                        break
+        except TimeoutError:
+            report.problem(f"the message did not end within {wait_s:g} s", "give a longer --wait")
+        finally:
+            await run.close()
+        end, took = run.end or RunEnd(EndKind.CLOSED), time.monotonic() - began
+        if answer.task and end.kind is EndKind.CLOSED and answer.state not in ENDS_STREAM | INTERRUPTED:
+            with suppress(AgentError):
+                await self._link.cancel(answer.task, self._headers)
+        elif end.kind not in (EndKind.CLEAN, EndKind.CLOSED):
+            fix = "give --agent-authorization-file" if end.refuses_caller else "see the agent's log"
+            report.problem(f"the message failed: {self._failure(end)}", fix)
+        elif end.kind is EndKind.CLEAN and not answer.events:
+            report.problem("the agent's reply to the message was empty", "see the agent's log")
+        elif answer.state in ENDS_STREAM - INTERRUPTED - {COMPLETED}:
+            report.warning(f"the agent ended the task as {answer.outcome}", "see the agent's log")
+        if not answer.events:
+            return None
+        events = f"{answer.events} event{'' if answer.events == 1 else 's'}"
+        said = f': "{report.clean(answer.text)}"' if answer.text else ""
+        return f"{report.clean(answer.outcome)} after {took:.1f} s and {events}{said}"
+
+    def _failure(self, end: RunEnd | None) -> str:
+        if end is None:
+            return "the reply is not valid A2A"
+        return (f"HTTP {end.status} " if end.status else "") + self._report.clean(end.detail or end.kind)
+
+
+@dataclass(slots=True)
+class _Answer:
+    """A summary of the events that one message produced. Tolerates missing and mistyped members."""
+
+    events: int = 0
+    task: str = ""
+    state: str = ""
+    result: str = ""
+    remark: str = ""
+
+    @property
+    def outcome(self) -> str:
+        return self.state.removeprefix("TASK_STATE_").lower().replace("_", "-") or "answered"
+
+    @property
+    def text(self) -> str:
+        return self.result or self.remark
+
+    def take(self, batch: list[Json]) -> None:
+        for event in batch:
+            self.events += 1
+            task, update, artifact = (_object(event.get(k)) for k in ("task", "statusUpdate", "artifactUpdate"))
+            status = _object(task.get("status") or update.get("status"))
+            self.task = str(task.get("id") or update.get("taskId") or self.task)
+            self.state = str(status.get("state") or self.state)
+            self.remark = _text_of(event.get("message") or status.get("message")) or self.remark
+            if artifact:
+                before = self.result if artifact.get("append") else ""
+                self.result = (before + _text_of(artifact.get("artifact")))[: 8 * _LINE_MAX]
+            elif isinstance(task.get("artifacts"), list):
+                self.result = "".join(map(_text_of, task["artifacts"])) or self.result
+
+
+def _object(value: Any) -> Json:
+    return value if isinstance(value, dict) else {}
+
+
+def _text_of(holder: Any) -> str:
+    parts = _object(holder).get("parts")
+    return "".join(str(_object(part).get("text") or "") for part in parts) if isinstance(parts, list) else ""
+
+
+def _way(chosen: Endpoint) -> str:
+    return f"{chosen.view.interface.binding} {chosen.view.interface.version}"
+
+
+def _listed(ways: set[tuple[str, str]]) -> str:
+    bindings = sorted({binding for binding, _ in ways}, reverse=True)
+    versions = {name: sorted((v for b, v in ways if b == name), reverse=True) for name in bindings}
+    return ", ".join(f"{name} {' and '.join(versions[name])}" for name in bindings)
+
+
+def _same_server(one: str, other: str) -> bool:
+    (host, _, port), (other_host, _, other_port) = one.rpartition(":"), other.rpartition(":")
+    local = all(is_loopback(each) or each == "0.0.0.0" for each in (host, other_host))  # noqa: S104 - compared
+    return one == other or (port == other_port and local)

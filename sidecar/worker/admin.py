@@ -1,0 +1,195 @@
+"""Operator orders for workers' handoffs, applied directly to the journal in the store.
+
+No sidecar owns such a handoff, so the order itself claims it and journals the operator's name. The claim fences
+the current worker, however busy it is; the worker finds out on its next call.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from bridge.approval import question_of
+from bridge.deadletter import given_up, settled_by
+from bridge.envelope import Intent
+from bridge.erasure import word
+from bridge.errors import Unsettled
+from bridge.journal import Draft, Entry, Fence, Kind, chain
+from bridge.jsontext import write
+from bridge.quorum import Append, Claim, Refused
+from bridge.review import resolution
+from bridge.states import FINAL, State
+from bridge.tombstone import Tombstone
+from bridge.work import GROUP, Work, task_of_work
+from sidecar.errors import BadInput, OrderRefused
+from sidecar.records import TaskOrder, TaskView
+from sidecar.worker.intents import dispatched
+from sidecar.worker.journal import row_after
+from sidecar.worker.store import Store
+from sidecar.worker.validation import moment, now_ms
+
+Json = dict[str, Any]
+OPERATOR: Final = "operator"
+_AT_WORK: Final = (State.CLAIMED, State.RUNNING)
+
+
+def carry_out(store: Store, order: TaskOrder) -> Json:
+    """Executes an order and returns ``{task, state}``, plus ``retried`` for a retry.
+
+    Args:
+        store: the store that holds the handoff.
+        order: the operator's order.
+
+    Raises:
+        OrderRefused: the order cannot be executed; nothing was changed.
+        StoreError: the outcome is unknown.
+    """
+    work = store.take(order.task)
+    if not work.handoff.tip.seq:
+        raise OrderRefused("no_such_task", f"task {order.task} is not in this store", "dhp-sidecar tasks")
+    done = _ORDERS[order.action](store, work, order)
+    return {"task": order.task, "state": str(work.handoff.state), **done}
+
+
+def _resolve(store: Store, work: Work, order: TaskOrder) -> Json:
+    if (review := work.handoff.review) is None:
+        raise _refused(
+            "no_review", work, "it is not in review", "dhp-sidecar review list shows the tasks in review"
+        )
+    try:
+        found = resolution(review, order.by, order.done, {*order.not_done})
+    except Unsettled as error:
+        hint = "give the outcome of each open effect: --done STEP=RESULT or --not-done STEP"
+        raise _refused("unsettled", work, str(error), hint) from error
+    question = question_of(work.handoff)  # the order names the request: its id is part of the step's name
+    if question and (why := question.objection(question.request, order.by, now_ms(), approved=bool(order.done))):
+        raise _refused(
+            why.name.lower(),
+            work,
+            why,
+            "an approval must come from someone other than the requester, before the request expires",
+        )
+    return _write(store, work, Kind.RESOLVED, found)
+
+
+def _cancel(store: Store, work: Work, order: TaskOrder) -> Json:
+    _not_over(work)
+    return _write(store, work, Kind.CANCELED, {"reason": OPERATOR, "by": order.by})
+
+
+def _fail(store: Store, work: Work, order: TaskOrder) -> Json:
+    _not_over(work)
+    return _write(store, work, Kind.FAILED, {"reason": OPERATOR, "detail": order.why, "by": order.by})
+
+
+def _release(store: Store, work: Work, order: TaskOrder) -> Json:
+    _not_over(work)
+    if work.handoff.state not in _AT_WORK:
+        raise _refused("not_owned", work, "cannot release it because it has no owner", "any worker may claim it")
+    return _write(store, work, Kind.ORPHANED, {"reason": OPERATOR, "by": order.by})
+
+
+def _move(store: Store, work: Work, order: TaskOrder) -> Json:  # noqa: ARG001
+    raise _refused(
+        "no_such_host",
+        work,
+        "cannot move a worker's handoff, because workers claim handoffs themselves",
+        "release it, then let another worker claim it",
+    )
+
+
+def _retry(store: Store, work: Work, order: TaskOrder) -> Json:
+    _dead_letter(store, work)
+    contract = work.intent["contract"]
+    try:
+        deadline = moment(order.deadline) if order.deadline else contract["deadline"]
+        # Derived from the old id, so that an order repeated after a failure finds the same new handoff.
+        key = f"retry of {work.handoff.handoff_id}"
+        intent: Intent = {**work.intent, "contract": {**contract, "deadline": deadline}, "key": key}
+        again = dispatched(store, intent, work.handed_on(order.by))
+    except BadInput as error:
+        hint = "give the new handoff its own deadline: --deadline 2030-01-31T12:00:00Z"
+        raise _refused("no_retry", work, error.message, hint) from error
+    retried = task_of_work(again)
+    _write(store, work, Kind.RESOLVED, {"by": order.by, "retried": retried})
+    return {"retried": retried}
+
+
+def _discard(store: Store, work: Work, order: TaskOrder) -> Json:
+    _dead_letter(store, work)
+    return _write(store, work, Kind.RESOLVED, {"by": order.by})
+
+
+def _erase(store: Store, work: Work, order: TaskOrder) -> Json:
+    if work.handoff.state not in FINAL:
+        raise _refused("not_ended", work, f"it is {work.handoff.state}", "end it first: dhp-sidecar cancel")
+    erase = getattr(store.voter, "erase", None)
+    if erase is None:
+        raise _refused(
+            "no_erasure", work, "its store does not support erasure", "a custom store needs an erase method"
+        )
+    _write(store, work, Kind.RESOLVED, {**word(order.by), "group": GROUP})  # the group must survive erasure
+    erase(Tombstone(order.task, work.handoff.tip))
+    return {"state": "erased"}
+
+
+_ORDERS: Final[Mapping[str, Callable[[Store, Work, TaskOrder], Json]]] = {
+    "resolve": _resolve, "cancel": _cancel, "fail": _fail, "release": _release, "move": _move, "retry": _retry,
+    "discard": _discard, "erase": _erase,
+}  # fmt: skip
+
+
+def _not_over(work: Work) -> None:
+    if work.handoff.state in FINAL:
+        raise _refused(
+            "ended", work, f"it has already ended: {work.handoff.state}", "see dhp-sidecar show for details"
+        )
+
+
+def _dead_letter(store: Store, work: Work) -> None:
+    entries = store.voter.read(work.handoff.task_id)
+    if given_up(entries) is None:
+        raise _refused(
+            "no_dead_letter", work, "it is not a dead letter", "dhp-sidecar dlq list shows the dead letters"
+        )
+    if (said := settled_by(entries)) is not None:
+        what = f"retried as {said['retried']}" if "retried" in said else "discarded"
+        raise _refused(
+            "settled",
+            work,
+            f"it was already {what} by {said['by']}",
+            "dhp-sidecar dlq list shows the unresolved dead letters",
+        )
+
+
+def _refused(code: str, work: Work, why: str, hint: str) -> OrderRefused:
+    return OrderRefused(code, f"task {work.handoff.task_id}: {why}", hint)
+
+
+def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
+    """Claims the handoff from its current owner and appends one entry, atomically."""
+    folded = work.handoff
+    fence = Fence(folded.fence.n + 1, store.voter.session)
+    claimed = {"owner": folded.owner or OPERATOR, "attempt": folded.attempts, "reason": OPERATOR}
+    drafts = [Draft(Kind.CLAIMED, write(claimed)), Draft(kind, write(body))]
+    judged, entries = (folded.fence, folded.state), list[Entry]()
+    claim, tip = Claim(folded.task_id, fence, fence.session, folded.fence), folded.tip
+
+    def made() -> tuple[Claim, Append, TaskView | None]:
+        """Builds the claim and append at the journal's current tip.
+
+        If the owner or state has changed meanwhile, uses the old tip, so that the store refuses the write.
+        """
+        store.catch_up(work)
+        end = folded.tip if (folded.fence, folded.state) == judged else tip
+        entries[:] = chain(end, fence, time.time_ns() // 1_000_000, drafts)
+        return claim, Append(claim.task, fence, end.seq, end.hash, [*entries], end.seq), row_after(folded, entries)
+
+    ready = made()  # do most of the reading before other writers are blocked
+    seize = getattr(store.voter, "seize", None)
+    if isinstance(seize(made) if seize else store.voter.claim(*ready), Refused):
+        raise _refused("busy", work, "its owner or state changed while the command ran", "run the command again")
+    for entry in entries:
+        work.apply(entry, trusted=True)
+    return {}

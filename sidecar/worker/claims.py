@@ -1,0 +1,214 @@
+"""Claims: how a worker becomes a handoff's owner, or waits as a standby until it can.
+
+The claim and the start of its run are one transaction, on a journal that was verified up to its tip. A crash
+therefore cannot leave a handoff half claimed.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from bridge.journal import Draft, Entry, Fence, Kind, chain
+from bridge.jsontext import write
+from bridge.quorum import Append, Claim, Refusal, Refused
+from bridge.states import State
+from bridge.work import Work, task_of_work
+from sidecar.errors import Held, NotNow, SidecarError, WorkError
+from sidecar.failpoints import reach
+from sidecar.worker import validation
+from sidecar.worker.approval import awaited, expire
+from sidecar.worker.context import TaskContext
+from sidecar.worker.journal import DEADLINE, Hold, ended, row_after, used_up
+from sidecar.worker.queries import unknown
+from sidecar.worker.store import Store, check_store
+from sidecar.worker.threads import pause
+from sidecar.worker.validation import passed
+
+CLAIM_TRIES: Final = 8
+LOOK_S: Final = 0.05
+
+
+class _Asking(NotNow, Held):
+    """The handoff awaits an approval. The wait is bounded, so a standby keeps polling, as for a live owner."""
+
+
+def claim(store: Store, handoff: str, worker_id: str, *, stall_s: float | None = None) -> TaskContext:
+    """Claims a handoff that has no live owner: a new one, a released one, or one whose owner died.
+
+    Args:
+        store: the store that holds the handoff.
+        handoff: the handoff's id.
+        worker_id: a display name for the worker; it need not be unique.
+        stall_s: release the handoff after this long without a checkpoint, effect or ``note_…`` call. By default
+            there is no limit.
+
+    Returns:
+        The context for working on the handoff; use it in a ``with`` statement.
+
+    Raises:
+        Held: the handoff has a live owner.
+        Ended, NotNow, UnknownHandoff, BudgetExhausted, BadInput, StoreError: see their classes.
+    """
+    return claimed(store, handoff, worker_id, stall_s)
+
+
+def claimed(
+    store: Store, handoff: str, worker_id: str, stall_s: float | None, *, resuming: State | None = None
+) -> TaskContext:
+    """Implements ``claim``. A handoff in the state ``resuming`` continues its last run and uses no attempt."""
+    check_store(store)
+    task = task_of_work(validation.identity(handoff))
+    validation.claimant(worker_id, stall_s)
+    with store.claiming(task):
+        hold = Hold(store.voter, _claimed(store, handoff, worker_id, resuming=resuming), stall_s)
+        context = TaskContext(store, hold, partial(_again, store, handoff, worker_id, stall_s))
+        store.keep(hold)
+        hold.worked_on(context)
+    return context
+
+
+def recover(
+    store: Store, handoff: str, worker_id: str, *, wait_s: float = 0.0, stall_s: float | None = None
+) -> TaskContext:
+    """Waits as a standby, and claims a handoff as soon as its owner is gone.
+
+    Args:
+        store: the store that holds the handoff.
+        handoff: the handoff's id.
+        worker_id: see ``claim``.
+        wait_s: how long to wait while the owner is alive or an approval is pending.
+        stall_s: see ``claim``.
+
+    Returns:
+        See ``claim``.
+
+    Raises:
+        Held: ``wait_s`` has passed. Other errors are those of ``claim``.
+    """
+    until = time.monotonic() + validation.seconds("wait_s", wait_s)
+    while True:
+        try:
+            return claim(store, handoff, worker_id, stall_s=stall_s)
+        except Held:
+            left_s = until - time.monotonic()
+            if left_s <= 0:
+                raise
+            pause(min(LOOK_S, left_s))
+
+
+def take_back(context: TaskContext) -> None:
+    """Undoes a claim whose caller was cancelled. It uses no attempt, and a resumed handoff is suspended again."""
+    hold = context.hold
+    with hold.lock, suppress(SidecarError):  # already lost or ended, or the write is retried in the background
+        hold.check()
+        said = {"reason": "not_wanted", "by": context.worker_id, "unsent": True}
+        hold.end(Kind.ORPHANED if (hold.work.handoff.bound or {}).get("fresh") else Kind.SUSPENDED, said)
+
+
+def _again(store: Store, handoff: str, worker_id: str, stall_s: float | None) -> TaskContext:
+    """Reclaims a handoff after this worker's approval request was answered, continuing the same run."""
+    while True:
+        try:
+            return claimed(store, handoff, worker_id, stall_s, resuming=State.ORPHANED)
+        except Held:
+            if not awaited(store, store.take(task_of_work(handoff))):
+                raise
+            pause(LOOK_S / 10)  # a standby thread of this process was trying to claim it
+
+
+def _claimed(store: Store, handoff: str, worker_id: str, *, resuming: State | None) -> Work:
+    """Appends this process's claim to the journal, retrying on conflicts, and returns the fold."""
+    task = task_of_work(handoff)
+    work, fresh, n = store.take(task, fresh=False), False, 0
+    for _ in range(CLAIM_TRIES):
+        folded = work.handoff
+        if not fresh and folded.state is not State.DISPATCHED:
+            store.catch_up(work)  # a new handoff skips the read: the store refuses a stale claim
+            fresh = True
+        expire(store, work)
+        goes_on = folded.state is resuming
+        reason = _may_claim(store, handoff, work, resuming=goes_on)
+        fence = Fence(max(folded.fence.n + 1, n), store.voter.session)
+        entries = chain(
+            folded.tip, fence, time.time_ns() // 1_000_000, _beginning(work, worker_id, reason, resuming=goes_on)
+        )
+        append = Append(task, fence, folded.tip.seq, folded.tip.hash, entries, folded.tip.seq)
+        reach("claim.before_commit")
+        claimed = Claim(task, fence, fence.session, folded.fence)
+        answer = store.voter.claim(claimed, append, row_after(folded, entries))
+        if not isinstance(answer, Refused):
+            reach("claim.after_commit")
+            return _owned(store, work, entries)
+        if fresh and answer.reason is Refusal.HELD:
+            break
+        fresh, n = True, answer.promised.n + 1
+        store.catch_up(work)
+    store.remember(work)
+    raise Held(f"handoff {handoff[:12]}: another worker claimed it first", "wait for it with recover(…, wait_s=…)")
+
+
+def _owned(store: Store, work: Work, entries: list[Entry]) -> Work:
+    for entry in entries:
+        work.apply(entry, trusted=True)
+    if work.handoff.terminal is not None:
+        store.remember(work)
+        raise ended(work)
+    return work
+
+
+def _may_claim(store: Store, handoff: str, work: Work, *, resuming: bool) -> str:
+    """Returns the reason to record in the claim, or raises as ``claim`` does."""
+    suspended = resuming and work.handoff.state is State.SUSPENDED
+    reason, refused = ("resumed", None) if suspended else _judged(store, handoff, work)
+    if refused is None and not resuming and awaited(store, work):
+        told = f"handoff {handoff[:12]}: worker {work.handoff.owner!r} has received its answer and is alive"
+        refused = Held(told, "wait for it with recover(…, wait_s=…)")
+    if refused is not None:
+        store.remember(work)
+        raise refused
+    return reason
+
+
+def _judged(store: Store, handoff: str, work: Work) -> tuple[str, WorkError | None]:
+    folded, name = work.handoff, f"handoff {handoff[:12]}"
+    holder = folded.fence.session
+    if folded.terminal is not None:
+        return "", ended(work)
+    match folded.state:
+        case State.ABSENT:
+            return "", unknown(handoff)
+        case State.DISPATCHED:
+            return "accepted", None
+        case State.ORPHANED:
+            return "released", None
+        case State.REVIEW:
+            said = (folded.review or {}).get("reason")
+            refusal = _Asking if work.asker else NotNow
+            return "", refusal(f"{name} waits for an operator: {said}", "see `dhp-sidecar show` for details")
+        case State.SUSPENDED:
+            return "", NotNow(f"{name} is suspended", "continue it with resume(…)")
+        case _:
+            pass
+    # If this session is the holder, no thread here still owns the handoff: ``Store.claiming`` checked that.
+    reason = "released" if holder == store.voter.session else store.voter.gone(holder)
+    if reason:
+        return reason, None
+    return "", Held(
+        f"{name}: worker {folded.owner!r} owns it and is alive", "wait for it with recover(…, wait_s=…)"
+    )
+
+
+def _beginning(work: Work, worker_id: str, reason: str, *, resuming: bool) -> list[Draft]:
+    """Returns the claim entry, followed by the start of a run, or by the final entry if a cap is exceeded."""
+    claimed = {"owner": worker_id, "attempt": work.handoff.attempts, "reason": reason}
+    spent = work.after({}) if resuming else work.over
+    cap = DEADLINE if passed(work.intent["contract"]["deadline"]) else spent
+    if cap:
+        kind, body = (Kind.FAILED if work.handoff.attempts else Kind.EXPIRED), used_up(cap)
+    else:
+        # A resumed run is not a new attempt: none of its work was lost.
+        kind, body = Kind.BOUND, {"endpoint": worker_id, "task": "", "context": "", "fresh": not resuming}
+    return [Draft(Kind.CLAIMED, write(claimed)), Draft(kind, write(body))]

@@ -1,0 +1,171 @@
+"""The at-most-once protocol for a worker's side effects: journal the intent, make the call, journal the receipt.
+
+After a crash, a receipt means that the effect happened and gives its result. An intent without a receipt leaves
+the outcome unknown: the next attempt asks the external service (``reconcile``), or the handoff goes to review. A
+receipt and its checkpoint are one journal entry. The blocking and asyncio APIs share this code and make the call
+themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NoReturn, Self
+
+from bridge.journal import Kind
+from bridge.jsontext import parse, write
+from sidecar.errors import BadInput, NotNow
+from sidecar.worker import validation
+from sidecar.worker.journal import Hold
+from sidecar.worker.ledger import DONE, INTENDED, NOT_DONE, REVOKED, NoReceipt, Receipts, UnknownOutcome
+
+State = Callable[[Any], Any]
+"""A function that builds a checkpoint from an effect's result."""
+
+_REASON: Final = "unknown_effect"
+_DETAIL: Final = "An earlier attempt began this and left no receipt, and nobody can be asked whether it happened."
+
+
+def check(call: object, reconcile: object, state: object, *, awaited: bool = False) -> None:
+    """Validates an effect's callbacks up front, so that a bad one cannot leave an intent without a receipt.
+
+    Args:
+        call: performs the effect.
+        reconcile: looks up the effect's outcome, or None.
+        state: builds the checkpoint, or None.
+        awaited: whether ``call`` and ``reconcile`` may be coroutine functions.
+
+    Raises:
+        BadInput: a callback is unusable.
+    """
+    validation.function("call", call, awaited=awaited)
+    if reconcile is not None:
+        validation.function("reconcile", reconcile, awaited=awaited)
+    if state is not None:
+        validation.function("checkpoint", state)
+
+
+def check_settled(hold: Hold, inherited: int) -> None:
+    """Refuses completion while an effect's outcome is unknown. The caller holds the lock.
+
+    Args:
+        hold: the owned handoff.
+        inherited: the number of effect marks written by earlier runs.
+
+    Raises:
+        NotNow: an effect is in progress.
+        UnknownOutcome: an earlier run left an effect without a receipt. The handoff goes to review.
+    """
+    if step := min(hold.effects, default=""):
+        raise NotNow(
+            f"effect {step!r} is still running",
+            "wait for it to finish: a receipt cannot be written after the handoff ends",
+        )
+    if steps := hold.work.left_open(inherited):
+        with Effect(hold, steps[0], None) as effect:
+            effect.review()
+
+
+class Effect:
+    """One effect of a handoff, used as a context manager around the call.
+
+    Args:
+        hold: the owned handoff.
+        step: the effect's name, the same in every attempt.
+        key: the idempotency key; by default derived from the handoff and the step.
+
+    Attributes:
+        key: the key to use. An earlier attempt's key takes precedence.
+        known: whether the effect has a receipt.
+        open: whether the effect has an intent but no receipt.
+    """
+
+    def __init__(self, hold: Hold, step: str, key: str | None) -> None:
+        self._hold, self._step = hold, validation.name("step", step)
+        chosen = f"{hold.work.handoff.handoff_id}/{step}" if key is None else validation.name("key", key)
+        with hold.lock:
+            hold.check()
+            if step in hold.effects:
+                raise BadInput(f"effect {step!r}: another thread is running it", "give each effect its own name")
+            receipts = Receipts(hold.work.marks)
+            begun = receipts.begun(step)
+            self.known, self.open, self.key = receipts.done(step), begun is not None, begun or chosen
+            self._result = write(receipts.result(step)) if self.known else b""
+            marks = [mark for mark in hold.work.marks if (mark["step"], mark["phase"]) == (step, DONE)]
+            self._told = self.known and all("by" in mark for mark in marks)
+            hold.effects.add(step)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._hold.effects.discard(self._step)
+
+    @property
+    def result(self) -> Any:
+        """A copy of the result in the receipt."""
+        return parse(self._result)
+
+    def taken(self, state: State | None) -> Any:
+        """Returns the recorded result, and records the checkpoint if it is missing (the receipt has ``by``)."""
+        return self.done(self.result, state) if self._told else self.result
+
+    def review(self) -> NoReturn:
+        """Puts the handoff in review, because only a person can find out whether the effect happened.
+
+        Raises:
+            UnknownOutcome: always.
+        """
+        asked = [{"step": self._step, "key": self.key}]
+        body = {
+            "reason": _REASON,
+            "detail": _DETAIL,
+            "attempt": self._hold.work.handoff.attempts,
+            "effects": asked,
+        }
+        with self._hold.lock:
+            self._hold.write(Kind.REVIEW, body)
+            self._hold.over = "it waits for an operator"
+        raise UnknownOutcome(self._step, self.key)
+
+    def intend(self) -> None:
+        """Journals the intent to perform the effect."""
+        self._record(INTENDED)
+
+    def done(self, result: Any, state: State | None) -> Any:
+        """Journals the effect's receipt together with its checkpoint.
+
+        Returns:
+            The result as later attempts will read it, or ``NOT_DONE`` if the effect did not happen.
+
+        Raises:
+            NoReceipt: the result is not JSON.
+            Exception: any that ``state`` raises. The receipt is written alone, and the next attempt records the
+                checkpoint.
+        """
+        if result is NOT_DONE:
+            self._record(REVOKED)
+            return NOT_DONE
+        try:
+            self._result = validation.json("result", result)
+        except BadInput as error:
+            raise NoReceipt(self._step, self.key, error.message) from None
+        try:
+            checkpoint = None if state is None else validation.checkpoint(state(self.result))
+        except BaseException:
+            self._record(DONE, by=self._hold.work.handoff.owner)
+            raise
+        self._record(DONE, checkpoint)
+        return self.result
+
+    def _record(self, phase: str, checkpoint: bytes | None = None, **told: str) -> None:
+        mark: dict[str, Any] = {"step": self._step, "phase": phase, "key": self.key, **told}
+        if phase == DONE:
+            mark["result"] = self.result
+        body: dict[str, Any] = {"receipts": [mark]}
+        text = write(body)
+        if checkpoint is not None:
+            text, body = b'{"state":' + checkpoint + b"," + text[1:], {"state": None, **body}
+        if phase == INTENDED:
+            self._hold.write(Kind.STEP, body, text)
+        else:
+            self._hold.receipt(self._step, body, text)

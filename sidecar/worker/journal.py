@@ -1,0 +1,400 @@
+"""The write path of one handoff that this process owns.
+
+Every write of a worker goes through here under one lock. It is checked against ownership, budget and deadline,
+appended, and folded only after the store has acknowledged it. An append with an unknown outcome is retried before
+any other. If the worker repeats the call after such an error, it is matched to that append and not written twice.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from bridge.budget import CAPS
+from bridge.gist import TELLING, Gist, folded
+from bridge.handoff import Handoff
+from bridge.journal import Draft, Entry, Fence, Kind, chain
+from bridge.jsontext import parse_stored, write
+from bridge.quorum import Append, Refusal, Refused
+from bridge.work import PRINCIPAL, Work
+from sidecar.errors import BudgetExhausted, Ended, Fenced, SidecarError
+from sidecar.records import TaskView
+from sidecar.worker.validation import passed
+from sidecar.worker.voter import Voter
+
+# -----------------------------------------------------------------------------------------------------------------
+# Measurement of an owner's working time, and checks of the time budget and the deadline.
+#
+# Unrecorded time is computed as elapsed time minus journaled time, so writing other entries never loses any.
+
+
+Json = dict[str, Any]
+
+NOTED_AT_LEAST_S: Final = 1.0
+NOTED_PARTS: Final = 20
+"""Capped working time is journaled every twentieth of the cap; an owner's crash can lose that much of it."""
+
+RECEIPT_WAIT_S: Final = 60.0
+"""How long an exceeded cap waits for effects in progress before it ends the handoff: twice the HTTP timeout."""
+
+DEADLINE: Final = "deadline"
+
+
+class Meter:
+    """The working-time clock of one ownership, started at the claim.
+
+    Args:
+        work: the folded journal, which the owner keeps up to date.
+
+    Attributes:
+        cap: the cap that stopped the meter, or "" while it runs.
+    """
+
+    def __init__(self, work: Work) -> None:
+        self._work, self._before_ms, self._since = work, work.used.ms, time.monotonic()
+        self.cap, self._stopped_at = "", 0.0
+
+    def stop(self, cap: str) -> None:
+        """Records that a cap was exceeded. Only the first call counts."""
+        if not self.cap:
+            self.cap, self._stopped_at = cap, time.monotonic()
+
+    def patient(self) -> bool:
+        """Returns whether the meter has stopped and the grace period for receipts is still running."""
+        return bool(self.cap) and time.monotonic() - self._stopped_at < RECEIPT_WAIT_S
+
+    def ms(self) -> int:
+        """Returns the working time, in milliseconds, that is not yet in the journal."""
+        return self._before_ms + int((time.monotonic() - self._since) * 1000) - self._work.used.ms
+
+    def note(self) -> Draft:
+        """Returns a spend entry for the unrecorded working time."""
+        return Draft(Kind.SPEND, write({"ms": self.ms()}))
+
+    def due(self) -> bool:
+        """Returns whether enough unrecorded time has accumulated that it should be journaled."""
+        cap_ms = self._work.budget.wallclock_ms
+        return cap_ms is not None and self.ms() > max(NOTED_AT_LEAST_S * 1000, cap_ms / NOTED_PARTS)
+
+    def passed(self) -> str:
+        """Returns the name of the exceeded cap, or "" if there is none."""
+        if self.cap:
+            return self.cap
+        if passed(self._work.intent["contract"]["deadline"]):
+            return DEADLINE
+        return self._work.after({"ms": self.ms()}) if self._work.budget.wallclock_ms else ""
+
+
+def used_up(cap: str) -> Json:
+    """Returns the body of the final entry for a handoff that exceeded a cap."""
+    return {"reason": cap, "detail": "The deadline has passed." if cap == DEADLINE else f"{cap} is used up."}
+
+
+def ended(work: Work, cap: str = "") -> Ended | BudgetExhausted:
+    """Returns the error for a call on a handoff that has ended, or that ``cap`` is about to end."""
+    name, end = work.handoff.handoff_id[:12], used_up(cap) if cap else work.end
+    if end.get("reason") in (*CAPS, DEADLINE):
+        told = f"handoff {name} was given up: {end.get('detail') or end['reason']}"
+        return BudgetExhausted(end["reason"], told, "it is kept as a dead letter")
+    return Ended(f"handoff {name} is {work.handoff.state}", "dispatch it with another key= to run it again")
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The task-list row of a worker's handoff. It is written with the entries, so it always matches the journal.
+
+
+def row_after(handoff: Handoff, entries: Sequence[Entry]) -> TaskView | None:
+    """Returns the handoff's task-list row after ``entries``, or None if they do not change it."""
+    kinds = [entry.kind for entry in entries if entry.kind in TELLING]
+    if not kinds:
+        return None
+    before = Gist(handoff.state, bool(handoff.due), handoff.cancel is not None)
+    state = folded(before, kinds).word
+    return TaskView(handoff.task_id, "", PRINCIPAL, "", state.value, "", entries[-1].at, listed=False)
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# The write path of one handoff that this process owns.
+
+
+_LEFT: Final = frozenset({Kind.ORPHANED, Kind.SUSPENDED, Kind.REVIEW})
+"""Entry kinds that end an ownership without ending the handoff."""
+
+
+class _Unsure(NamedTuple):
+    """An append that was sent to the store and has not been acknowledged."""
+
+    drafts: list[Draft]
+    bodies: Sequence[Json | None]
+    append: Append
+    view: TaskView | None
+
+
+class Hold:
+    """A handoff owned under this process's fence. Thread-safe.
+
+    Args:
+        voter: stores the journal.
+        work: the folded journal, including this owner's claim. The hold takes ownership of it.
+        stall_s: release the handoff after this long without activity; None means no limit.
+
+    Attributes:
+        lock: held while a write is checked and appended.
+        effects: the steps of the effects in progress.
+        unheard: drafts whose callers got a ``StoreError``. One repeat of each call is treated as a duplicate.
+        tell: called when ``look`` has work to do.
+    """
+
+    def __init__(self, voter: Voter, work: Work, stall_s: float | None = None) -> None:
+        self.lock = threading.RLock()
+        self._over = ""
+        self.effects: set[str] = set()
+        self.unheard: list[Draft] = []
+        self.tell: Callable[[], None] = lambda: None
+        self._handle: weakref.ref[Any] | None = None
+        self._voter, self.work, self._stall_s = voter, work, stall_s
+        self._fence = work.handoff.fence
+        self._active_at, self._meter = time.monotonic(), Meter(work)
+        self._unsure: _Unsure | None = None
+
+    @property
+    def fence(self) -> Fence:
+        """The fence under which this owner writes."""
+        return self._fence
+
+    @property
+    def over(self) -> str:
+        """The reason why this ownership ended, or "" while it lasts."""
+        return self._over
+
+    @over.setter
+    def over(self, why: str) -> None:
+        self._over = why
+        self.tell()
+
+    @property
+    def timed(self) -> bool:
+        """Whether a time budget, a deadline or a stall timeout applies."""
+        caps = self.work.budget.wallclock_ms, self.work.intent["contract"]["deadline"], self._stall_s
+        return any(cap is not None for cap in caps)
+
+    @property
+    def wants(self) -> bool:
+        """Whether ``look`` has work to do: an abandoned context, an unacknowledged append or an exceeded cap."""
+        return self._forgotten() or self._unsure is not None or bool(self._meter.cap)
+
+    def worked_on(self, handle: object) -> None:
+        """Tracks the worker's context weakly, so that the handoff is released if it is garbage-collected."""
+        tell = self.tell  # capturing self would keep the hold alive
+        self._handle = weakref.ref(handle, lambda _: tell())
+
+    def active(self) -> None:
+        """Resets the stall timer."""
+        self._active_at = time.monotonic()
+
+    def write(
+        self, kind: Kind, body: Json, text: bytes | None = None, *, noted: Mapping[str, Any] | None = None
+    ) -> int:
+        """Appends an entry that only the owner may write.
+
+        Args:
+            kind: the entry's kind.
+            body: the entry's body.
+            text: the body, if already serialized. ``body`` then needs only the fields that the fold reads.
+            noted: the usage that the entry reports. Usage that exceeds a cap is recorded and ends the handoff.
+
+        Returns:
+            The entry's journal position.
+
+        Raises:
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
+        """
+        draft = Draft(kind, write(body) if text is None else text)
+        with self.lock:
+            self.check()
+            if self.unheard and self._repeats(draft):
+                return self.work.handoff.tip.seq
+            cap = self.work.after(noted) if noted else ""
+            if cap:
+                self._end_by(cap, [draft])
+            self.unheard.append(draft)
+            if kind is Kind.REVIEW or self._meter.due():  # a busy worker may never leave ``look`` the lock
+                self.append([self._meter.note(), draft], [None, body])
+            else:
+                self.append([draft], [body])
+            self.unheard.pop()
+            self.active()
+            return self.work.handoff.tip.seq
+
+    def receipt(self, step: str, body: Json, text: bytes) -> None:
+        """Appends an effect's outcome. A cap exceeded during the call ends the handoff after this entry."""
+        with self.lock:
+            self._check_owner()
+            self._repeats(draft := Draft(Kind.STEP, text))  # supersedes an unacknowledged checkpoint
+            if cap := self._meter.passed():
+                self._end_by(cap, [draft], step)
+            self.append([draft], [body])
+            self.active()
+
+    def refresh(self) -> None:
+        """Reads the store to detect a takeover or a purge, which an owner otherwise notices only by writing."""
+        handoff = self.work.handoff
+        if not self.over and handoff.terminal is None:
+            last = self._voter.read(handoff.task_id, handoff.tip.seq - 1)
+            if not last or last[-1].fence != self._fence:
+                with self.lock:
+                    self.over = self._over or (
+                        "another worker or an operator has claimed it" if last else "it was purged"
+                    )
+
+    def confirm(self) -> None:
+        """Refreshes from the store and runs ``check``; for calls that may write nothing."""
+        self.refresh()
+        self.check()
+
+    def check(self) -> None:
+        """Raises if this process no longer owns the handoff, the handoff has ended or a cap is exceeded.
+
+        Raises:
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
+        """
+        self._check_owner()
+        if cap := self._meter.passed():
+            self._end_by(cap, [])
+
+    def leave(self, kind: Kind, reason: str, detail: str = "") -> None:
+        """Calls ``let_go`` at the worker's request, after checking ownership. Safe to retry after a store error.
+
+        Raises:
+            Fenced, Ended, BudgetExhausted, StoreError: see their classes.
+        """
+        with self.lock:
+            self._settle()
+            if not self._repeats(word := Draft(kind, b"")):
+                self.check()
+                self.unheard.append(word)
+                self.let_go(kind, reason, detail)
+                self.unheard.pop()
+
+    def let_go(self, kind: Kind, reason: str, detail: str = "") -> None:
+        """Ends this ownership with an ``orphaned``, ``suspended`` or ``failed`` entry, unless it is already over.
+
+        Raises:
+            StoreError: the outcome of the write is unknown; it will be retried.
+        """
+        with self.lock:
+            if not self.over:
+                self._settle()
+            if self.over or self.work.handoff.terminal is not None:
+                return
+            said = {"reason": reason, "by": self.work.handoff.owner, **({"detail": detail} if detail else {})}
+            if self._meter.cap:
+                kind, said = Kind.FAILED, used_up(self._meter.cap)
+            self.end(kind, said)
+
+    def look(self) -> None:
+        """Runs periodic upkeep: releases an abandoned or stalled handoff, enforces caps and records working time.
+
+        Raises:
+            SidecarError: the handoff has ended or was lost, or the store is unavailable.
+        """
+        if not self.lock.acquire(blocking=False):
+            return  # another thread is writing and makes its own checks
+        try:
+            if self._forgotten():
+                self.let_go(Kind.ORPHANED, "dropped", "its worker forgot it")
+            elif self.effects and self._meter.patient():
+                self._settle()
+            elif self._stall_s is not None and time.monotonic() - self._active_at > self._stall_s:
+                self.let_go(Kind.ORPHANED, "stalled", f"nothing was noted for {self._stall_s:g} s")
+            elif not self.over and self.work.handoff.terminal is None:
+                self.check()
+                if self._meter.due():
+                    self.append([self._meter.note()])
+        finally:
+            self.lock.release()
+
+    def append(self, drafts: Sequence[Draft], bodies: Sequence[Json | None] = ()) -> None:
+        """Appends entries atomically. The caller holds the lock and has called ``check``.
+
+        Args:
+            drafts: the entries to append.
+            bodies: their parsed bodies, if the caller has them.
+
+        Raises:
+            Fenced: another owner has claimed the handoff.
+            StoreError: the outcome of the write is unknown.
+        """
+        handoff, now_ms = self.work.handoff, time.time_ns() // 1_000_000
+        entries = chain(handoff.tip, self._fence, now_ms, drafts)
+        append = Append(handoff.task_id, self._fence, handoff.tip.seq, handoff.tip.hash, entries, handoff.tip.seq)
+        self._unsure = _Unsure([*drafts], bodies or [None] * len(drafts), append, row_after(handoff, entries))
+        self._settle()
+
+    def end(self, kind: Kind, body: Json) -> None:
+        """Appends this ownership's last entry. The caller holds the lock and has called ``check``."""
+        self.append([Draft(kind, write({**body, "ms": self._meter.ms()}))])
+
+    def _settle(self) -> None:
+        """Sends the unacknowledged append, if any, and folds its entries once the store accepts it."""
+        if self._unsure is None:
+            return
+        drafts, bodies, append, view = self._unsure
+        try:
+            answer = self._voter.append(append, view)
+        except SidecarError:
+            self.tell()
+            raise
+        self._unsure = None
+        if isinstance(answer, Refused):
+            self.unheard.clear()
+            self.over = (
+                "it was purged"
+                if answer.reason is Refusal.PURGED
+                else "another worker or an operator has claimed it"
+            )
+            raise Fenced(f"handoff {self._name}: {self.over}", "earlier writes are kept")
+        for entry, body in zip(append.entries, bodies, strict=True):
+            self.work.apply(entry, body, trusted=True)
+        if drafts[-1].kind in _LEFT:
+            self.over = parse_stored(drafts[-1].body)["reason"]
+        elif self.work.handoff.terminal is not None:
+            self.tell()
+
+    def _repeats(self, draft: Draft) -> bool:
+        """Returns whether a draft repeats a call that got a store error and has since been written.
+
+        Any other draft supersedes the remembered ones, except spend entries, whose order does not matter.
+        """
+        if draft in self.unheard:
+            self.unheard.remove(draft)
+            return True
+        self.unheard = [each for each in self.unheard if each.kind is Kind.SPEND]
+        return False
+
+    def _forgotten(self) -> bool:
+        """Returns whether the worker's context has been garbage-collected."""
+        return self._handle is not None and self._handle() is None
+
+    def _check_owner(self) -> None:
+        self._settle()
+        if self.over:
+            raise Fenced(f"handoff {self._name}: this worker no longer owns it: {self.over}", "claim it again")
+        if self.work.handoff.terminal is not None:
+            raise ended(self.work)
+
+    def _end_by(self, cap: str, first: Sequence[Draft], settled: str = "") -> None:
+        self._meter.stop(cap)
+        self.tell()
+        if self.effects <= {settled} or not self._meter.patient():
+            self.append([*first, Draft(Kind.FAILED, write({**used_up(cap), "ms": self._meter.ms()}))])
+        elif first:
+            self.append(first)
+        raise ended(self.work, cap)
+
+    @property
+    def _name(self) -> str:
+        return self.work.handoff.handoff_id[:12]

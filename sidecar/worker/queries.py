@@ -1,0 +1,112 @@
+"""Read-only queries of a handoff's status and last checkpoint.
+
+Results come from the journal, and every entry is verified. The fold is cached, so polling reads only new entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from typing import Any, TypedDict, TypeVar
+
+from bridge.approval import question_of
+from bridge.states import State
+from bridge.work import Work, task_of_work
+from sidecar.errors import UnknownHandoff
+from sidecar.worker import validation
+from sidecar.worker.store import Store, check_store
+
+T = TypeVar("T")
+
+
+class Status(TypedDict):
+    """A handoff's status.
+
+    Keys:
+        handoff: the handoff's id.
+        task: the id of its journal, for ``dhp-sidecar show``.
+        status: ``dispatched``, ``claimed``, ``running``, ``orphaned``, ``suspended``, ``review``, ``completed``,
+            ``failed``, ``canceled`` or ``expired``. A handoff whose owner is gone is reported as orphaned.
+        owner: the current or last owner's worker id; "" before the first claim.
+        attempts, checkpoints, steps, spend_usd, worked_s: totals so far.
+        result: the result, once the handoff is completed.
+        reason, detail: why the handoff has ended or is in review, if recorded.
+        request, asked: the id and details of the pending approval request; otherwise "" and None.
+    """
+
+    handoff: str
+    task: str
+    status: str
+    owner: str
+    attempts: int
+    checkpoints: int
+    steps: int
+    spend_usd: float
+    worked_s: float
+    result: Any
+    reason: str
+    detail: str
+    request: str
+    asked: Any
+
+
+def last_checkpoint(store: Store, handoff: str) -> Any:
+    """Returns a handoff's latest checkpoint, or None if there is none. Raises as ``status``."""
+    return _seen(store, handoff, lambda work: work.checkpoint)
+
+
+def status(store: Store, handoff: str) -> Status:
+    """Returns a handoff's status without changing anything.
+
+    Raises:
+        BadInput: ``handoff`` is not a handoff id.
+        UnknownHandoff: the handoff is not in this store, or no longer is.
+        StoreError: see its class.
+    """
+    return _seen(store, handoff, lambda work: _status(store, work))
+
+
+def _seen(store: Store, handoff: str, look: Callable[[Work], T]) -> T:
+    check_store(store)
+    task = task_of_work(validation.identity(handoff))
+    hold = store.held(task)
+    if hold is not None and not hold.over:
+        with hold.lock:
+            if hold.work.handoff.terminal is None or _is_there(store, hold.work):
+                return look(hold.work)
+    work = store.take(task)
+    if not _is_there(store, work):
+        raise unknown(handoff)
+    try:
+        return look(work)
+    finally:
+        store.remember(work)
+
+
+def _is_there(store: Store, work: Work) -> bool:
+    """Returns whether a cached journal still exists in the store; an ended one may have been purged."""
+    tip = work.handoff.tip.seq
+    return tip > 0 and (work.handoff.terminal is None or bool(store.voter.read(work.handoff.task_id, tip - 1)))
+
+
+def _status(store: Store, work: Work) -> Status:
+    folded, end, used = work.handoff, work.end, work.used
+    state, said = folded.state, end or folded.review or {}
+    if state in (State.CLAIMED, State.RUNNING) and store.voter.gone(folded.fence.session):
+        state = State.ORPHANED
+    question = question_of(folded)
+    return Status(
+        handoff=folded.handoff_id, task=folded.task_id, status=state.value, owner=folded.owner,
+        attempts=folded.attempts, checkpoints=work.checkpoints, steps=used.steps, spend_usd=used.usd,
+        worked_s=used.ms / 1000, result=end.get("result"), reason=str(said.get("reason", "")),
+        detail=str(said.get("detail", "")), request=question.request if question else "",
+        asked=deepcopy(said.get("asked")),
+    )  # fmt: skip
+
+
+def unknown(handoff: str) -> UnknownHandoff:
+    """Returns the error for a handoff that is not in the store."""
+    told = (
+        f"handoff {handoff[:12]}… is not in this store: it was never dispatched here, or it was purged or erased"
+    )
+    return UnknownHandoff(told, "check that you opened the right store")

@@ -1,0 +1,126 @@
+"""Export and import of a handoff's journal, to move the handoff between stores.
+
+An export has one line per entry, in the format of ``dhp-sidecar export``. An export of a running handoff cannot be
+imported, because its owner is still at work. A store accepts an export that extends its own copy of the journal
+and rejects one that has diverged, so an import never overwrites a result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from bridge.errors import BridgeError
+from bridge.journal import NO_FENCE, Entry, from_line, genesis, to_line
+from bridge.quorum import Append, Claim, Refusal, Refused
+from bridge.states import State
+from bridge.work import Work, task_of_work
+from sidecar.errors import BadInput, Held, NotNow
+from sidecar.worker import validation
+from sidecar.worker.claims import claimed
+from sidecar.worker.context import TaskContext
+from sidecar.worker.journal import row_after
+from sidecar.worker.queries import unknown
+from sidecar.worker.store import Store, check_store
+
+_AT_REST = (State.DISPATCHED, State.ORPHANED, State.SUSPENDED)
+
+
+def export(store: Store, handoff: str) -> bytes:
+    """Returns a handoff's journal, to keep as evidence or to import into another store.
+
+    Raises:
+        BadInput, UnknownHandoff, StoreError: see their classes.
+    """
+    check_store(store)
+    task = task_of_work(validation.identity(handoff))
+    entries = store.voter.read(task)
+    if not entries:
+        raise unknown(handoff)
+    return b"".join(to_line(task, entry) + b"\n" for entry in entries)
+
+
+def receive(store: Store, exported: bytes) -> str:
+    """Imports a journal that was exported from another store, or the entries that were added to it there.
+
+    Args:
+        store: the destination store.
+        exported: the output of ``export`` or ``TaskContext.suspend``.
+
+    Returns:
+        The handoff's id.
+
+    Raises:
+        BadInput: the export is not a worker's journal, was modified or diverges from this store's copy.
+        NotNow: the handoff had an owner when it was exported, or was purged or erased in this store.
+        Held: a concurrent write to this store interfered; retry.
+    """
+    check_store(store)
+    task, entries, work = _read(exported)
+    known = store.voter.read(task)
+    common = min(len(known), len(entries))
+    if common and known[common - 1].hash != entries[common - 1].hash:
+        told = (
+            f"handoff {work.handoff.handoff_id[:12]}: it continued both here and in another store, with different "
+            "results"
+        )
+        raise BadInput(told, "compare both with `dhp-sidecar show`; this store is unchanged")
+    if len(known) >= len(entries):
+        return work.handoff.handoff_id
+    if work.handoff.terminal is None and work.handoff.state not in _AT_REST:
+        told = (
+            f"handoff {work.handoff.handoff_id[:12]}: worker {work.handoff.owner!r} owned it when it was exported"
+        )
+        raise NotNow(told, "suspend it in the source store, then export it again")
+    _append(store, task, known, entries)
+    return work.handoff.handoff_id
+
+
+def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float | None = None) -> TaskContext:
+    """Resumes a suspended handoff in any store. For any other handoff, acts as ``claim`` and uses an attempt.
+
+    Args:
+        store: the store in which to continue.
+        handoff: the handoff's id if it was suspended in this store, otherwise the export from ``suspend``.
+        worker_id: see ``claim``.
+        stall_s: see ``claim``.
+
+    Returns:
+        See ``claim``.
+
+    Raises:
+        BadInput, NotNow, Held, Ended, BudgetExhausted, UnknownHandoff, StoreError: see ``receive`` and ``claim``.
+    """
+    validation.claimant(worker_id, stall_s)
+    known = receive(store, handoff) if isinstance(handoff, bytes) else handoff
+    return claimed(store, known, worker_id, stall_s, resuming=State.SUSPENDED)
+
+
+def _read(exported: object) -> tuple[str, list[Entry], Work]:
+    if not isinstance(exported, bytes):
+        raise BadInput(f"an export must be bytes, not {type(exported).__name__}")
+    try:
+        read = [from_line(line) for line in exported.splitlines() if line.strip()]
+        tasks = {task for task, _ in read}
+        if len(tasks) != 1:
+            raise BadInput(f"the export holds {len(tasks)} journals", "import one journal at a time")
+        task, entries = tasks.pop(), [entry for _, entry in read]
+        return task, entries, Work.fold(task, entries)
+    except BridgeError as error:
+        raise BadInput(f"the export is damaged or was modified: {error}", "export it again") from None
+
+
+def _append(store: Store, task: str, known: Sequence[Entry], entries: Sequence[Entry]) -> None:
+    begun = Work.fold(task, known)
+    after = known[-1] if known else None
+    seq, last = (after.seq, after.hash) if after else (0, genesis(task).hash)
+    fence, more = entries[-1].fence, entries[len(known) :]
+    append = Append(task, fence, seq, last, more, seq)
+    view = row_after(begun.handoff, more)
+    if fence == NO_FENCE:
+        answer = store.voter.dispatch(append, view)
+    else:
+        answer = store.voter.claim(Claim(task, fence, fence.session, begun.handoff.fence), append, view)
+    if isinstance(answer, Refused):
+        if answer.reason is Refusal.PURGED:
+            raise NotNow(f"task {task} was purged or erased here", "it cannot be imported into this store again")
+        raise Held(f"task {task}: it is being written here", "retry the import shortly")
