@@ -18,7 +18,7 @@ from benchmarks.hosts import Cluster, commits
 from benchmarks.scale import Scale
 from benchmarks.stand import Agent, Sidecar, Stand
 from benchmarks.takeovers import heard_of, measured, started
-from sidecar.tools.chaos.network import CLEAR, CUT, Hosts, Way
+from sidecar.tools.chaos.network import CLEAR, CUT, Hosts, LinkQuality
 from tests.integration.processes import AgentProcess, SidecarProcess, wait_for
 
 NAMES = ("a", "b", "gate")
@@ -55,7 +55,7 @@ async def regions(stand: Stand, scale: Scale, figures: Figures, chance: random.R
     )
     figures.open("wan.event", "Three regions: SIGKILL until the client's next event", "ms", more_is_better=False)
     async with _hosts(stand, chance) as (network, cluster):
-        _between(network, NAMES, Way(delay_s=REGIONS_S))
+        _between(network, NAMES, LinkQuality(delay_s=REGIONS_S))
         for part, seconds in (await commits(stand, cluster.pairs[0][1], scale.paced)).items():
             figures.add("wan.commit", part, seconds * 1e3)
         for way in ("agent", "host"):
@@ -106,7 +106,7 @@ def _sidecars(cluster: Cluster) -> list[SidecarProcess]:
     return [*(sidecar for _, sidecar in cluster.pairs), cluster.gateway]
 
 
-def _between(network: Hosts, hosts: Sequence[str], way: Way) -> None:
+def _between(network: Hosts, hosts: Sequence[str], way: LinkQuality) -> None:
     """What becomes of frames between these hosts and all the others, both ways; clients reach their gateway."""
     network.switch.set(hosts, NAMES, way)
     network.switch.set(NAMES, hosts, way)

@@ -23,7 +23,7 @@ import dhp
 from dhp import envelope, errors, transport
 from dhp.config import DHPConfig
 
-from sidecar.tools.conform.faults import Watched
+from sidecar.tools.conform.faults import HookedStore
 
 REFUSED = (errors.DHPError,)
 BRIEF = DHPConfig(lease_interval_s=0.5, lease_max_missed=3)
@@ -39,7 +39,7 @@ class Place:
     def __init__(self, where, watch, cfg):
         self.root, self.cfg = where, cfg
         self.store = dhp.Store(where, cfg=cfg)
-        self.door = Watched(self.store, watch) if watch else self.store
+        self.door = HookedStore(self.store, watch) if watch else self.store
         self.supervisor = dhp.Supervisor3(where, f"s{os.getpid()}-{next(_NUMBERS)}", cfg=cfg)
         self.supervisor.store.close()
         self.supervisor.store = self.supervisor.runner.store = self.door

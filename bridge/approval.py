@@ -55,7 +55,7 @@ class Question(NamedTuple):
         return Objection.EXPIRED if approved and self.expired(now_ms) else None
 
 
-def needs_a_word(listed: Collection[str] | None, action_class: str | None) -> bool:
+def needs_approval(listed: Collection[str] | None, action_class: str | None) -> bool:
     """Returns whether an action class needs approval; True if the class or the list of classes is None."""
     return listed is None or action_class is None or action_class in listed
 
@@ -75,3 +75,7 @@ def question_of(handoff: Handoff) -> Question | None:
     if review is None or review.get("reason") != REASON:
         return None
     return Question(review["effects"][0]["key"][:REQUEST_DIGITS], handoff.owner, review.get("expires_ms"))
+
+
+# Former names, kept for existing imports.
+needs_a_word = needs_approval

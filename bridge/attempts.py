@@ -33,7 +33,7 @@ class Phase(StrEnum):
     SOUGHT = "sought"  # interrupted, and an owner is now asking an agent whether it still has the run
 
 
-class Tally(NamedTuple):
+class ExemptRuns(NamedTuple):
     """The count of runs that are exempt from the limit of attempts.
 
     Attributes:
@@ -44,7 +44,7 @@ class Tally(NamedTuple):
     excused: int = 0
     phase: Phase = Phase.LOST
 
-    def after(self, kind: Kind, body: dict[str, Any], *, running: bool) -> Tally:
+    def after(self, kind: Kind, body: dict[str, Any], *, running: bool) -> ExemptRuns:
         """Returns the tally after one more entry.
 
         Args:
@@ -64,19 +64,19 @@ class Tally(NamedTuple):
             return self._to(Phase.LOST)
         return self
 
-    def went_on(self) -> Tally:
+    def went_on(self) -> ExemptRuns:
         """Returns the tally once the run that was sought has produced output."""
         return self._to(Phase.LIVE)
 
-    def _bound(self, body: dict[str, Any]) -> Tally:
+    def _bound(self, body: dict[str, Any]) -> ExemptRuns:
         if body.get("fresh") is True:
-            return Tally(self.excused, Phase.LIVE)
+            return ExemptRuns(self.excused, Phase.LIVE)
         # A worker's binding names no agent task: it resumes the run itself, so there is nothing to look for.
         sought = self.phase in _EXCUSED and body.get("task")
         return self._to(Phase.SOUGHT if sought else Phase.LIVE)
 
-    def _to(self, phase: Phase) -> Tally:
-        return Tally(self.excused + (phase in _EXCUSED) - (self.phase in _EXCUSED), phase)
+    def _to(self, phase: Phase) -> ExemptRuns:
+        return ExemptRuns(self.excused + (phase in _EXCUSED) - (self.phase in _EXCUSED), phase)
 
 
 _EXCUSED: Final = (Phase.INTERRUPTED, Phase.SOUGHT)
@@ -89,3 +89,7 @@ def _is_planned(kind: Kind, body: dict[str, Any], *, running: bool) -> bool:
     if kind is Kind.CLAIMED:  # an operator takes a handoff from its worker by claiming it
         return running and reason == OPERATOR
     return kind is Kind.ANSWERED and body.get("planned") is True
+
+
+# Former names, kept for existing imports.
+Tally = ExemptRuns

@@ -58,7 +58,7 @@ def holds(view: VoterView, tip: Tip, stored_hash: Callable[[int], str | None]) -
     return (view.tip.hash if tip.seq == view.tip.seq else stored_hash(tip.seq)) == tip.hash
 
 
-class Prefix:
+class PrefixReader:
     """A candidate's chunked read of its chosen journal, from the voters that granted exactly that tip.
 
     Attributes:
@@ -74,7 +74,7 @@ class Prefix:
         self._sources = list(sources)
 
     @classmethod
-    def known(cls, task: str, entries: Sequence[Entry]) -> Prefix:
+    def known(cls, task: str, entries: Sequence[Entry]) -> PrefixReader:
         """Returns a complete prefix of already verified entries, reusable if a voter grants the same tip."""
         prefix = cls(task, tip_of(task, entries), ())
         prefix.entries, prefix._at = [*entries], prefix.tip
@@ -111,3 +111,7 @@ class Prefix:
         if past or not event.entries:
             self._sources.pop(0)
             self._at, self.entries = self._start, []
+
+
+# Former names, kept for existing imports.
+Prefix = PrefixReader

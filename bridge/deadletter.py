@@ -11,10 +11,10 @@ from typing import Any
 
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored
-from bridge.work import of_a_worker
+from bridge.work import is_worker_journal
 
 
-def given_up(entries: Sequence[Entry]) -> dict[str, Any] | None:
+def dead_letter_info(entries: Sequence[Entry]) -> dict[str, Any] | None:
     """Returns ``{since, reason, detail}`` for a dead letter, or None for any other task.
 
     Args:
@@ -24,7 +24,7 @@ def given_up(entries: Sequence[Entry]) -> dict[str, Any] | None:
     if end is None or end.body is None:
         return None
     body = parse_stored(end.body)
-    if of_a_worker(entries):
+    if is_worker_journal(entries):
         # A failure declared by the worker or an operator is not a dead letter; only an exhausted limit is.
         used_up = body.get("reason") not in (None, "worker", "operator")
         return {"since": end.at, "reason": "given_up", "detail": body.get("detail", "")} if used_up else None
@@ -43,3 +43,7 @@ def settled_by(entries: Sequence[Entry]) -> dict[str, Any] | None:
         if entry.kind is Kind.RESOLVED and entry.body is not None:
             return parse_stored(entry.body)
     return None
+
+
+# Former names, kept for existing imports.
+given_up = dead_letter_info

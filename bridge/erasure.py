@@ -17,15 +17,15 @@ from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored
 
 NAMING: Final = (Kind.CLAIMED, Kind.RESOLVED)
-"""Entry kinds whose bodies may survive erasure; see ``stays``."""
+"""Entry kinds whose bodies may survive erasure; see ``keeps_body``."""
 
 
-def word(by: str) -> dict[str, Any]:
+def erasure_body(by: str) -> dict[str, Any]:
     """Returns the body of the ``resolved`` entry that records an operator's order to erase the task."""
     return {"by": by, "erased": True}
 
 
-def stays(kind: Kind, *, ended: bool) -> bool:
+def keeps_body(kind: Kind, *, ended: bool) -> bool:
     """Returns whether an entry keeps its body when the task is erased.
 
     Args:
@@ -64,3 +64,8 @@ def outline(task: str, entries: Sequence[Entry]) -> Handoff:
     if handoff.terminal is None:
         raise BrokenChain(1, "its body is missing, and the journal has no end")
     return handoff
+
+
+# Former names, kept for existing imports.
+word = erasure_body
+stays = keeps_body

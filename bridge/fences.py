@@ -17,7 +17,7 @@ from bridge.quorum import Granted, Refusal, Refused
 FENCES_KEPT: Final = 50_000
 
 
-def beyond_doubt(log: Sequence[Entry], committed: int, acked: Iterable[int]) -> bool:
+def fully_replicated(log: Sequence[Entry], committed: int, acked: Iterable[int]) -> bool:
     """Returns whether every voter has all entries written under a fence, so that the fence may be forgotten.
 
     A majority is not enough, because an operator may declare it lost. If the voters have ever changed, the current
@@ -64,5 +64,9 @@ class UsedFences:
             self._highest, self._floor = kept, max([self._floor, *forgotten])
 
     def forget(self, task: str) -> None:
-        """Forgets a task's fence; call it only when ``beyond_doubt`` holds."""
+        """Forgets a task's fence; call it only when ``fully_replicated`` holds."""
         self._highest.pop(task, None)
+
+
+# Former names, kept for existing imports.
+beyond_doubt = fully_replicated

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from bridge.journal import TERMINAL, Kind
-from bridge.push import PUSHES, Standing, standing
+from bridge.push import PUSHES, DeliveryStatus, next_delivery_status
 from bridge.states import TRANSITIONS, State
 
 WORKING: Final[frozenset[State]] = frozenset(
@@ -43,7 +43,7 @@ def at_work(state: State, *, due: bool, cancel: bool) -> State:
     return state
 
 
-class Gist(NamedTuple):
+class HandoffSummary(NamedTuple):
     """The facts about a handoff that follow from the kinds of its entries.
 
     Attributes:
@@ -58,7 +58,7 @@ class Gist(NamedTuple):
     due: bool = False
     cancel: bool = False
     released: bool = False
-    push: Standing = Standing.NOBODY
+    push: DeliveryStatus = DeliveryStatus.NOBODY
 
     @property
     def word(self) -> State:
@@ -68,10 +68,10 @@ class Gist(NamedTuple):
     @property
     def rests(self) -> bool:
         """Whether the handoff has no work to do and no pending push notifications."""
-        return self.word not in WORKING and self.push is not Standing.OWED
+        return self.word not in WORKING and self.push is not DeliveryStatus.OWED
 
 
-def folded(gist: Gist, kinds: Iterable[Kind]) -> Gist:
+def folded(gist: HandoffSummary, kinds: Iterable[Kind]) -> HandoffSummary:
     """Returns the gist after more entries; kinds outside ``TELLING`` may be omitted.
 
     An illegal transition leaves the state unchanged: a voter stores whatever the owner sends, and the error
@@ -83,5 +83,9 @@ def folded(gist: Gist, kinds: Iterable[Kind]) -> Gist:
         due = _DUE.get(kind, due)
         cancel = cancel or kind is Kind.CANCEL
         released = _RELEASED.get(kind, released)
-        push = standing(push, kind)
-    return Gist(state, due, cancel, released, push)
+        push = next_delivery_status(push, kind)
+    return HandoffSummary(state, due, cancel, released, push)
+
+
+# Former names, kept for existing imports.
+Gist = HandoffSummary

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from bridge.attempts import Phase, Tally
+from bridge.attempts import ExemptRuns, Phase
 from bridge.errors import BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, TERMINAL, Entry, Fence, Kind, Tip, check_link, genesis
 from bridge.jsontext import parse_stored
@@ -57,7 +57,7 @@ class Handoff:
     fence: Fence = NO_FENCE
     owner: str = ""
     attempts: int = 0
-    tally: Tally = field(default_factory=Tally)
+    tally: ExemptRuns = field(default_factory=ExemptRuns)
     cut: int = 0
     step: Body | None = None
     bound: Body | None = None

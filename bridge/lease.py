@@ -82,7 +82,9 @@ def renewal_due(lease: Lease, now_ms: int) -> bool:
     return now_ms >= lease.since_ms + lease.ttl_ms // 4
 
 
-def forgetful(booted_ms: int, now_ms: int, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> bool:
+def in_boot_grace(
+    booted_ms: int, now_ms: int, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS
+) -> bool:
     """Returns whether a voter started so recently that it must refuse claims against a possibly live holder.
 
     Leases kept in memory are lost on restart. After one TTL plus margin, all earlier ones have expired.
@@ -113,3 +115,7 @@ def may_claim(
         return True
     # Only the local clock decides expiry; another sidecar's report of it merely prompts this check.
     return not live(holder, now_ms, boot=boot)
+
+
+# Former names, kept for existing imports.
+forgetful = in_boot_grace

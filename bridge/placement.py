@@ -19,7 +19,7 @@ from typing import NamedTuple
 from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored
 from bridge.quorum import Append, Refusal, Refused, VoterView
-from bridge.voterset import Voters, VoterSets, everyone, named_by, remaining
+from bridge.voterset import Voters, VoterSets, all_voters, named_by, remaining
 
 MEMBERS = "members"
 VOTERS_PER_HANDOFF = 3
@@ -52,7 +52,7 @@ def member_list(entries: Iterable[Entry], committed: int) -> MemberList:
     sets = VoterSets(((),)).follow(known)
     changes = [parse_stored(entry.body or b"{}") for entry in known if entry.kind is Kind.VOTERS]
     lost = [each.get("lost") for each in changes]
-    gone = everyone([tuple(map(str, each)) for each in lost if isinstance(each, list)])
+    gone = all_voters([tuple(map(str, each)) for each in lost if isinstance(each, list)])
     return MemberList(sets.since, sets.newest, gone, str(changes[-1].get("forced", "")) if changes else "")
 
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 from typing import Final
 
-from bridge.catchup import DEFAULT_BOUNDS, Bounds, Prefix
+from bridge.catchup import DEFAULT_BOUNDS, Bounds, PrefixReader
 from bridge.errors import BrokenChain
 from bridge.journal import NO_FENCE, Entry, Fence, genesis, tip_of
 from bridge.proposal import (
@@ -43,8 +43,8 @@ from bridge.proposal import (
 )
 from bridge.quorum import Claim, Granted, Refusal, Refused
 from bridge.seal import check_drafts, continued, ended, opening
-from bridge.shipping import Shipping
-from bridge.voterset import Voters, VoterSets, everyone, has_majority
+from bridge.shipping import ReplicationProgress
+from bridge.voterset import Voters, VoterSets, all_voters, has_majority
 
 
 class Stage(StrEnum):
@@ -103,14 +103,14 @@ class Proposer:
         self._seen, self._given, self.lost = NO_FENCE, tuple(sets), lost
         self._sets = VoterSets(self._given, lost)
         self._needed = self._sets.needed(0)
-        self._voters = everyone(self._needed)
+        self._voters = all_voters(self._needed)
         self._known = 0  # highest committed position reported in the grants
         self._promised = fence
         self._yes: dict[str, Granted] = {}
         self._no: dict[str, Refused] = {}
-        self._prefix = Prefix(task, genesis(task), ())
+        self._prefix = PrefixReader(task, genesis(task), ())
         self._own_from = 0
-        self._shipping = Shipping(task, fence, self.log, bounds)
+        self._shipping = ReplicationProgress(task, fence, self.log, bounds)
 
     @property
     def voters(self) -> Voters:
@@ -150,7 +150,7 @@ class Proposer:
             return []
         match event:
             case Began():
-                self._seen, self._prefix = event.seen, Prefix.known(self.task, event.read)
+                self._seen, self._prefix = event.seen, PrefixReader.known(self.task, event.read)
                 return self._ask(Stage.ASKING)
             case PreVoted():
                 return self._counted(event.voter, event.answer, lambda: self._ask(Stage.CLAIMING))
@@ -212,7 +212,7 @@ class Proposer:
         best = max((granted.tip for granted in self._yes.values()), key=lambda tip: (tip.fence, tip.seq))
         if best != self._prefix.tip or not self._prefix.complete:
             sources = [voter for voter, granted in self._yes.items() if granted.tip == best]
-            self._prefix = Prefix(self.task, best, sources)
+            self._prefix = PrefixReader(self.task, best, sources)
         self.stage = Stage.READING
         return self._read_on()
 
@@ -239,7 +239,7 @@ class Proposer:
 
     def _elect(self) -> None:
         self._needed = self._sets.needed(max(self._known, self.committed))
-        self._voters = everyone(self._needed)
+        self._voters = all_voters(self._needed)
 
     def _append(self, event: Opened) -> list[Effect]:
         first = self.stage is Stage.ADOPTED

@@ -29,7 +29,7 @@ SHOWN: Final[frozenset[Kind]] = frozenset({Kind.EVENT, *TERMINAL} - {Kind.REPLY,
 _RESTS: Final = (SHOWN - {Kind.EVENT}) | {Kind.SUSPENDED, Kind.REVIEW}
 
 
-class Standing(IntEnum):
+class DeliveryStatus(IntEnum):
     """The delivery status of a task's push notifications, derived from entry kinds alone."""
 
     NOBODY = 0  # the task never had a receiver
@@ -37,14 +37,14 @@ class Standing(IntEnum):
     OWED = 2  # a delivery may be pending
 
 
-def standing(before: Standing, kind: Kind) -> Standing:
+def next_delivery_status(before: DeliveryStatus, kind: Kind) -> DeliveryStatus:
     """Returns the delivery status after one more entry.
 
     While a task runs, its owner delivers the events. Once it ends or waits, some may still be pending.
     """
     if kind in PUSHES:
-        return Standing.OWED if kind is Kind.PUSH else Standing.TOLD
-    return Standing.OWED if before and kind in _RESTS else before
+        return DeliveryStatus.OWED if kind is Kind.PUSH else DeliveryStatus.TOLD
+    return DeliveryStatus.OWED if before and kind in _RESTS else before
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class Outbox:
         over: the task has ended.
     """
 
-    standing: Standing = Standing.NOBODY
+    standing: DeliveryStatus = DeliveryStatus.NOBODY
     receivers: Mapping[str, Receiver] = field(default_factory=dict)
     shown: int = 0
     over: bool = False
@@ -110,7 +110,7 @@ class Outbox:
         if kind not in SHOWN and kind not in _RESTS:
             return self
         return Outbox(
-            standing(self.standing, kind),
+            next_delivery_status(self.standing, kind),
             self.receivers,
             seq if kind in SHOWN else self.shown,
             self.over or kind in TERMINAL,
@@ -136,7 +136,7 @@ class Outbox:
         elif "id" in body and (told := receivers.get(body["id"])):
             lost, final = str(body.get("lost", "")), body.get("final") is True
             receivers[told.id] = replace(told, after=int(body.get("after", told.after)), lost=lost, final=final)
-        return replace(self, standing=standing(self.standing, kind), receivers=receivers)
+        return replace(self, standing=next_delivery_status(self.standing, kind), receivers=receivers)
 
     def draft(self, seq: int, body: Body) -> Draft:
         """Returns the entry for a change: ``push`` if deliveries are pending after it, else ``pushed``.
@@ -149,13 +149,13 @@ class Outbox:
         return Draft(Kind.PUSH if after.owed else Kind.PUSHED, write(body))
 
 
-class Told(Protocol):
+class HasOutbox(Protocol):
     """An object with an outbox; implemented by ``Handoff``."""
 
     push: Outbox | None
 
 
-def note(handoff: Told, entry: Entry, body: Body) -> None:
+def note(handoff: HasOutbox, entry: Entry, body: Body) -> None:
     """Applies a ``push`` or ``pushed`` entry to a handoff's outbox.
 
     Raises:
@@ -201,3 +201,9 @@ def loss(id_: str, reason: str, *, final: bool) -> Body:
         final: if False, delivery is tried again when the task ends.
     """
     return {"id": id_, "lost": reason, "final": final}
+
+
+# Former names, kept for existing imports.
+Standing = DeliveryStatus
+Told = HasOutbox
+standing = next_delivery_status

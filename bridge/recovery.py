@@ -256,7 +256,7 @@ def my_delay_ms(rank: int, stagger_ms: int = STAGGER_MS) -> int:
     return rank * stagger_ms
 
 
-class Asked(StrEnum):
+class GetTaskResult(StrEnum):
     """The result of GetTask after a stream ended cleanly without a terminal state."""
 
     DONE = "done"  # terminal, or waiting for the client
@@ -266,7 +266,7 @@ class Asked(StrEnum):
 
 
 def after_end(
-    bound: dict[str, Any], asked: Asked, fruitless: int, fruitless_max: int = FRUITLESS_MAX
+    bound: dict[str, Any], asked: GetTaskResult, fruitless: int, fruitless_max: int = FRUITLESS_MAX
 ) -> Apply | Reattach | Review | Orphan:
     """Decides how to continue after an agent's stream ends, which alone proves neither completion nor a crash.
 
@@ -276,10 +276,14 @@ def after_end(
         fruitless: number of consecutive reattachments that produced no new event.
         fruitless_max: after this many, a run that is "working" but silent goes to review.
     """
-    if asked is Asked.DONE:
+    if asked is GetTaskResult.DONE:
         return Apply()
-    if asked is Asked.NOT_FOUND:
+    if asked is GetTaskResult.NOT_FOUND:
         return Orphan("run_forgotten")
-    if asked is Asked.NO_ANSWER:
+    if asked is GetTaskResult.NO_ANSWER:
         return Orphan("agent_gone")
     return Review("silent_end") if fruitless >= fruitless_max else Reattach(bound)
+
+
+# Former names, kept for existing imports.
+Asked = GetTaskResult

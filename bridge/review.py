@@ -76,7 +76,7 @@ def settled(marks: Sequence[Mark], found: Iterable[Mark]) -> list[Any]:
     return [*kept, *(dict(each) for each in word.values() if each["phase"] == DONE)]
 
 
-def doubt(marks: object, results: Mapping[str, Any]) -> str:
+def marks_problem(marks: object, results: Mapping[str, Any]) -> str:
     """Returns the reason why an entry's marks are malformed or contradict a receipt, or "" if they are valid.
 
     Args:
@@ -102,3 +102,7 @@ def _well_formed(mark: object) -> bool:
 
 def _unsure(mark: Mark) -> bool:
     return mark.get("phase") == UNKNOWN
+
+
+# Former names, kept for existing imports.
+doubt = marks_problem

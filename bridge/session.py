@@ -24,7 +24,7 @@ from bridge.lease import (
     LEASE_TTL_MS,
     Evidence,
     Lease,
-    forgetful,
+    in_boot_grace,
     live,
     may_claim,
     may_write,
@@ -48,7 +48,7 @@ class Renewal(NamedTuple):
     session: str
 
 
-class SessionsHeard:
+class SessionTable:
     """A voter's in-memory table of sessions; all times are on its own monotonic clock.
 
     It holds each member's newest incarnation and the live leases. Ended sessions are remembered only during the
@@ -134,7 +134,7 @@ class SessionsHeard:
             self._over = {}
 
     def _forgetful(self, now_ms: int) -> bool:
-        return forgetful(self._booted_ms, now_ms, self._ttl_ms, self._margin_ms)
+        return in_boot_grace(self._booted_ms, now_ms, self._ttl_ms, self._margin_ms)
 
 
 class OwnSession:
@@ -187,3 +187,7 @@ class OwnSession:
         """
         unbroken = [voter for voter, ms in proven_ms.items() if ms >= self._unbroken_ms.get(voter, ms + 1)]
         return has_majority(sets, [voter for voter in unbroken if may_write(self._leases[voter], now_ms)])
+
+
+# Former names, kept for existing imports.
+SessionsHeard = SessionTable

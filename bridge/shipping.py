@@ -19,7 +19,7 @@ from bridge.quorum import Append, Appended, Granted, Refused
 
 
 @dataclass(slots=True)
-class _Copy:
+class _ReplicaState:
     meets: int  # position up to which the voter's journal is assumed to match the owner's
     sent: int  # last position sent; moves back on a resend
     acked: int = 0  # last position acknowledged under this fence
@@ -27,7 +27,7 @@ class _Copy:
     heard: int = 0  # committed position that the voter has confirmed
 
 
-class Shipping:
+class ReplicationProgress:
     """The replication progress of one owner's journal at each voter.
 
     Args:
@@ -39,14 +39,14 @@ class Shipping:
 
     def __init__(self, task: str, fence: Fence, log: list[Entry], bounds: Bounds) -> None:
         self._task, self._fence, self._log, self._bounds = task, fence, log, bounds
-        self._copies: dict[str, _Copy] = {}
+        self._copies: dict[str, _ReplicaState] = {}
         self._made: tuple[tuple[int, int, int], Append] | None = None
 
     def begin(self, voter: str, granted: Granted | None) -> None:
         """Starts tracking a voter. Without a grant, the voter is assumed to have the whole journal."""
         # A wrong assumption costs one refusal.
         meets = len(self._log) if granted is None else self._meets(granted)
-        self._copies.setdefault(voter, _Copy(meets, meets))
+        self._copies.setdefault(voter, _ReplicaState(meets, meets))
 
     def grown(self, voters: Iterable[str], before: int, committed: int) -> list[SendAppend]:
         """Returns appends of the entries after ``before`` for the voters that were sent everything up to it."""
@@ -129,3 +129,7 @@ class Shipping:
         append, copy = self._made[1], self._copies[voter]
         copy.sent, copy.told = after + len(append.entries), committed
         return SendAppend(voter, append)
+
+
+# Former names, kept for existing imports.
+Shipping = ReplicationProgress

@@ -29,7 +29,7 @@ def has_majority(sets: Sequence[Voters], yes: Sequence[str]) -> bool:
     return all(2 * sum(map(yes.__contains__, voters)) > len(voters) for voters in sets)
 
 
-def everyone(sets: Sequence[Voters]) -> Voters:
+def all_voters(sets: Sequence[Voters]) -> Voters:
     """Returns the voters of all sets in order, without duplicates."""
     return tuple(dict.fromkeys(voter for voters in sets for voter in voters))
 
@@ -57,7 +57,7 @@ def named_by(kind: Kind, body: bytes | None) -> Voters | None:
     named = parse_stored(body or b"{}").get("voters")
     if isinstance(named, list) and named and all(type(each) is str and each for each in named):
         voters = tuple(named)
-        if len(everyone((voters,))) == len(voters):
+        if len(all_voters((voters,))) == len(voters):
             return voters
     if kind is Kind.DISPATCHED:
         return None  # the sets that the candidate was given still apply
@@ -119,7 +119,7 @@ class VoterSets:
             )
 
 
-def alone(entries: Iterable[Entry], committed: int, me: str) -> bool:
+def is_sole_voter(entries: Iterable[Entry], committed: int, me: str) -> bool:
     """Returns whether this voter is the only one, so that its writes commit at once (``decide_append``).
 
     Args:
@@ -128,4 +128,9 @@ def alone(entries: Iterable[Entry], committed: int, me: str) -> bool:
         me: its voter id.
     """
     sets = VoterSets(((),)).follow(entries)
-    return everyone(sets.needed(committed)) == (me,)
+    return all_voters(sets.needed(committed)) == (me,)
+
+
+# Former names, kept for existing imports.
+everyone = all_voters
+alone = is_sole_voter

@@ -32,7 +32,7 @@ from bridge.errors import BrokenChain
 from bridge.handoff import Handoff
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored
-from bridge.review import DONE, INTENDED, doubt
+from bridge.review import DONE, INTENDED, marks_problem
 from bridge.states import State
 
 GROUP: Final = "worker"
@@ -89,7 +89,7 @@ def dispatched_work(intent: Intent, receipts: Sequence[Mapping[str, Any]] = ()) 
     }
 
 
-def of_a_worker(entries: Sequence[Entry]) -> bool:
+def is_worker_journal(entries: Sequence[Entry]) -> bool:
     """Returns whether a journal belongs to a worker's handoff; if it is erased, its last entry tells."""
     if not entries:
         return False
@@ -189,7 +189,7 @@ class Work:
             body = NOTHING_TO_PARSE if entry.body is None else parse_stored(entry.body)
         budget = self._begun(handoff.task_id, body, trusted=trusted) if kind is Kind.DISPATCHED else self.budget
         marks = body.get("receipts") or ()
-        if marks and not trusted and (wrong := doubt(marks, self._results)):
+        if marks and not trusted and (wrong := marks_problem(marks, self._results)):
             raise BrokenChain(entry.seq, wrong)
         handoff.apply(entry, body, trusted=trusted)
         self.budget = budget
@@ -223,3 +223,7 @@ _COUNTED: Final = frozenset({Kind.SPEND, Kind.ORPHANED, Kind.SUSPENDED, *TERMINA
 
 NOBODY_ACTS: Final = frozenset({State.ORPHANED, State.SUSPENDED, State.REVIEW})
 """States in which no run is active, so the handoff may be claimed even while its last owner is alive."""
+
+
+# Former names, kept for existing imports.
+of_a_worker = is_worker_journal

@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 
 import sidecar
 from sidecar import failpoints
-from sidecar.config import OPTIONS, Config, load, ready_to_run
+from sidecar.config import OPTIONS, Config, load, validate_for_run
 from sidecar.config.options import add, nearest
 from sidecar.console import Parser, duration, ended, positive, said
 from sidecar.errors import ConfigError
@@ -115,7 +115,7 @@ def dispatch(arguments: Sequence[str], env: Mapping[str, str]) -> int:
     if given.command == "cluster":
         return cluster(given, config)
     if given.command in ABOUT_TASKS:
-        return about_task(given, config)
+        return task_command(given, config)
     if given.command == "purge":
         return purge(given, config)
     if given.command == "chaos":
@@ -137,7 +137,7 @@ def run(config: Config) -> int:
     # PID 1 in a container ignores signals that have no handler, so a SIGTERM during start-up would have no effect
     # until the engine's kill timeout. There is nothing to hand over yet; the server installs its own handlers.
     signal.signal(signal.SIGTERM, _end)
-    ready = ready_to_run(config)
+    ready = validate_for_run(config)
     from sidecar.main import run as serve  # noqa: PLC0415 - read-only commands skip the server's libraries
 
     return serve(ready) or 0
@@ -150,18 +150,18 @@ def _end(*_: object) -> NoReturn:
 def read(given: argparse.Namespace, config: Config) -> int:
     """Runs one of the read-only commands."""
     from sidecar.ops import readonly  # noqa: PLC0415 - prometheus, SQLAlchemy: not for --help
-    from sidecar.ops.inspect import Screen  # noqa: PLC0415
+    from sidecar.ops.inspect import CommandOutput  # noqa: PLC0415
 
-    screen = Screen(sys.stdout, sys.stdout.buffer, _colour(config), getattr(given, "json", False))
+    screen = CommandOutput(sys.stdout, sys.stdout.buffer, _colour(config), getattr(given, "json", False))
     return readonly.read(screen, config, given)
 
 
-def about_task(given: argparse.Namespace, config: Config) -> int:
+def task_command(given: argparse.Namespace, config: Config) -> int:
     """Lists the tasks that wait for an operator, or carries out an operator's order for a task."""
     from sidecar.ops import inspect, tasks  # noqa: PLC0415
 
-    screen = inspect.Screen(sys.stdout, sys.stdout.buffer, _colour(config), given.json)
-    return tasks.carry_out(screen, config, given, lambda order: _directly(config, order))
+    screen = inspect.CommandOutput(sys.stdout, sys.stdout.buffer, _colour(config), given.json)
+    return tasks.run_task_command(screen, config, given, lambda order: _directly(config, order))
 
 
 def _directly(config: Config, order: TaskOrder) -> dict[str, Any]:
@@ -181,16 +181,16 @@ def purge(given: argparse.Namespace, config: Config) -> int:
         with closing(backend_for(config.store.url).open_blocking(config.store.url)) as voter:
             return voter.purge(before_ms)
 
-    screen = inspect.Screen(sys.stdout, sys.stdout.buffer, _colour(config), given.json)
+    screen = inspect.CommandOutput(sys.stdout, sys.stdout.buffer, _colour(config), given.json)
     return tasks.purge(screen, config, given.older_than, delete)
 
 
 def cluster(given: argparse.Namespace, config: Config) -> int:
     """Shows or changes the cluster through a running sidecar."""
     from sidecar.ops import cluster as asked  # noqa: PLC0415
-    from sidecar.ops.inspect import Screen  # noqa: PLC0415
+    from sidecar.ops.inspect import CommandOutput  # noqa: PLC0415
 
-    screen = Screen(sys.stdout, sys.stdout.buffer, _colour(config), given.json)
+    screen = CommandOutput(sys.stdout, sys.stdout.buffer, _colour(config), given.json)
     if given.action == "force":
         return asked.force(screen, config, given.what, sure=given.yes)
     if given.action != "show":

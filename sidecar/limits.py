@@ -99,14 +99,14 @@ KEYS_MAX: Final = 1000
 _running: ContextVar[tuple[asyncio.Timeout, ...]] = ContextVar("deadlines", default=())
 
 
-def arrived(size: int) -> None:
+def extend_deadlines(size: int) -> None:
     """Extends the enclosing deadlines by the time allowed for receiving and parsing this many bytes."""
     for timeout in _running.get():
         with suppress(RuntimeError):  # already expired, or inherited from a parent task that has ended
             timeout.reschedule((timeout.when() or 0.0) + size / SLOWEST_ANSWER_BYTES_PER_S)
 
 
-class Deadlines:
+class AdaptiveTimeouts:
     """Timeouts that double, per key, after each call that runs into one.
 
     Args:

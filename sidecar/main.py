@@ -22,31 +22,31 @@ import uvloop
 from bridge.jsontext import parse
 from sidecar.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
 from sidecar.agent.passthrough import AgentGate
-from sidecar.cluster.node import Cluster, opened
+from sidecar.cluster.node import Cluster, open_store_and_session
 from sidecar.config import Config
 from sidecar.errors import DeclaredLost, StoreError
 from sidecar.front import Front, FrontSettings
-from sidecar.front.signing import STRIPPED, Signatures, signatures_of
-from sidecar.net.egress import Allowed
+from sidecar.front.signing import STRIPPED, SignaturePolicy, signatures_of
+from sidecar.net.egress import AllowList
 from sidecar.net.server import Server, bind, server
-from sidecar.ops.control import Asked, control_app
-from sidecar.ops.task_orders import Desk
+from sidecar.ops.control import ClusterEndpointDeps, control_app
+from sidecar.ops.task_orders import TaskEndpointDeps
 from sidecar.ports import Store
-from sidecar.push import HttpCourier, Vault
+from sidecar.push import HttpPushSender, Vault
 from sidecar.records import Session
-from sidecar.runtime.admin import Orders
-from sidecar.runtime.cards import Cards, of_group
-from sidecar.runtime.concurrency import Asides
-from sidecar.runtime.execution.responses import unsealed
-from sidecar.runtime.housekeeping import Idle, Retention
-from sidecar.runtime.lease import Membership, drain, unless
+from sidecar.runtime.admin import OrderExecutor
+from sidecar.runtime.cards import CardStore, group_card_key
+from sidecar.runtime.concurrency import BackgroundTasks
+from sidecar.runtime.execution.responses import unseal_response
+from sidecar.runtime.housekeeping import IdleTaskMonitor, Retention
+from sidecar.runtime.lease import LeaseRenewer, drain, run_until_set
 from sidecar.runtime.node import HostClock, Node
-from sidecar.runtime.ownership.registry import Ownership
-from sidecar.runtime.recovery.scanner import Supervisor
-from sidecar.runtime.recovery.watchdog import HangWatch
-from sidecar.runtime.requests.bypass import Bypass, StoreWatch
-from sidecar.runtime.service import RuntimeTasks
-from sidecar.runtime.streams import Hub
+from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.recovery.scanner import RecoveryScanner
+from sidecar.runtime.recovery.watchdog import AgentWatchdog
+from sidecar.runtime.requests.bypass import Bypass, StoreHealthCheck
+from sidecar.runtime.service import RuntimeTaskService
+from sidecar.runtime.streams import StreamHub
 from sidecar.telemetry.logs import configure
 from sidecar.telemetry.metrics import Metrics
 
@@ -81,7 +81,7 @@ _LIBC = ctypes.CDLL(None)
 _M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8  # of glibc's malloc.h
 
 
-def settle() -> None:
+def tune_memory() -> None:
     """Configures the collector and malloc. Call it after all imports and before serving."""
     gc.collect()
     gc.freeze()  # exclude imported objects from future collections
@@ -131,26 +131,27 @@ class Sidecar:
 
     def __init__(  # noqa: PLR0913
         self, config: Config, store: Store, session: Session, metrics: Metrics, cluster: Cluster | None = None,
-        signatures: Signatures = STRIPPED, *, follows_host: bool = False,
+        signatures: SignaturePolicy = STRIPPED, *, follows_host: bool = False,
     ) -> None:  # fmt: skip
         self.store, self.session, self.metrics, self.cluster = store, session, metrics, cluster
         self.link = self._link(config)
         own_key = config.store_path.with_name(f"{config.store_path.name}-key")
         vault = Vault(config.secret_key_file, config.cluster_secret, own_key)
-        self.courier = HttpCourier(vault, Allowed.of(config.push.allow), config.push.timeout_s)
-        hub = Hub(store.tailed, store.watch, partial(unsealed, self.courier))
+        self.push_sender = HttpPushSender(vault, AllowList.of(config.push.allow), config.push.timeout_s)
+        hub = StreamHub(store.tailed, store.watch, partial(unseal_response, self.push_sender))
         self.node = Node(
-            config, config.name, session.session, store, self.link, hub, HostClock(), self.metrics, self.courier,
+            config, config.name, session.session, store, self.link, hub, HostClock(), self.metrics,
+            self.push_sender,
             config.group,
         )  # fmt: skip
-        self.cards = Cards(self.node)
-        self.ownership = Ownership(self.node)
-        self.membership = Membership(self.node, session, self.ownership)
-        self.supervisor = Supervisor(self.node, self.ownership)
-        self.hang_watch = HangWatch(self.node, self.ownership)
-        self.store_watch = StoreWatch(store.attempt)
+        self.cards = CardStore(self.node)
+        self.ownership = OwnerRegistry(self.node)
+        self.lease_renewer = LeaseRenewer(self.node, session, self.ownership)
+        self.supervisor = RecoveryScanner(self.node, self.ownership)
+        self.hang_watch = AgentWatchdog(self.node, self.ownership)
+        self.store_watch = StoreHealthCheck(store.attempt)
         self.bypass = Bypass(self.node, self.store_watch, self._kept_from_writing)
-        self.tasks = RuntimeTasks(self.node, self.ownership, self.membership, self.bypass)
+        self.tasks = RuntimeTaskService(self.node, self.ownership, self.lease_renewer, self.bypass)
         self.front = Front(
             self.tasks,
             AgentGate(self.link),
@@ -159,11 +160,11 @@ class Sidecar:
         )
         told = "transactions that this process has committed; each is one fsync"
         self.metrics.watch("store_commits", told, lambda: store.commits)
-        self.idle = Idle(self.node, self.ownership)
+        self.idle = IdleTaskMonitor(self.node, self.ownership)
         of_cluster = cluster.report.gauges() if cluster is not None else ()
         for gauge in (*self.link.gauges(), *self.idle.gauges(), *of_cluster):
             self.metrics.watch(*gauge)
-        self._asides = Asides()
+        self._background = BackgroundTasks()
         store.on_change(self._store_changed)
         store.sessions.on_death(self.node.kick.set)
 
@@ -175,7 +176,7 @@ class Sidecar:
         return HttpAgentLink(config.agent.url, settings, on_ready=changed, on_lost=changed)
 
     def reasons_not_ready(self) -> list[str]:
-        """Returns the reasons why clients should not be routed here (``ops.control.Health``)."""
+        """Returns the reasons why clients should not be routed here (``ops.control.HealthSource``)."""
         reasons = []
         if self.link.reason:
             reasons.append(f"no agent: {self.link.reason}")
@@ -183,12 +184,12 @@ class Sidecar:
             reasons.append(problem)
         if self.node.draining:
             reasons.append("draining")
-        if self.membership.superseded:
+        if self.lease_renewer.superseded:
             reasons.append(f"another sidecar named {self.node.name} has started: stop one of them")
         if self.bypass.reason:  # still ready in bypass mode; ``warnings`` reports it
             return reasons
-        if not self.membership.superseded and (self.membership.problem or self.membership.lapsed):
-            reasons.append(f"the session cannot be renewed: {self.membership.problem or 'lapsed'}")
+        if not self.lease_renewer.superseded and (self.lease_renewer.problem or self.lease_renewer.lapsed):
+            reasons.append(f"the session cannot be renewed: {self.lease_renewer.problem or 'lapsed'}")
         if self.cluster is not None and self.cluster.problem:
             reasons.append(f"the cluster cannot accept work on this host: {self.cluster.problem}")
         if self.store_watch.problem:
@@ -199,20 +200,20 @@ class Sidecar:
         """Returns the reason why no task can start although the store is writable, or ""."""
         if self.cluster is not None and self.cluster.problem:
             return self.cluster.problem
-        return "the session has lapsed and cannot be renewed" if self.membership.lapsed else ""
+        return "the session has lapsed and cannot be renewed" if self.lease_renewer.lapsed else ""
 
     def warnings(self) -> list[str]:
-        """Returns the conditions that degrade a sidecar without making it unready (``ops.control.Health``)."""
+        """Returns the conditions that degrade a sidecar without making it unready (``HealthSource``)."""
         return [f"messages go to the agent unjournalled: {reason}"] if (reason := self.bypass.reason) else []
 
-    def orders(self) -> Orders:
+    def orders(self) -> OrderExecutor:
         """Creates the handler for operators' orders about tasks."""
         erase = self.cluster.erasing.erase if self.cluster is not None else self.store.erase
-        return Orders(self.node, self.ownership, self.tasks, self.supervisor.look_at_all, erase)
+        return OrderExecutor(self.node, self.ownership, self.tasks, self.supervisor.scan_all, erase)
 
     async def drain(self) -> None:
         """Hands over this sidecar's tasks while it continues to serve reads."""
-        await drain(self.node, self.ownership, self.membership, lambda: self.front.open_responses)
+        await drain(self.node, self.ownership, self.lease_renewer, lambda: self.front.open_responses)
 
     async def _look_at_group(self) -> GroupView:
         """Returns a gateway's view of its group: the card and a ready member's URL.
@@ -224,11 +225,11 @@ class Sidecar:
         groups, problem = {row.group for row in others}, ""
         if not node.config.group and node.group not in groups:
             # The group has no live member. The cards that earlier members stored are enough to serve reads.
-            known = groups or ({node.group} if node.group else await self.store.kept_names(of_group("")))
+            known = groups or ({node.group} if node.group else await self.store.kept_names(group_card_key("")))
             node.group = min(known) if len(known) == 1 else node.group
             if len(known) > 1 and not node.group:
                 problem = f"the store has several groups ({', '.join(sorted(known))}): give --group"
-        card = await self.store.kept(of_group(node.group)) if node.group else None
+        card = await self.store.kept(group_card_key(node.group)) if node.group else None
         ready = sorted(row.url for row in others if row.group == node.group and row.ready and not row.draining)
         return GroupView(parse(card) if card else None, ready[0] if ready else "", problem)
 
@@ -236,9 +237,9 @@ class Sidecar:
         self.cards.was_read()
         self.front.grpc.look()
         if self.link.ready:
-            self._asides.start(self.cards.keep())
-        self.membership.renew_now()
-        self.supervisor.look_at_all()
+            self._background.start(self.cards.keep())
+        self.lease_renewer.renew_now()
+        self.supervisor.scan_all()
 
     def _store_changed(self, tasks: frozenset[str] | None, urgent: bool) -> None:
         self.node.hub.poke(tasks)
@@ -264,25 +265,27 @@ async def serve(config: Config) -> int:
     config = replace(config, port=port, public_url=config.public_url or f"http://{host}:{port}")
     metrics = Metrics()
     peers = bind(config.peer_host, config.peer_port, "the peer server") if config.peer_urls else None
-    store, session, cluster = await opened(config, metrics, HostClock(), peers)
+    store, session, cluster = await open_store_and_session(config, metrics, HostClock(), peers)
     configure(config.log, sidecar=config.name, session=session.session)
     sidecar = Sidecar(config, store, session, metrics, cluster, signatures, follows_host=follows_host)
     await sidecar.cards.recall()
     servers = [(server(sidecar.front), listener)]
     if control is not None:
         secret = config.cluster_secret.encode()
-        asked = Asked(cluster.report.made, cluster.change, secret) if cluster else None
+        asked = ClusterEndpointDeps(cluster.report.made, cluster.change, secret) if cluster else None
         orders = sidecar.orders()
-        servers.append((server(control_app(sidecar, metrics, Desk(orders.carry_out, secret), asked)), control))
+        servers.append(
+            (server(control_app(sidecar, metrics, TaskEndpointDeps(orders.carry_out, secret), asked)), control)
+        )
     loop = asyncio.get_running_loop()
     stop, at_once = asyncio.Event(), asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, _told, stop, at_once)
-    supervisor, brought = sidecar.supervisor, sidecar.supervisor.mail.brought
+    supervisor, brought = sidecar.supervisor, sidecar.supervisor.inbox_consumer.brought
     work = [
         loop.create_task(each)
         for each in (
-            sidecar.link.run_forever(), sidecar.membership.run_forever(), supervisor.run_forever(),
+            sidecar.link.run_forever(), sidecar.lease_renewer.run_forever(), supervisor.run_forever(),
             Retention(sidecar.node).run_forever(), sidecar.idle.run_forever(), trim_forever(),
             sidecar.store_watch.run_forever(), sidecar.hang_watch.run_forever(), sidecar.front.grpc.run_forever(),
             *((cluster.run(brought, supervisor.learn, supervisor.move),) if cluster else ()),
@@ -305,7 +308,7 @@ async def serve(config: Config) -> int:
         else:
             log.critical("a component of the sidecar failed; shutting down", exc_info=fault)
     if not failed:
-        await unless(at_once, sidecar.drain())
+        await run_until_set(at_once, sidecar.drain())
     await _close(sidecar, [each for each, _ in servers], work, at_once=at_once.is_set())
     log.info("sidecar %s stopped", config.name, extra={"session": session.session})
     return 1 if failed else 0
@@ -328,7 +331,7 @@ async def _close(
         async with asyncio.timeout(patience_s):
             await sidecar.front.close()
     await sidecar.ownership.close()
-    await sidecar.courier.close()
+    await sidecar.push_sender.close()
     try:
         await sidecar.store.sessions.release(sidecar.session)
     except StoreError as error:
@@ -348,6 +351,6 @@ def run(config: Config) -> int:
     """Runs a sidecar until it is stopped, and returns the exit status."""
     # With the default interval, the store's writer thread waits 5 ms for the GIL while the event loop is busy.
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    settle()
+    tune_memory()
     configure(config.log, sidecar=config.name)
     return uvloop.run(serve(config))

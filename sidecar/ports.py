@@ -20,6 +20,8 @@ from bridge.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.session import Renewal
 from bridge.tombstone import Tombstone
 from sidecar.records import (
+    AcceptedMessage,
+    AppendMetadata,
     Caller,
     DeadlineRow,
     Frame,
@@ -32,9 +34,7 @@ from sidecar.records import (
     ListQuery,
     OrphanRow,
     RenewalResult,
-    Riders,
     SendCall,
-    Sent,
     Session,
     SessionCard,
     SessionRow,
@@ -306,7 +306,7 @@ class Placement(Protocol):
         """Returns whether this session can keep writing to a handoff it owned without a new claim."""
         ...
 
-    def outdone(self, row: HandoffRow, fence: Fence) -> bool:
+    def is_outbid(self, row: HandoffRow, fence: Fence) -> bool:
         """Returns whether the ownership under ``fence`` has ended."""
         ...
 
@@ -549,7 +549,7 @@ class RemoteVoter(Protocol):
         """Reads a chunk of the journal that ends in exactly this tip, committed or not; None if it is gone."""
         ...
 
-    def append_soon(self, append: Append, riders: Riders) -> asyncio.Future[Appended | Refused]:
+    def append_soon(self, append: Append, append_metadata: AppendMetadata) -> asyncio.Future[Appended | Refused]:
         """Queues an append before returning. If the future fails, the append may be retried."""
         ...
 
@@ -738,7 +738,7 @@ class Gauge(NamedTuple):
 # Key-value interface for the few values that a cluster node must remember across restarts.
 
 
-class Keeping(Protocol):
+class ClusterKeyValue(Protocol):
     """A durable store of small values (``store.sqlite.operations``)."""
 
     async def keep(self, name: str, value: str) -> None:
@@ -750,8 +750,8 @@ class Keeping(Protocol):
         ...
 
 
-class OwnFile(Keeping, Protocol):
-    """A ``Keeping`` that also exposes its store's voter id (``bridge.voterid``)."""
+class VoterKeyValue(ClusterKeyValue, Protocol):
+    """A ``ClusterKeyValue`` that also exposes its store's voter id (``bridge.voterid``)."""
 
     voter_id: str
 
@@ -759,11 +759,11 @@ class OwnFile(Keeping, Protocol):
 # -----------------------------------------------------------------------------------------------------------------
 # Protocols and records for push notifications. A *receiver* is a client's webhook.
 #
-# The runtime delivers events through ``Courier``, and the A2A bindings manage webhooks through ``Receivers``.
+# The runtime delivers events through ``PushSender``, and the A2A bindings manage webhooks through ``PushConfigs``.
 
 
 @dataclass(frozen=True, slots=True)
-class Notice:
+class Notification:
     """One event to deliver to a webhook.
 
     Attributes:
@@ -778,7 +778,7 @@ class Notice:
 
 
 @dataclass(frozen=True, slots=True)
-class Posted:
+class DeliveryResult:
     """The result of one delivery attempt.
 
     Attributes:
@@ -790,7 +790,7 @@ class Posted:
     final: bool = False
 
 
-class Courier(Protocol):
+class PushSender(Protocol):
     """Encrypts webhook configurations and delivers events to them."""
 
     async def examine(self, url: str) -> str:
@@ -813,7 +813,7 @@ class Courier(Protocol):
         """
         ...
 
-    async def post(self, sealed: str, notice: Notice) -> Posted:
+    async def post(self, sealed: str, notice: Notification) -> DeliveryResult:
         """Makes one delivery attempt. Never raises because of the webhook's behaviour.
 
         Raises:
@@ -822,7 +822,7 @@ class Courier(Protocol):
         ...
 
 
-class Receivers(Protocol):
+class PushConfigs(Protocol):
     """The client operations on a task's webhooks (§3.1.7 to §3.1.10).
 
     Parameters and results are the operation's JSON objects, and errors are ``A2AFault``. The request's headers are
@@ -850,14 +850,14 @@ class Receivers(Protocol):
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The ``Tasks`` protocol, through which every A2A binding calls the runtime.
+# The ``TaskService`` protocol, through which every A2A binding calls the runtime.
 
 
-class Tasks(Protocol):
+class TaskService(Protocol):
     """The runtime's task operations, independent of transport. Refusals are raised as ``RpcError``."""
 
     @property
-    def receivers(self) -> Receivers:
+    def receivers(self) -> PushConfigs:
         """The webhook operations."""
         ...
 
@@ -866,7 +866,7 @@ class Tasks(Protocol):
         """Whether reads may be out of date, because this sidecar's session has lapsed."""
         ...
 
-    async def send(self, call: SendCall) -> Sent:
+    async def send(self, call: SendCall) -> AcceptedMessage:
         """Journals a message and schedules its run. Returns before the agent has responded."""
         ...
 
@@ -884,7 +884,7 @@ class Tasks(Protocol):
         """
         ...
 
-    async def answered(self, sent: Sent) -> None:
+    async def answered(self, sent: AcceptedMessage) -> None:
         """Records that the response to this message was sent. The client does not wait for this write."""
         ...
 
@@ -924,7 +924,7 @@ class Tasks(Protocol):
         ...
 
     @property
-    def past(self) -> Tasks:
+    def past(self) -> TaskService:
         """The operations for requests that bypass the journal: the agent responds directly, with its own ids."""
         ...
 

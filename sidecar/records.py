@@ -66,7 +66,7 @@ class TaskView:
 
 
 @dataclass(frozen=True, slots=True)
-class Riders:
+class AppendMetadata:
     """Data that is sent to a voter with an append but is not part of the journal.
 
     Attributes:
@@ -82,7 +82,7 @@ class Riders:
     inbox: tuple[int, ...] = ()
 
 
-NO_RIDERS = Riders()
+NO_RIDERS = AppendMetadata()
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +116,7 @@ class SessionCard:
     idle: bool = False
 
 
-class Order(NamedTuple):
+class MemberOrder(NamedTuple):
     """An operator's order to change the member list.
 
     Attributes:
@@ -210,7 +210,7 @@ class SendCall:
 
 
 @dataclass(frozen=True, slots=True)
-class Sent:
+class AcceptedMessage:
     """An accepted message. ``tail(task_id, after, since=since)`` yields its events.
 
     Attributes:

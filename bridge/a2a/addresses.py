@@ -26,7 +26,7 @@ _CARD_MEMBERS = ("capabilities", "skills", "supportedInterfaces", "defaultInputM
 _CARD_PATH = re.compile(r"(?i)(([/_-]|agent|extended)card(\.json)?|/agent\.json)/?\Z")
 
 
-class Readdresser:
+class UrlRewriter:
     """Maps URLs at the agent's origins to the same path below the public URL.
 
     Args:
@@ -84,7 +84,7 @@ def http_urls(card: Json) -> list[str]:
     return [each.url for each in interfaces(card) if each.binding != "GRPC"]
 
 
-def as_called(public_url: str, host: str) -> str:
+def public_url_for_host(public_url: str, host: str) -> str:
     """Returns the public URL with the request's ``Host`` if both are loopback names, else unchanged.
 
     No other host name is taken from a request, because a caller could use it to poison a shared cache.
@@ -136,3 +136,8 @@ def _spellings(url: str) -> list[str]:
         for name in (_THIS_HOST if host in _THIS_HOST else (host,))
         for each in ports
     ]
+
+
+# Former names, kept for existing imports.
+Readdresser = UrlRewriter
+as_called = public_url_for_host

@@ -13,9 +13,9 @@ from bridge.a2a import extension
 from bridge.a2a.dialect import INPUT_REQUIRED, SUBMITTED, WORKING
 from bridge.a2a.ids import IdMap
 from bridge.a2a.outcomes import drafts
-from bridge.a2a.reconcile import Run
-from bridge.a2a.shapes import settle_task
-from bridge.a2a.shown import Shown
+from bridge.a2a.reconcile import RunReconciler
+from bridge.a2a.shapes import normalise_task
+from bridge.a2a.shown import ShownOutput
 from bridge.a2a.statuses import is_bare
 from bridge.envelope import ADOPTED_KIND, digest_of_message
 from bridge.errors import IdConflict
@@ -28,7 +28,7 @@ Json = dict[str, Any]
 USER, AGENT = "ROLE_USER", "ROLE_AGENT"
 
 
-class Adopted(NamedTuple):
+class AdoptedTask(NamedTuple):
     """The journal content derived from an agent's Task.
 
     Attributes:
@@ -42,7 +42,7 @@ class Adopted(NamedTuple):
     entries: list[Draft]
 
 
-def adopted(task_id: str, task: Json, endpoint: str) -> Adopted:
+def adopted(task_id: str, task: Json, endpoint: str) -> AdoptedTask:
     """Converts an agent's Task object into journal entries.
 
     Args:
@@ -54,7 +54,7 @@ def adopted(task_id: str, task: Json, endpoint: str) -> Adopted:
         A2AFault: the response is not a valid Task.
         IdConflict: the Task has a different id.
     """
-    settle_task(task)
+    normalise_task(task)
     if task.get("id") != task_id:
         raise IdConflict(f"the agent was asked for task {task_id!r} but returned task {task.get('id')!r}")
     extension.take({"task": task})
@@ -65,7 +65,7 @@ def adopted(task_id: str, task: Json, endpoint: str) -> Adopted:
     bound = {"endpoint": endpoint, "task": task_id, "context": context}
     begun = Draft(Kind.BOUND, write({**bound, "fresh": True}))
     again = Draft(Kind.BOUND, write({**bound, "fresh": False}))
-    run = Run(Shown(), fresh=True)
+    run = RunReconciler(ShownOutput(), fresh=True)
     opening = {**task, "status": {"state": SUBMITTED}} | ({"history": [first]} if first else {})
     entries = [begun, *drafts(run.receive({"task": opening}))]
     for message, state in _turns(later):
@@ -78,7 +78,7 @@ def adopted(task_id: str, task: Json, endpoint: str) -> Adopted:
             entries += drafts(run.receive(_update(task_id, context, {"state": state, "message": message})))
     if later or not is_bare(status):
         entries += drafts(run.receive(_update(task_id, context, status)))
-    return Adopted(first, context, entries)
+    return AdoptedTask(first, context, entries)
 
 
 def adopted_from(handoff: Handoff) -> str:
@@ -104,3 +104,7 @@ def _turns(messages: Sequence[Json]) -> list[tuple[Json, str]]:
 
 def _update(task: str, context: str, status: Json) -> Json:
     return {"statusUpdate": {"taskId": task, "contextId": context, "status": status}}
+
+
+# Former names, kept for existing imports.
+Adopted = AdoptedTask

@@ -15,7 +15,7 @@ from bridge.a2a.ids import IdMap
 Json = dict[str, Any]
 
 
-class Aside:
+class SideResponse:
     """One response that runs alongside the task's main run.
 
     Args:
@@ -58,7 +58,7 @@ class Aside:
             self._over = True
             return {"statusUpdate": {**self._names(), "status": {"state": WORKING, "message": event["message"]}}}
         self._over = state_of(event) in ENDS_STREAM
-        return on_the_way(event)
+        return mark_working(event)
 
     def follow(self) -> None:
         """Makes this response's task the main run. Called when the main run ends first."""
@@ -69,9 +69,14 @@ class Aside:
         return {"taskId": self._run.public_task, "contextId": self._run.public_context}
 
 
-def on_the_way(event: Json) -> Json:
+def mark_working(event: Json) -> Json:
     """Changes a terminal or input-required status to working, in place, and returns the event."""
     status = status_of(event)
     if status is not None and status.get("state") in ENDS_STREAM:
         status["state"] = WORKING
     return event
+
+
+# Former names, kept for existing imports.
+Aside = SideResponse
+on_the_way = mark_working

@@ -16,7 +16,7 @@ from typing import Any, TypeGuard
 from urllib.parse import urlsplit
 
 from bridge.a2a import extension, legacy
-from bridge.a2a.addresses import Readdresser, http_urls
+from bridge.a2a.addresses import UrlRewriter, http_urls
 from bridge.a2a.dialect import V03, V10
 from bridge.a2a.interfaces import Interface, addresses, interfaces, minor
 from bridge.a2a.routes import ANY_PATH
@@ -39,7 +39,7 @@ ADDRESS_MEMBERS = (*_LEGACY, "supportedInterfaces")
 
 
 @dataclass(frozen=True, slots=True)
-class Rewritten:
+class RewrittenCard:
     """The rewritten card, and the routing facts derived from the agent's card.
 
     Attributes:
@@ -61,7 +61,7 @@ class Rewritten:
     signature_stripped: bool
 
 
-def rewrite(card: Json, public_url: str, grpc: str = "", agent_url: str = "") -> Rewritten:
+def rewrite(card: Json, public_url: str, grpc: str = "", agent_url: str = "") -> RewrittenCard:
     """Rewrites an agent's card for the sidecar's clients.
 
     Args:
@@ -82,14 +82,14 @@ def rewrite(card: Json, public_url: str, grpc: str = "", agent_url: str = "") ->
         tenants.setdefault((each.binding, _place(base, each)), each.tenant)
 
     served = _readdressed(card, base, grpc, kept)
-    readdresser = Readdresser(base, [agent_url, *http_urls(card)])
+    readdresser = UrlRewriter(base, [agent_url, *http_urls(card)])
     served |= {name: readdresser.value(value) for name, value in served.items() if name not in ADDRESS_MEMBERS}
     signed = bool(card.get("signatures"))
     if signed and served == card:
-        return Rewritten(card, rpc, rest, older, tenants, dropped, signature_stripped=False)
+        return RewrittenCard(card, rpc, rest, older, tenants, dropped, signature_stripped=False)
     served["capabilities"] = _declaring(served.get("capabilities"))
     served.pop("signatures", None)
-    return Rewritten(served, rpc, rest, older, tenants, dropped, signature_stripped=signed)
+    return RewrittenCard(served, rpc, rest, older, tenants, dropped, signature_stripped=signed)
 
 
 def public_url_of(base: str, url: str) -> str:
@@ -118,7 +118,7 @@ def bypass(dropped: tuple[Interface, ...]) -> re.Pattern[str]:
     Calls to these paths are passed through and marked, because their tasks do not survive the agent.
 
     Args:
-        dropped: see ``Rewritten``.
+        dropped: see ``RewrittenCard``.
 
     Returns:
         A pattern for whole paths; it matches nothing if no interface was dropped.
@@ -204,3 +204,7 @@ def _is_below(base: str, url: str) -> bool:
 
 def _all_objects(value: Any) -> TypeGuard[list[Json]]:
     return isinstance(value, list) and all(isinstance(each, dict) for each in value)
+
+
+# Former names, kept for existing imports.
+Rewritten = RewrittenCard

@@ -15,7 +15,7 @@ Json = dict[str, Any]
 _PLAIN: Json = {}
 
 
-class Run(NamedTuple):
+class PartRun(NamedTuple):
     """A sequence of merged text parts, or a single non-text part.
 
     Attributes:
@@ -29,14 +29,14 @@ class Run(NamedTuple):
     part: Json | None
 
 
-class Place(NamedTuple):
+class ContentPosition(NamedTuple):
     """A position in content: the number of runs begun, and the character offset in the last of them."""
 
     runs: int
     chars: int
 
 
-START = Place(0, 0)
+START = ContentPosition(0, 0)
 
 
 def same_json(one: Any, other: Any) -> bool:
@@ -79,14 +79,14 @@ class Content:
 
     def __init__(self, parts: Iterable[Json] = ()) -> None:
         self.parts: list[Json] = [*parts]
-        self._runs: list[Run] = []
+        self._runs: list[PartRun] = []
         self._taken = 0
 
     def extend(self, parts: Iterable[Json]) -> None:
         """Append parts."""
         self.parts.extend(parts)
 
-    def runs(self) -> Sequence[Run]:
+    def runs(self) -> Sequence[PartRun]:
         """Returns the content as runs. Empty text parts without other members are skipped."""
         if self._taken == len(self.parts):
             return self._runs
@@ -104,7 +104,7 @@ class Content:
                 self._close(rest, pieces)
                 rest, pieces = own, []
             if said is None:
-                self._runs.append(Run(None, "", part))
+                self._runs.append(PartRun(None, "", part))
             else:
                 pieces.append(said)
         self._close(rest, pieces)
@@ -113,9 +113,9 @@ class Content:
 
     def _close(self, rest: Json | None, pieces: list[str]) -> None:
         if rest is not None:
-            self._runs.append(Run(rest, "".join(pieces), None))
+            self._runs.append(PartRun(rest, "".join(pieces), None))
 
-    def before(self, place: Place) -> list[Json]:
+    def before(self, place: ContentPosition) -> list[Json]:
         """Returns the content before a position, as one part per run."""
         runs = self.runs()[: place.runs]
         parts = [_as_part(run) for run in runs]
@@ -129,17 +129,17 @@ class Content:
         return len(mine) == len(theirs) and all(map(_same_run, mine, theirs))
 
 
-def _as_part(run: Run) -> Json:
+def _as_part(run: PartRun) -> Json:
     return run.part or {} if run.rest is None else {**run.rest, "text": run.text}
 
 
-def _same_run(one: Run, other: Run) -> bool:
+def _same_run(one: PartRun, other: PartRun) -> bool:
     if one.rest is None or other.rest is None:
         return one.rest is None and other.rest is None and same_json(one.part, other.part)
     return one.text == other.text and same_json(one.rest, other.rest)
 
 
-class Match:
+class ContentMatcher:
     """Incremental comparison of new content with known content.
 
     Each step costs time proportional to the new part only. The known content must not grow during the comparison.
@@ -198,10 +198,10 @@ class Match:
         if self.place.runs == len(self._known):
             return part
         run = self._known[self.place.runs]
-        if not _same_run(run, Run(rest, run.text, part)):
+        if not _same_run(run, PartRun(rest, run.text, part)):
             self.diverged = True
             return None
-        self.place = Place(self.place.runs + 1, 0)
+        self.place = ContentPosition(self.place.runs + 1, 0)
         return None if rest is None else self._more_text(part, part["text"])
 
     def _more_text(self, part: Json, text: str) -> Json | None:
@@ -211,7 +211,7 @@ class Match:
         if not known.startswith(repeated, at):
             self.diverged = True
             return None
-        self.place = Place(self.place.runs, at + len(repeated))
+        self.place = ContentPosition(self.place.runs, at + len(repeated))
         if len(repeated) == len(text):
             return None
         if self.place.runs < len(self._known):
@@ -224,3 +224,9 @@ class Match:
             return True
         run = self._known[self.place.runs - 1]
         return run.rest is None or self.place.chars == len(run.text)
+
+
+# Former names, kept for existing imports.
+Place = ContentPosition
+Match = ContentMatcher
+Run = PartRun

@@ -23,10 +23,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from bridge.a2a.content import Content, Place
+from bridge.a2a.content import Content, ContentPosition
 
 if TYPE_CHECKING:
-    from bridge.a2a.shown import Shown
+    from bridge.a2a.shown import ShownOutput
 
 Json = dict[str, Any]
 
@@ -51,11 +51,11 @@ class CutArtifact:
     head: Json
     closed: bool
     source: Content
-    take: int | Place
+    take: int | ContentPosition
 
     def parts(self) -> list[Json]:
         """Returns the run's content at the cut."""
-        if isinstance(self.take, Place):
+        if isinstance(self.take, ContentPosition):
             return self.source.before(self.take)
         return self.source.parts[: self.take]
 
@@ -81,7 +81,7 @@ class Cut:
     artifacts: tuple[CutArtifact, ...]
 
 
-def read_cut(shown: Shown, state: Any, receipts: Sequence[Any], position: Json) -> Cut:
+def read_cut(shown: ShownOutput, state: Any, receipts: Sequence[Any], position: Json) -> Cut:
     """Resolves a step's position against the output shown at the time of its commit."""
     if position.get("same"):
         artifacts = tuple(
@@ -96,14 +96,14 @@ def read_cut(shown: Shown, state: Any, receipts: Sequence[Any], position: Json) 
     return Cut(state, receipts, position["status"], tuple(position["used"]), position.get("pending"), artifacts)
 
 
-def _read_item(shown: Shown, item: Json) -> CutArtifact:
+def _read_item(shown: ShownOutput, item: Json) -> CutArtifact:
     public = item["public"]
     known = shown.artifacts[public]
     source: Content = known.content
-    take: int | Place = len(source.parts)
+    take: int | ContentPosition = len(source.parts)
     if "place" in item:
         runs, chars = item["place"]
-        take = Place(runs, chars)
+        take = ContentPosition(runs, chars)
     elif "parts" in item:
         source = Content(item["parts"])
         take = len(source.parts)

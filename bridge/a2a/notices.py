@@ -12,7 +12,7 @@ from typing import Any
 from bridge.a2a.dialect import ENDS_STREAM, INPUT_REQUIRED, kind_of, state_of
 from bridge.a2a.extension import ASKED_AGAIN, FORGOTTEN
 from bridge.a2a.outcomes import Finish, Outcome, Reply, Show
-from bridge.a2a.reconcile import Run
+from bridge.a2a.reconcile import RunReconciler
 
 Json = dict[str, Any]
 
@@ -46,7 +46,7 @@ class Notices:
         self._all[FORGOTTEN] = self.forgotten = {"reason": reason, "attempt": attempt, "message": FORGOTTEN_TEXT}
         self._unsent = True
 
-    def note_question(self, outcomes: list[Outcome], run: Run, attempt: int) -> bool:
+    def note_question(self, outcomes: list[Outcome], run: RunReconciler, attempt: int) -> bool:
         """Records a notice if the outcomes repeat an answered question in other words; returns whether they do.
 
         An old answer is replayed only for an identical question. Each answer that the re-run has not used accounts

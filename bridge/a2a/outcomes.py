@@ -50,7 +50,7 @@ class Step:
     Attributes:
         state: the agent's state, any JSON value.
         receipts: effects reported with it.
-        position: the run's output position (see ``cut``); read only by ``Shown``.
+        position: the run's output position (see ``cut``); read only by ``ShownOutput``.
     """
 
     state: Any

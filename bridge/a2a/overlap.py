@@ -16,7 +16,7 @@ from bridge.jsontext import write
 Json = dict[str, Any]
 
 
-class Overlap:
+class OverlapFilter:
     """The duplicate check for one subscription.
 
     Args:
@@ -90,3 +90,7 @@ def _content(artifact: Json) -> str:
 def _said(task: Json) -> frozenset[Any]:
     messages = [*(task.get("history") or ()), (task.get("status") or {}).get("message") or {}]
     return frozenset(each.get("messageId") for each in messages)
+
+
+# Former names, kept for existing imports.
+Overlap = OverlapFilter

@@ -12,7 +12,7 @@ from collections.abc import Container, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
-from bridge.a2a.content import Match, weight
+from bridge.a2a.content import ContentMatcher, weight
 from bridge.a2a.shown import ShownArtifact
 
 Json = dict[str, Any]
@@ -83,7 +83,7 @@ class _Candidate(NamedTuple):
     shown: ShownArtifact
 
 
-class Pairing:
+class ArtifactMatcher:
     """The shown artifacts that the current run has not made yet.
 
     Args:
@@ -159,7 +159,11 @@ def _repeats(shown: ShownArtifact, parts: list[Json]) -> bool:
     """Whether the parts and the shown content agree as far as both go, and that is far enough to tell."""
     if weight(parts) < REPEAT_MIN:
         return False
-    match = Match(shown.content)
+    match = ContentMatcher(shown.content)
     length = -match.longer_by
     match.feed(parts)
     return length >= REPEAT_MIN and not match.diverged
+
+
+# Former names, kept for existing imports.
+Pairing = ArtifactMatcher

@@ -16,7 +16,7 @@ _FLAGS = {"true": True, "false": False}
 
 
 def params_of_query(operation: str, pairs: Iterable[tuple[str, str]]) -> Json:
-    """Converts query pairs to parameters in the form of a request body, for ``settle_request``.
+    """Converts query pairs to parameters in the form of a request body, for ``normalise_request``.
 
     Args:
         operation: key into ``dialect.OPERATIONS``.

@@ -43,7 +43,7 @@ def not_allowed() -> A2AFault:
     return A2AFault("InvalidParams", "Invalid push notification URL")
 
 
-def taken_off(configuration: Json) -> tuple[Json | None, Json]:
+def split_push_config(configuration: Json) -> tuple[Json | None, Json]:
     """Splits a message's normalised configuration into the webhook (or None) and the rest.
 
     A webhook under a 0.3 name is dropped. It has no meaning in 1.0, but as an unknown member it would be
@@ -53,7 +53,7 @@ def taken_off(configuration: Json) -> tuple[Json | None, Json]:
     return configuration.get(_INLINE), rest
 
 
-def kept(config: Json, task: str, protocol: str = V10) -> tuple[str, Json]:
+def validated_config(config: Json, task: str, protocol: str = V10) -> tuple[str, Json]:
     """Validates a client's configuration and returns the copy to store, which has only the known members.
 
     Args:
@@ -160,3 +160,8 @@ def page(ids: Sequence[str], size: int | None, after: str | None) -> tuple[Seque
 
 def _credentials(config: Json) -> str:
     return (config.get("authentication") or {}).get("credentials") or ""
+
+
+# Former names, kept for existing imports.
+taken_off = split_push_config
+kept = validated_config

@@ -4,9 +4,10 @@ After a takeover the agent runs again from the cut (see ``cut``). Repeated outpu
 and ids differ. Different output is recorded as a rewind and replaces the shown output once. Clients therefore see
 no duplicate and no gap, and the task ends with the output of its last run.
 
-``Run`` takes an agent's events in order, advances ``Shown``, and returns the outcomes to journal and show. It
-handles the start of a task, checkpoints and endings. It delegates artifacts to ``remaking``, statuses to
-``retelling`` and Task snapshots to ``snapshot``. A task's first run needs no comparison: its events pass through.
+``RunReconciler`` takes an agent's events in order, advances ``ShownOutput``, and returns the outcomes to journal
+and show. It handles the start of a task, checkpoints and endings. It delegates artifacts to ``remaking``, statuses
+to ``retelling`` and Task snapshots to ``snapshot``. A task's first run needs no comparison: its events pass
+through.
 """
 
 from __future__ import annotations
@@ -16,25 +17,27 @@ from typing import Any
 from bridge.a2a.dialect import COMPLETED, ENDS_STREAM, INPUT_REQUIRED, SUBMITTED, TERMINAL_KIND, WORKING
 from bridge.a2a.extension import NO_MARKS, Marks
 from bridge.a2a.outcomes import Finish, Outcome, Receipts, Replay, Reply, Rewind, Show, Step, Suspend, drafts
-from bridge.a2a.remaking import Remaking
-from bridge.a2a.retelling import Retelling
-from bridge.a2a.shown import Shown, tells_of
-from bridge.a2a.snapshot import Made, artifact_differences
+from bridge.a2a.remaking import ArtifactReconciler
+from bridge.a2a.retelling import StatusReconciler
+from bridge.a2a.shown import ShownOutput, history_contains
+from bridge.a2a.snapshot import ArtifactState, artifact_differences
 from bridge.a2a.statuses import is_bare, same_message, same_status
 from bridge.a2a.stored import unstreamed
 from bridge.a2a.turn_end import INTERIM
 
 __all__ = [
-    "Finish", "Outcome", "Receipts", "Replay", "Reply", "Rewind", "Run", "Show", "Step", "Suspend", "drafts",
+    "Finish", "Outcome", "Receipts", "Replay", "Reply", "Rewind", "RunReconciler", "Show", "Step", "Suspend",
+    "drafts",
 ]  # fmt: skip
 
 Json = dict[str, Any]
 
 
-class Run:
+class RunReconciler:
     """One run of the agent, from the cut (or from the start) to its end.
 
-    All durable state is in the journal: a restarted sidecar rebuilds this with ``Run(Shown.fold(entries), …)``.
+    All durable state is in the journal: a restarted sidecar rebuilds this with
+    ``RunReconciler(ShownOutput.fold(entries), …)``.
 
     Args:
         shown: the output shown to clients. Every call advances it before the outcomes are journalled.
@@ -48,7 +51,9 @@ class Run:
 
     __slots__ = ("_made", "_replied", "_seed", "_told", "fresh", "shown")
 
-    def __init__(self, shown: Shown, *, fresh: bool, reattached: bool = False, seed: Json | None = None) -> None:
+    def __init__(
+        self, shown: ShownOutput, *, fresh: bool, reattached: bool = False, seed: Json | None = None
+    ) -> None:
         self.shown = shown
         # If nothing was shown, there is nothing to repeat.
         self.fresh = fresh or not shown.begun
@@ -56,8 +61,8 @@ class Run:
         self._replied = 0
         if not fresh and not reattached:
             shown.begin_run()
-        self._made = None if self.fresh else Remaking(shown)
-        self._told = Retelling(shown, fresh=self.fresh)
+        self._made = None if self.fresh else ArtifactReconciler(shown)
+        self._told = StatusReconciler(shown, fresh=self.fresh)
 
     @property
     def owed(self) -> Json | None:
@@ -90,7 +95,7 @@ class Run:
         if number is not None and same_status(self.shown.questions[number].status, status):
             # The last question may have the same text but a different answer.
             answer = self.shown.questions[number].answer
-            return None if answer is None or tells_of(task, answer) else answer
+            return None if answer is None or history_contains(task, answer) else answer
         return self.shown.owed(task)
 
     def answer_sent(self) -> None:
@@ -290,12 +295,12 @@ class Run:
         last = history[-1].get("messageId") or ""
         return any(each["message"].get("messageId") == last for each in self.shown.inputs)
 
-    def _made_of(self, artifact: Json) -> Made:
+    def _made_of(self, artifact: Json) -> ArtifactState:
         agent = artifact.get("artifactId") or ""
         if self._made is None:
-            return Made(self.shown.artifacts.get(agent), None)
+            return ArtifactState(self.shown.artifacts.get(agent), None)
         base = self.shown.base.artifacts if self.shown.base else ()
-        return Made(self._made.made_as(agent), next((each for each in base if each.agent == agent), None))
+        return ArtifactState(self._made.made_as(agent), next((each for each in base if each.agent == agent), None))
 
     def _status_event(self, status: Json) -> Json:
         ids = {"taskId": self.shown.task_id, "contextId": self.shown.context_id}
@@ -304,3 +309,7 @@ class Run:
     def _emit(self, outcome: Show | Step | Receipts | Finish | Reply) -> list[Outcome]:
         self.shown.take(outcome)
         return [outcome]
+
+
+# Former names, kept for existing imports.
+Run = RunReconciler

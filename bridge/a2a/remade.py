@@ -10,14 +10,14 @@ from __future__ import annotations
 from typing import Any
 
 from bridge.a2a.artifact import Artifact, same_head
-from bridge.a2a.content import Match
+from bridge.a2a.content import ContentMatcher
 from bridge.a2a.cut import CutArtifact
 from bridge.a2a.shown import ShownArtifact
 
 Json = dict[str, Any]
 
 
-class Remade(Artifact):
+class RerunArtifact(Artifact):
     """An artifact as the current run has produced it.
 
     Attributes:
@@ -34,10 +34,10 @@ class Remade(Artifact):
         self.public = public
         self.agent = agent
         self.live = False
-        self.match: Match | None = None
+        self.match: ContentMatcher | None = None
 
     @classmethod
-    def at_cut(cls, cut: CutArtifact, known: ShownArtifact) -> Remade:
+    def at_cut(cls, cut: CutArtifact, known: ShownArtifact) -> RerunArtifact:
         """Restores the artifact as the run had it at the cut."""
         parts = cut.parts()
         made = cls(cut.public, cut.agent, {**cut.head, "parts": parts}, last=cut.closed, count=cut.count)
@@ -47,7 +47,7 @@ class Remade(Artifact):
         return made
 
     @classmethod
-    def as_shown(cls, public: str, agent: str, known: ShownArtifact) -> Remade:
+    def as_shown(cls, public: str, agent: str, known: ShownArtifact) -> RerunArtifact:
         """Creates a live artifact that equals the shown one."""
         made = cls(public, agent, known.head, last=known.closed, count=known.count)
         made.join(known)
@@ -65,7 +65,7 @@ class Remade(Artifact):
             The parts beyond the shown content.
         """
         if anew:
-            self.match = Match(known.content) if self.count >= known.count else None
+            self.match = ContentMatcher(known.content) if self.count >= known.count else None
         return [] if self.match is None else self.match.feed(parts)
 
     def join(self, known: ShownArtifact) -> None:
@@ -110,3 +110,7 @@ class Remade(Artifact):
         elif self.match is not None or not self.content.same(known.content):
             item["parts"] = [*self.content.parts]
         return item
+
+
+# Former names, kept for existing imports.
+Remade = RerunArtifact

@@ -14,14 +14,14 @@ from bridge.a2a.content import Content, rest_of, text_of
 from bridge.a2a.extension import ORDER, WITHDRAWN
 from bridge.a2a.listing import is_withdrawn
 from bridge.a2a.outcomes import Outcome, Rewind, Show
-from bridge.a2a.pairing import Pairing
-from bridge.a2a.remade import Remade
-from bridge.a2a.shown import Shown, ShownArtifact
+from bridge.a2a.pairing import ArtifactMatcher
+from bridge.a2a.remade import RerunArtifact
+from bridge.a2a.shown import ShownArtifact, ShownOutput
 
 Json = dict[str, Any]
 
 
-class Remaking:
+class ArtifactReconciler:
     """The artifacts of the current run, compared with the shown artifacts.
 
     Args:
@@ -33,20 +33,20 @@ class Remaking:
 
     __slots__ = ("_in_order", "_pairing", "_public", "_shown", "made")
 
-    def __init__(self, shown: Shown) -> None:
+    def __init__(self, shown: ShownOutput) -> None:
         self._shown = shown
-        self.made: dict[str, Remade] = {}
+        self.made: dict[str, RerunArtifact] = {}
         self._public: dict[str, str] = {}
         for each in shown.cut.artifacts if shown.cut else ():
-            self._adopt(Remade.at_cut(each, shown.artifacts[each.public]))
+            self._adopt(RerunArtifact.at_cut(each, shown.artifacts[each.public]))
         for public, agent in shown.own.items():
             if not is_withdrawn(shown.artifacts[public].head):
-                self._adopt(Remade.as_shown(public, agent, shown.artifacts[public]))
+                self._adopt(RerunArtifact.as_shown(public, agent, shown.artifacts[public]))
         # The journal does not record when a run made an artifact that it only repeated.
         self._in_order = not shown.own
-        self._pairing = Pairing(shown.artifacts, self.made)
+        self._pairing = ArtifactMatcher(shown.artifacts, self.made)
 
-    def _adopt(self, made: Remade) -> None:
+    def _adopt(self, made: RerunArtifact) -> None:
         before = self.made_as(made.agent)
         if before is not None and before.public != made.public:  # it was moved later: see _move_away
             del self.made[before.public]
@@ -55,7 +55,7 @@ class Remaking:
         self.made[made.public] = made
         self._public[made.agent] = made.public
 
-    def made_as(self, agent: str) -> Remade | None:
+    def made_as(self, agent: str) -> RerunArtifact | None:
         """Returns this run's artifact with the given agent id, or None."""
         return self.made[self._public[agent]] if agent in self._public else None
 
@@ -85,12 +85,12 @@ class Remaking:
             public = f"{agent}-{number}"
         return public
 
-    def _move_away(self, guessed: Remade) -> list[Outcome]:
+    def _move_away(self, guessed: RerunArtifact) -> list[Outcome]:
         """Undoes a wrong pairing: the agent has used the public id itself, so its ids are stable across runs."""
         self._pairing.note_stable(guessed.public)
         paired = self._pairing.claim_by_id(guessed.agent)
         public = self._public[guessed.agent] = self._unused(guessed.agent) if paired is None else paired
-        made = Remade(public, guessed.agent, guessed.whole(), last=guessed.closed, count=guessed.count)
+        made = RerunArtifact(public, guessed.agent, guessed.whole(), last=guessed.closed, count=guessed.count)
         in_order = [made if each is guessed else each for each in self.made.values()]
         self.made = {each.public: each for each in in_order}
         return self.replace(made)
@@ -104,7 +104,7 @@ class Remaking:
             return self._create(public, agent, update)
         parts = chunk.get("parts") or []
         if made is None:
-            made = self.made[public] = Remade(public, agent, chunk, last=last)
+            made = self.made[public] = RerunArtifact(public, agent, chunk, last=last)
             anew = True
         elif made.live:
             return self._pass_on(made, known, update)
@@ -120,11 +120,11 @@ class Remaking:
             return self._send_beyond(made, known, update, beyond)
         return self.replace(made) if made.presses else []
 
-    def differing(self) -> list[Remade]:
+    def differing(self) -> list[RerunArtifact]:
         """Returns this run's artifacts that differ from the shown ones in content, metadata or name."""
         return [made for made in self.made.values() if not made.says(self._shown.artifacts[made.public])]
 
-    def replace(self, made: Remade) -> list[Outcome]:
+    def replace(self, made: RerunArtifact) -> list[Outcome]:
         """Records that the shown artifact is superseded, and shows this run's artifact in its place."""
         update: Json = {**self._ids(), "artifact": made.whole()}
         if made.closed:
@@ -180,21 +180,21 @@ class Remaking:
         """Returns the artifact items of a step's position."""
         return [made.item(self._shown.artifacts[made.public]) for made in self._ordered()]
 
-    def _ordered(self) -> list[Remade]:
+    def _ordered(self) -> list[RerunArtifact]:
         order = self.made if self._in_order else self._shown.artifacts
         return [self.made[public] for public in order if public in self.made]
 
     def _create(self, public: str, agent: str, update: Json) -> list[Outcome]:
         # Always shown without ``append``: clients' SDKs refuse to append to an unknown artifact.
         chunk = update.get("artifact") or {}
-        made = self.made[public] = Remade(public, agent, chunk, last=bool(update.get("lastChunk")))
+        made = self.made[public] = RerunArtifact(public, agent, chunk, last=bool(update.get("lastChunk")))
         creation = {name: value for name, value in update.items() if name != "append" or not value}
         outcomes: list[Outcome] = [Rewind(artifact=public)] if public in self._shown.artifacts else []
         outcomes += self._show(made, {**creation, "artifact": {**chunk, "artifactId": public}})
         made.join(self._shown.artifacts[public])
         return outcomes
 
-    def _pass_on(self, made: Remade, known: ShownArtifact, update: Json) -> list[Outcome]:
+    def _pass_on(self, made: RerunArtifact, known: ShownArtifact, update: Json) -> list[Outcome]:
         chunk = update.get("artifact") or {}
         last = bool(update.get("lastChunk"))
         append = bool(update.get("append"))
@@ -209,7 +209,9 @@ class Remaking:
         made.join(known)
         return outcomes
 
-    def _send_beyond(self, made: Remade, known: ShownArtifact, update: Json, beyond: list[Json]) -> list[Outcome]:
+    def _send_beyond(
+        self, made: RerunArtifact, known: ShownArtifact, update: Json, beyond: list[Json]
+    ) -> list[Outcome]:
         news = changed_metadata(made.head, known.head)
         last = made.closed and not known.closed
         outcomes: list[Outcome] = []
@@ -235,7 +237,7 @@ class Remaking:
         self._shown.show(event)
         return [Rewind(artifact=public), Show(event)]
 
-    def _show(self, made: Remade, update: Json) -> list[Outcome]:
+    def _show(self, made: RerunArtifact, update: Json) -> list[Outcome]:
         known = self._shown.artifacts.get(made.public)
         count = made.count if made.count != (known.count if known else 0) else None
         agent = made.agent if made.agent != made.public else None
@@ -255,3 +257,7 @@ def _changes_nothing(known: ShownArtifact, chunk: Json, *, append: bool, last: b
         silent = all(text_of(part) == "" and not rest_of(part) for part in parts)
         return silent and same_head(extended_head(known.head, chunk), known.head)
     return Content(parts).same(known.content) and same_head(head_of(chunk), known.head)
+
+
+# Former names, kept for existing imports.
+Remaking = ArtifactReconciler

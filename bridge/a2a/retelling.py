@@ -11,13 +11,13 @@ from typing import Any
 
 from bridge.a2a.dialect import AUTH_REQUIRED, WORKING
 from bridge.a2a.outcomes import Outcome, Rewind, Show
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.a2a.statuses import same_message, same_status
 
 Json = dict[str, Any]
 
 
-class Retelling:
+class StatusReconciler:
     """A run's position among the shown statuses.
 
     Args:
@@ -32,7 +32,7 @@ class Retelling:
 
     __slots__ = ("_cursor", "_fresh", "_heard", "_last", "_shown", "_used", "_walked", "pending", "stands_at")
 
-    def __init__(self, shown: Shown, *, fresh: bool) -> None:
+    def __init__(self, shown: ShownOutput, *, fresh: bool) -> None:
         self._shown = shown
         self._fresh = fresh
         cut = shown.cut
@@ -281,3 +281,7 @@ def _passes(status: Json) -> bool:
 
 def _id_of(status: Json) -> str:
     return (status.get("message") or {}).get("messageId") or ""
+
+
+# Former names, kept for existing imports.
+Retelling = StatusReconciler

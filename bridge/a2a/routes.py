@@ -15,7 +15,7 @@ from bridge.a2a.dialect import OPERATIONS, Operation
 _VARIABLE = re.compile(r"\{(\w+)\}")
 
 
-class Match(NamedTuple):
+class RouteMatch(NamedTuple):
     """A request that matched an operation.
 
     Attributes:
@@ -62,7 +62,7 @@ class Routes:
         self._bases = tuple(sorted(bases))
         self._templates = _TEMPLATES if operations is None else _templates(operations)
 
-    def find(self, method: str, path: str) -> Match | None:
+    def find(self, method: str, path: str) -> RouteMatch | None:
         """Returns the operation that a request matches, or None.
 
         Args:
@@ -73,7 +73,7 @@ class Routes:
             if method in operation.verbs or (
                 method == "HEAD" and "GET" in operation.verbs and not operation.streaming
             ):
-                return Match(operation, variables)
+                return RouteMatch(operation, variables)
         return None
 
     def allowed(self, path: str) -> tuple[str, ...]:
@@ -97,3 +97,7 @@ class Routes:
             for base in filter(None, self._bases):
                 if found[2].startswith(base):
                     yield found[2][len(base) :], {"tenant": found[1]}
+
+
+# Former names, kept for existing imports.
+Match = RouteMatch

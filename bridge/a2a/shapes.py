@@ -166,7 +166,7 @@ class _Misfit(Exception):
         return _Misfit(f"{place}.{self.where}" if self.where else place, self.why)
 
 
-def settle_request(operation: str, params: Json) -> Json:
+def normalise_request(operation: str, params: Json) -> Json:
     """Normalises a client's parameters in place and returns them.
 
     Args:
@@ -186,7 +186,7 @@ def settle_request(operation: str, params: Json) -> Json:
     return params
 
 
-def settle_event(event: Json) -> Json:
+def normalise_event(event: Json) -> Json:
     """Normalises an agent's StreamResponse in place and returns it.
 
     Raises:
@@ -201,13 +201,13 @@ def settle_event(event: Json) -> Json:
     return event
 
 
-def settle_task(task: Json) -> Json:
+def normalise_task(task: Json) -> Json:
     """Normalises an agent's Task in place and returns it.
 
     Raises:
         A2AFault: InvalidAgentResponse, naming the member.
     """
-    settle_event({"task": task})
+    normalise_event({"task": task})
     return task
 
 
@@ -285,3 +285,9 @@ def _whole(member: Any) -> int | None:
     elif type(member) is float and member.is_integer():
         member = int(member)
     return member if type(member) is int and member in _INT32 else None
+
+
+# Former names, kept for existing imports.
+settle_request = normalise_request
+settle_event = normalise_event
+settle_task = normalise_task

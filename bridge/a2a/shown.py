@@ -1,8 +1,8 @@
 """The output that clients have been shown, folded from the journal for reconciliation.
 
-``Shown`` holds the artifacts with their agent ids and replace counts, the statuses that were not rewound, the
-questions with their answers, and the last step. Journal entries and not yet journalled outcomes advance it to the
-same state, so a restarted sidecar rebuilds exactly the state of its predecessor.
+``ShownOutput`` holds the artifacts with their agent ids and replace counts, the statuses that were not rewound,
+the questions with their answers, and the last step. Journal entries and not yet journalled outcomes advance it to
+the same state, so a restarted sidecar rebuilds exactly the state of its predecessor.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Question:
         self.answer: Json | None = None
 
 
-class Shown:
+class ShownOutput:
     """The shown output of one task.
 
     Attributes:
@@ -124,7 +124,7 @@ class Shown:
         self.finished: Kind | None = None
 
     @classmethod
-    def fold(cls, entries: Iterable[Entry]) -> Shown:
+    def fold(cls, entries: Iterable[Entry]) -> ShownOutput:
         """Builds the shown output from journal entries.
 
         Args:
@@ -218,7 +218,7 @@ class Shown:
         if question is None or question.answer is None or question.status is not self.status:
             return None
         asks = same_status(question.status, task.get("status") or {})
-        return question.answer if asks and not tells_of(task, question.answer) else None
+        return question.answer if asks and not history_contains(task, question.answer) else None
 
     def awaits(self, task: Json) -> bool:
         """Whether the agent's Task shows that the run waits at the open question that clients see."""
@@ -307,7 +307,12 @@ class Shown:
                 self.artifacts[public] = ShownArtifact(public, artifact, last=False, count=0)
 
 
-def tells_of(task: Json, input_body: Json) -> bool:
+def history_contains(task: Json, input_body: Json) -> bool:
     """Whether a Task's history contains the message of this ``input`` entry."""
     wanted = input_body["message"].get("messageId")
     return any(said.get("messageId") == wanted for said in task.get("history") or ())
+
+
+# Former names, kept for existing imports.
+Shown = ShownOutput
+tells_of = history_contains

@@ -11,14 +11,14 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from bridge.a2a.artifact import Artifact, changed_metadata, extended_head, head_of, same_head
-from bridge.a2a.content import Match
+from bridge.a2a.content import ContentMatcher
 from bridge.a2a.cut import CutArtifact
 from bridge.a2a.extension import CONTINUES
 
 Json = dict[str, Any]
 
 
-class Made(NamedTuple):
+class ArtifactState(NamedTuple):
     """A run's state of one artifact.
 
     Attributes:
@@ -30,7 +30,7 @@ class Made(NamedTuple):
     carried: CutArtifact | None
 
 
-def artifact_differences(task: Json, made: Callable[[Json], Made]) -> Iterator[Json]:
+def artifact_differences(task: Json, made: Callable[[Json], ArtifactState]) -> Iterator[Json]:
     """Yields the artifact events that turn a run's output so far into the artifacts of a Task.
 
     Args:
@@ -70,7 +70,7 @@ def _difference(artifact: Json, made: Artifact | None) -> Json | None:
     whole = {"artifact": artifact}
     if made is None:
         return whole
-    match = Match(made.content)
+    match = ContentMatcher(made.content)
     beyond = match.feed(artifact.get("parts") or [])
     if match.diverged:
         return whole
@@ -84,3 +84,7 @@ def _difference(artifact: Json, made: Artifact | None) -> Json | None:
     if not same_head(extended_head(made.head, chunk), head):
         return whole
     return {"artifact": chunk, "append": True} if beyond or news else None
+
+
+# Former names, kept for existing imports.
+Made = ArtifactState

@@ -15,7 +15,7 @@ _WORD = (1 << 64) - 1
 _GOLDEN = 0x9E3779B97F4A7C15
 
 
-class Draws:
+class SplitMix64:
     """A pseudo-random number generator (splitmix64).
 
     Args:
@@ -64,7 +64,7 @@ class Pool:
                 self._names[place] = last
                 self._places[last] = place
 
-    def some(self, count: int, draws: Draws, without: Collection[str] = ()) -> list[str]:
+    def some(self, count: int, draws: SplitMix64, without: Collection[str] = ()) -> list[str]:
         """Returns up to ``count`` distinct random names that are not in ``without``."""
         if len(self._names) <= 2 * (count + len(without)):
             return [name for name in draws.shuffled(self._names) if name not in without][:count]
@@ -84,3 +84,7 @@ class Pool:
     def names(self) -> list[str]:
         """Returns all names."""
         return list(self._names)
+
+
+# Former names, kept for existing imports.
+Draws = SplitMix64

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from bridge.gossip.owners import Owned
-from bridge.gossip.roster import Moved
+from bridge.gossip.owners import OwnershipRecord
+from bridge.gossip.roster import StateChange
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,7 @@ class Send:
 
 
 @dataclass(frozen=True, slots=True)
-class StoreLife:
+class PersistLife:
     """Persist this life number, which is newer than the stored one; the next start must use a higher one."""
 
     life: int
@@ -45,10 +45,15 @@ class NameTaken:
 
 
 @dataclass(frozen=True, slots=True)
-class OwnerHeard:
+class OwnerChanged:
     """A notification that a handoff's ownership record has changed."""
 
-    record: Owned
+    record: OwnershipRecord
 
 
-Effect = Send | StoreLife | NameTaken | OwnerHeard | Moved
+Effect = Send | PersistLife | NameTaken | OwnerChanged | StateChange
+
+
+# Former names, kept for existing imports.
+StoreLife = PersistLife
+OwnerHeard = OwnerChanged

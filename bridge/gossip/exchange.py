@@ -11,18 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from bridge.gossip.buckets import Buckets
-from bridge.gossip.draws import Draws, Thing
-from bridge.gossip.member import Member, State, accused_row, told_row
-from bridge.gossip.message import Kind, Message, News
-from bridge.gossip.owners import Owned, OwnerView, owned_row
-from bridge.gossip.roster import Roster
+from bridge.gossip.draws import SplitMix64, Thing
+from bridge.gossip.member import Member, State, accused_row, status_row
+from bridge.gossip.message import Kind, Message, Updates
+from bridge.gossip.owners import OwnershipRecord, OwnerView, owned_row
+from bridge.gossip.roster import MemberTable
 from bridge.jsontext import write
 
 TABLE_BYTES_MAX = 32_768
 """Maximum bytes of records per table in one message."""
 
 
-class Exchange:
+class AntiEntropy:
     """Builds one member's messages in a table comparison.
 
     Args:
@@ -31,7 +31,7 @@ class Exchange:
         owners: its table of owners.
     """
 
-    def __init__(self, me: str, roster: Roster, owners: OwnerView) -> None:
+    def __init__(self, me: str, roster: MemberTable, owners: OwnerView) -> None:
         self._me, self._roster, self._owners = me, roster, owners
 
     def sync(self, to: str) -> Message:
@@ -48,7 +48,7 @@ class Exchange:
             return None
         return Message(Kind.DIGESTS, self._me, sync.sender, members=of_members, owners=of_owners)
 
-    def offer(self, digests: Message, draws: Draws) -> Message:
+    def offer(self, digests: Message, draws: SplitMix64) -> Message:
         """Returns the reply to digests: the local records of as many randomly chosen differing buckets as fit."""
         roster, owners = self._roster, self._owners
         in_members, members = _chosen(roster.buckets, digests.members, draws, roster.of, _size_of_member)
@@ -84,16 +84,16 @@ def _differs(member: Member, sent: dict[str, Member]) -> bool:
     return member.suspected and member.accused != other.accused
 
 
-def _news(members: Iterable[Member], owned: Iterable[Owned]) -> News:
+def _news(members: Iterable[Member], owned: Iterable[OwnershipRecord]) -> Updates:
     told = tuple(member.told for member in members)
     accused = ((each.told.name, each.accused) for each in members if each.suspected)
-    return News(told, tuple((name, each) for name, each in accused if each is not None), tuple(owned))
+    return Updates(told, tuple((name, each) for name, each in accused if each is not None), tuple(owned))
 
 
 def _chosen(
     table: Buckets,
     digests: Sequence[int],
-    draws: Draws,
+    draws: SplitMix64,
     of: Callable[[str], Thing | None],
     size: Callable[[Thing], int],
 ) -> tuple[tuple[int, ...], list[Thing]]:
@@ -126,9 +126,13 @@ def _fitting(
 
 def _size_of_member(member: Member) -> int:
     name, accused = member.told.name, member.accused
-    size = len(write(told_row(member.told)))
+    size = len(write(status_row(member.told)))
     return size + (len(write(accused_row(name, accused))) if accused is not None else 0)
 
 
-def _size_of_owned(record: Owned) -> int:
+def _size_of_owned(record: OwnershipRecord) -> int:
     return len(write(owned_row(record)))
+
+
+# Former names, kept for existing imports.
+Exchange = AntiEntropy

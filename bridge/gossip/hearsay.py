@@ -9,17 +9,17 @@ name); otherwise a live member could stay dead in some tables forever.
 from __future__ import annotations
 
 from bridge.gossip.checked import WHOLE_MAX
-from bridge.gossip.draws import Draws
-from bridge.gossip.effect import Effect, NameTaken, OwnerHeard, StoreLife
-from bridge.gossip.member import Accusation, Incarnation, Told
-from bridge.gossip.news import Spread
-from bridge.gossip.owners import Owned, OwnerView, Tenure
-from bridge.gossip.pace import Pace, Slowness
-from bridge.gossip.roster import Moved, Roster
+from bridge.gossip.draws import SplitMix64
+from bridge.gossip.effect import Effect, NameTaken, OwnerChanged, PersistLife
+from bridge.gossip.member import Accusation, Incarnation, MemberStatus
+from bridge.gossip.news import PendingUpdates
+from bridge.gossip.owners import OwnershipRecord, OwnershipState, OwnerView
+from bridge.gossip.pace import GossipTiming, LocalHealth
+from bridge.gossip.roster import MemberTable, StateChange
 from bridge.journal import Fence
 
 
-class Hearsay:
+class GossipState:
     """One member's gossip state.
 
     Args:
@@ -36,15 +36,15 @@ class Hearsay:
         out: the effects produced since the caller last collected them.
     """
 
-    def __init__(self, me: Told, pace: Pace, now_ms: int) -> None:
+    def __init__(self, me: MemberStatus, pace: GossipTiming, now_ms: int) -> None:
         self.me = me
-        self.roster, self.owners = Roster(me, pace), OwnerView(me.name)
-        self.spread, self.slowness = Spread(), Slowness(pace)
+        self.roster, self.owners = MemberTable(me, pace), OwnerView(me.name)
+        self.spread, self.slowness = PendingUpdates(), LocalHealth(pace)
         self.out: list[Effect] = []
         self._pace, self._contest_ms = pace, now_ms
         self.spread.told(me)
 
-    def told(self, told: Told, now_ms: int, draws: Draws, *, compared: bool) -> bool:
+    def told(self, told: MemberStatus, now_ms: int, draws: SplitMix64, *, compared: bool) -> bool:
         """Merges a member's status and returns whether it was new.
 
         Args:
@@ -64,7 +64,7 @@ class Hearsay:
             self.spread.told(told)
         return news
 
-    def accused(self, name: str, accused: Accusation, now_ms: int, draws: Draws) -> bool:
+    def accused(self, name: str, accused: Accusation, now_ms: int, draws: SplitMix64) -> bool:
         """Merges an accusation, received or made by this member, and returns whether it was new."""
         if name == self.me.name:
             if accused.incarnation >= self.me.incarnation and not self.me.left:
@@ -81,7 +81,7 @@ class Hearsay:
                 self.roster.hurry(name)
         return news
 
-    def owned(self, record: Owned, *, first_hand: bool, compared: bool) -> bool:
+    def owned(self, record: OwnershipRecord, *, first_hand: bool, compared: bool) -> bool:
         """Merges an ownership record and returns whether it was new.
 
         Args:
@@ -93,27 +93,27 @@ class Hearsay:
         heard = self.owners.hear(record, self.me.incarnation.life, first_hand=first_hand)
         if heard is None:
             return False
-        self.out.append(OwnerHeard(heard))
+        self.out.append(OwnerChanged(heard))
         if known or not compared or heard.owner == self.me.name:
             self.spread.owned(heard)
         return True
 
-    def announce(self, task: str, fence: Fence, tenure: Tenure) -> None:
+    def announce(self, task: str, fence: Fence, tenure: OwnershipState) -> None:
         """Publishes that this member owns a handoff or no longer does."""
         self.spread.owned(self.owners.announce(task, fence, tenure, self.me.incarnation.life))
 
-    def speak(self, me: Told, above: Incarnation) -> None:
+    def speak(self, me: MemberStatus, above: Incarnation) -> None:
         """Publishes this member's status under an incarnation higher than both its current one and ``above``."""
         life, word = max(above, self.me.incarnation)
         # Other members reject a counter above WHOLE_MAX, so it overflows into the next life.
         said = Incarnation(life, word + 1) if word < WHOLE_MAX else Incarnation(life + 1, 0)
         if said.life > self.me.incarnation.life:
-            self.out.append(StoreLife(said.life))
+            self.out.append(PersistLife(said.life))
         self.me = me._replace(incarnation=said)
         self.roster.speak(self.me)
         self.spread.told(self.me)
 
-    def moved(self, moved: list[Moved]) -> None:
+    def moved(self, moved: list[StateChange]) -> None:
         """Emits state changes as effects, and drops the records of forgotten members."""
         self.out += moved
         for each in moved:
@@ -121,7 +121,7 @@ class Hearsay:
                 self.owners.forget(each.name)
                 self.spread.forget(each.name)
 
-    def _contest(self, told: Told, now_ms: int) -> None:
+    def _contest(self, told: MemberStatus, now_ms: int) -> None:
         me = self.me
         # Other fields may differ: a member on an older release forwards only the fields that it knows.
         same = (told.session, told.left) == (me.session, me.left)
@@ -132,3 +132,7 @@ class Hearsay:
             if told.session != me.session:
                 self.out.append(NameTaken(told.session))
             self.speak(me, told.incarnation)
+
+
+# Former names, kept for existing imports.
+Hearsay = GossipState

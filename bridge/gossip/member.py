@@ -48,7 +48,7 @@ class Role(StrEnum):
     GATEWAY = "gateway"  # serves clients, runs no agent
 
 
-class Told(NamedTuple):
+class MemberStatus(NamedTuple):
     """The status that a member publishes about itself.
 
     Attributes:
@@ -93,7 +93,7 @@ class Accusation(NamedTuple):
 class Member(NamedTuple):
     """The gossiped record of one member: its status and any accusation."""
 
-    told: Told
+    told: MemberStatus
     accused: Accusation | None = None
 
     @property
@@ -121,7 +121,7 @@ class State(StrEnum):
     LEFT = "left"  # it announced that it is leaving
 
 
-class News(StrEnum):
+class MemberEvent(StrEnum):
     """An event that can change a member's state."""
 
     SPOKE = "spoke"  # it published a status newer than every accusation
@@ -130,16 +130,16 @@ class News(StrEnum):
     LEFT = "left"  # it announced that it is leaving
 
 
-MOVES: Final[Mapping[State, Mapping[News, State]]] = {
-    State.ALIVE: {News.ACCUSED: State.SUSPECT, News.LEFT: State.LEFT},
-    State.SUSPECT: {News.SPOKE: State.ALIVE, News.OVERDUE: State.DEAD, News.LEFT: State.LEFT},
-    State.DEAD: {News.SPOKE: State.ALIVE, News.LEFT: State.LEFT},
-    State.LEFT: {News.SPOKE: State.ALIVE},
+MOVES: Final[Mapping[State, Mapping[MemberEvent, State]]] = {
+    State.ALIVE: {MemberEvent.ACCUSED: State.SUSPECT, MemberEvent.LEFT: State.LEFT},
+    State.SUSPECT: {MemberEvent.SPOKE: State.ALIVE, MemberEvent.OVERDUE: State.DEAD, MemberEvent.LEFT: State.LEFT},
+    State.DEAD: {MemberEvent.SPOKE: State.ALIVE, MemberEvent.LEFT: State.LEFT},
+    State.LEFT: {MemberEvent.SPOKE: State.ALIVE},
 }
 """Transitions between member states. An event that is not listed leaves the state unchanged."""
 
 
-def newer(one: Told, other: Told) -> Told:
+def newer(one: MemberStatus, other: MemberStatus) -> MemberStatus:
     """Returns the newer of two statuses of one member; ties (from a copied disk) break deterministically."""
     # The rest of the tuple matters only if a member contradicts itself; all members must then pick the same
     # status.
@@ -161,19 +161,19 @@ def merged(one: Member, other: Member) -> Member:
     return Member(newer(one.told, other.told), joined(one.accused, other.accused))
 
 
-def heard(member: Member) -> News:
+def implied_event(member: Member) -> MemberEvent:
     """Returns the state event that a member's record implies."""
     if member.told.left:
-        return News.LEFT
-    return News.ACCUSED if member.suspected else News.SPOKE
+        return MemberEvent.LEFT
+    return MemberEvent.ACCUSED if member.suspected else MemberEvent.SPOKE
 
 
-def told_row(told: Told) -> list[Any]:
+def status_row(told: MemberStatus) -> list[Any]:
     """Encodes a status for the wire as a list of its fields."""
     return [told.name, *told.incarnation, told.session, told.role.value, *told[4:]]
 
 
-def read_told(value: object) -> Told:
+def read_status(value: object) -> MemberStatus:
     """Decodes and validates a received status.
 
     Raises:
@@ -182,7 +182,7 @@ def read_told(value: object) -> Told:
     said, life, word, session, role, group, url, peer_url, ready, draining, capacity, left, *_ = checked.row(
         value, "told", least=12
     )
-    return Told(
+    return MemberStatus(
         checked.name(said, "name"),
         Incarnation(checked.whole(life, "life"), checked.whole(word, "word")),
         checked.name(session, "session"),
@@ -212,3 +212,11 @@ def read_accused(value: object) -> tuple[str, Accusation]:
     incarnation = Incarnation(checked.whole(life, "life"), checked.whole(word, "word"))
     accusers = {checked.name(each, "accuser") for each in by}
     return checked.name(name, "name"), Accusation(incarnation, tuple(sorted(accusers)))
+
+
+# Former names, kept for existing imports.
+Told = MemberStatus
+News = MemberEvent
+told_row = status_row
+read_told = read_status
+heard = implied_event

@@ -17,8 +17,16 @@ from typing import Any, Final, NamedTuple
 
 from bridge.errors import ForeignGossip, MalformedGossip
 from bridge.gossip import checked
-from bridge.gossip.member import MEMBER_BUCKETS, Accusation, Told, accused_row, read_accused, read_told, told_row
-from bridge.gossip.owners import OWNER_BUCKETS, Owned, owned_row, read_owned
+from bridge.gossip.member import (
+    MEMBER_BUCKETS,
+    Accusation,
+    MemberStatus,
+    accused_row,
+    read_accused,
+    read_status,
+    status_row,
+)
+from bridge.gossip.owners import OWNER_BUCKETS, OwnershipRecord, owned_row, read_owned
 
 VERSION = 1
 RECORDS_IN_MESSAGE_MAX = 4_096
@@ -39,7 +47,7 @@ class Kind(StrEnum):
     ANSWER = "answer"  # the records in those buckets that the offer lacked
 
 
-class News(NamedTuple):
+class Updates(NamedTuple):
     """The updates that a message carries.
 
     Attributes:
@@ -48,12 +56,12 @@ class News(NamedTuple):
         owned: ownership records.
     """
 
-    told: tuple[Told, ...] = ()
+    told: tuple[MemberStatus, ...] = ()
     accused: tuple[tuple[str, Accusation], ...] = ()
-    owned: tuple[Owned, ...] = ()
+    owned: tuple[OwnershipRecord, ...] = ()
 
 
-NO_NEWS = News()
+NO_NEWS = Updates()
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +84,7 @@ class Message:
     kind: Kind
     sender: str
     to: str = ""
-    news: News = NO_NEWS
+    news: Updates = NO_NEWS
     seq: int = 0
     target: str = ""
     wait_ms: int = 0
@@ -108,7 +116,7 @@ def build(message: Message, cluster: str = "") -> dict[str, Any]:
         value[field] = list(given) if isinstance(given, tuple) else given
     news = message.news
     if news.told:
-        value["told"] = [told_row(each) for each in news.told]
+        value["told"] = [status_row(each) for each in news.told]
     if news.accused:
         value["accused"] = [accused_row(*each) for each in news.accused]
     if news.owned:
@@ -143,9 +151,9 @@ def parse(value: object, me: str, cluster: str = "") -> Message:
     return Message(kind, checked.name(value.get("from"), "from"), to, _news(value), **fields)
 
 
-def _news(value: Mapping[str, object]) -> News:
-    return News(
-        tuple(map(read_told, _records(value, "told"))),
+def _news(value: Mapping[str, object]) -> Updates:
+    return Updates(
+        tuple(map(read_status, _records(value, "told"))),
         tuple(map(read_accused, _records(value, "accused"))),
         tuple(map(read_owned, _records(value, "owned"))),
     )
@@ -175,3 +183,7 @@ _FIELDS: Final[Mapping[str, Callable[[object, Kind], Any]]] = {
     "owners": _numbers(OWNER_BUCKETS, "owners"),
     "more": lambda value, _: checked.flag(value, "more"),
 }
+
+
+# Former names, kept for existing imports.
+News = Updates

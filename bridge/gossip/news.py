@@ -6,33 +6,33 @@ of the space, so ownership still spreads while a cluster heals.
 
 from __future__ import annotations
 
-from bridge.gossip.member import Accusation, Told, accused_row, told_row
-from bridge.gossip.message import News
-from bridge.gossip.owners import Owned, owned_row
-from bridge.gossip.rumours import NEWS_BYTES_MAX, Rumours
+from bridge.gossip.member import Accusation, MemberStatus, accused_row, status_row
+from bridge.gossip.message import Updates
+from bridge.gossip.owners import OwnershipRecord, owned_row
+from bridge.gossip.rumours import NEWS_BYTES_MAX, BroadcastQueue
 from bridge.jsontext import write
 
 _OF_MEMBERS = NEWS_BYTES_MAX * 3 // 4
 
 
-class Spread:
+class PendingUpdates:
     """The pending status, accusation and ownership updates of one member."""
 
     def __init__(self) -> None:
-        self._told: Rumours[Told] = Rumours()
-        self._accused: Rumours[tuple[str, Accusation]] = Rumours()
-        self._owned: Rumours[Owned] = Rumours()
+        self._told: BroadcastQueue[MemberStatus] = BroadcastQueue()
+        self._accused: BroadcastQueue[tuple[str, Accusation]] = BroadcastQueue()
+        self._owned: BroadcastQueue[OwnershipRecord] = BroadcastQueue()
 
-    def told(self, told: Told) -> None:
+    def told(self, told: MemberStatus) -> None:
         """Queues a member's newest status and drops any queued accusation against it."""
-        self._told.add(told.name, told, len(write(told_row(told))))
+        self._told.add(told.name, told, len(write(status_row(told))))
         self._accused.drop(told.name)
 
     def accused(self, name: str, accused: Accusation) -> None:
         """Queues the merged accusation against a member."""
         self._accused.add(name, (name, accused), len(write(accused_row(name, accused))))
 
-    def owned(self, record: Owned) -> None:
+    def owned(self, record: OwnershipRecord) -> None:
         """Queues a handoff's ownership record."""
         self._owned.add(record.task, record, len(write(owned_row(record))))
 
@@ -41,13 +41,17 @@ class Spread:
         self._told.drop(name)
         self._accused.drop(name)
 
-    def take(self, repeats: int) -> News:
+    def take(self, repeats: int) -> Updates:
         """Returns the updates to piggyback on one message, and counts each as sent once more."""
         accused, left = self._accused.take(_OF_MEMBERS, repeats, first=True)
         told, left = self._told.take(left, repeats, first=not accused)
         room = NEWS_BYTES_MAX - _OF_MEMBERS + left
         owned, _ = self._owned.take(room, repeats, first=not accused and not told)
-        return News(tuple(told), tuple(accused), tuple(owned))
+        return Updates(tuple(told), tuple(accused), tuple(owned))
 
     def __len__(self) -> int:
         return len(self._told) + len(self._accused) + len(self._owned)
+
+
+# Former names, kept for existing imports.
+Spread = PendingUpdates

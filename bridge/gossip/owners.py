@@ -29,7 +29,7 @@ WATERMARKS_MAX = 5_000
 OWNER_BUCKETS = 256
 
 
-class Tenure(StrEnum):
+class OwnershipState(StrEnum):
     """The status of an ownership."""
 
     OWNS = "owns"  # the owner runs the task or waits for its client
@@ -37,7 +37,7 @@ class Tenure(StrEnum):
     ENDED = "ended"  # a terminal entry is committed
 
 
-_LATER: Final = {tenure: place for place, tenure in enumerate(Tenure)}
+_LATER: Final = {tenure: place for place, tenure in enumerate(OwnershipState)}
 
 
 class Stamp(NamedTuple):
@@ -52,7 +52,7 @@ class Stamp(NamedTuple):
     number: int
 
 
-class Owned(NamedTuple):
+class OwnershipRecord(NamedTuple):
     """The ownership record of one handoff.
 
     Attributes:
@@ -67,15 +67,15 @@ class Owned(NamedTuple):
     fence: Fence
     owner: str
     stamp: Stamp
-    tenure: Tenure = Tenure.OWNS
+    tenure: OwnershipState = OwnershipState.OWNS
 
 
-def merged(one: Owned, other: Owned) -> Owned:
+def merged(one: OwnershipRecord, other: OwnershipRecord) -> OwnershipRecord:
     """Merges two records of one handoff; the merge is commutative, associative, idempotent and monotonic."""
     low, high = sorted((one, other), key=lambda record: (record.fence, record.owner))
     same = (low.fence, low.owner) == (high.fence, high.owner)
     later = high.tenure
-    if low.tenure is Tenure.ENDED or (same and _LATER[low.tenure] > _LATER[later]):
+    if low.tenure is OwnershipState.ENDED or (same and _LATER[low.tenure] > _LATER[later]):
         later = low.tenure
     return high._replace(stamp=max(low.stamp, high.stamp) if same else high.stamp, tenure=later)
 
@@ -94,20 +94,20 @@ class OwnerView:
     def __init__(self, me: str, records_max: int = RECORDS_MAX) -> None:
         self.buckets = Buckets(OWNER_BUCKETS)
         self._me, self._records_max = me, records_max
-        self._living: dict[str, Owned] = {}  # oldest change first, as is ``_over``
-        self._over: dict[str, Owned] = {}
+        self._living: dict[str, OwnershipRecord] = {}  # oldest change first, as is ``_over``
+        self._over: dict[str, OwnershipRecord] = {}
         self._watermark: dict[str, Stamp] = {}
         self._number = 0
 
-    def of(self, task: str) -> Owned | None:
+    def of(self, task: str) -> OwnershipRecord | None:
         """Returns a handoff's record, or None if it is unknown or was evicted."""
         return self._living.get(task) or self._over.get(task)
 
-    def living(self) -> list[Owned]:
+    def living(self) -> list[OwnershipRecord]:
         """Returns the records of all currently owned handoffs, oldest change first."""
         return list(self._living.values())
 
-    def announce(self, task: str, fence: Fence, tenure: Tenure, life: int) -> Owned:
+    def announce(self, task: str, fence: Fence, tenure: OwnershipState, life: int) -> OwnershipRecord:
         """Records that this member owns a handoff or no longer does.
 
         Args:
@@ -120,11 +120,11 @@ class OwnerView:
             The record to spread.
         """
         self._number += 1
-        record = Owned(task, fence, self._me, Stamp(life, self._number), tenure)
+        record = OwnershipRecord(task, fence, self._me, Stamp(life, self._number), tenure)
         known = self.of(task)
         return self._put(record if known is None else merged(known, record))
 
-    def hear(self, record: Owned, life: int, *, first_hand: bool = False) -> Owned | None:
+    def hear(self, record: OwnershipRecord, life: int, *, first_hand: bool = False) -> OwnershipRecord | None:
         """Merges a record received from another member.
 
         Args:
@@ -141,14 +141,14 @@ class OwnerView:
             return None if both == known else self._put(both)
         if record.owner == self._me:
             # This member never evicts its own active records, so the sender must have missed the end of this one.
-            if record.tenure is not Tenure.OWNS:
+            if record.tenure is not OwnershipState.OWNS:
                 return None
-            return self.announce(record.task, record.fence, Tenure.LET_GO, life)
+            return self.announce(record.task, record.fence, OwnershipState.LET_GO, life)
         forgotten = self._watermark.get(record.owner)
         if (
             forgotten is not None
             and record.stamp <= forgotten
-            and not (first_hand and record.tenure is Tenure.OWNS)
+            and not (first_hand and record.tenure is OwnershipState.OWNS)
         ):
             return None
         return self._put(record)
@@ -164,9 +164,9 @@ class OwnerView:
     def __len__(self) -> int:
         return len(self._living) + len(self._over)
 
-    def _put(self, record: Owned) -> Owned:
+    def _put(self, record: OwnershipRecord) -> OwnershipRecord:
         self._remove(record.task)
-        if record.tenure is Tenure.OWNS:
+        if record.tenure is OwnershipState.OWNS:
             self._living[record.task] = record
             self.buckets.put(record.task, *record.fence, record.owner, *record.stamp)
         else:
@@ -187,28 +187,33 @@ class OwnerView:
             if len(self._watermark) > WATERMARKS_MAX:
                 del self._watermark[next(iter(self._watermark))]  # the least recently updated watermark
 
-    def _remove(self, task: str) -> Owned | None:
+    def _remove(self, task: str) -> OwnershipRecord | None:
         self.buckets.drop(task)
         living = self._living.pop(task, None)
         return living or self._over.pop(task, None)
 
 
-def owned_row(record: Owned) -> list[Any]:
+def owned_row(record: OwnershipRecord) -> list[Any]:
     """Encodes an ownership record for the wire."""
     return [record.task, *record.fence, record.owner, *record.stamp, record.tenure.value]
 
 
-def read_owned(value: object) -> Owned:
+def read_owned(value: object) -> OwnershipRecord:
     """Decodes and validates a received ownership record.
 
     Raises:
         MalformedGossip: the value is not a valid list, or a field is out of range.
     """
     task, number, session, owner, life, stamped, tenure, *_ = checked.row(value, "owned", least=7)
-    return Owned(
+    return OwnershipRecord(
         checked.name(task, "task"),
         Fence(checked.whole(number, "fence"), checked.name(session, "session")),
         checked.name(owner, "owner"),
         Stamp(checked.whole(life, "life"), checked.whole(stamped, "stamp")),
-        checked.one_of(Tenure, tenure, "tenure"),
+        checked.one_of(OwnershipState, tenure, "tenure"),
     )
+
+
+# Former names, kept for existing imports.
+Tenure = OwnershipState
+Owned = OwnershipRecord

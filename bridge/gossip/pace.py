@@ -14,7 +14,7 @@ from bridge.gossip.member import ACCUSERS_MAX
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class GossipTiming:
     """The timing parameters. Times are in milliseconds; message counts are per member, in any cluster size.
 
     Attributes:
@@ -75,7 +75,7 @@ class Pace:
         return self.repeats * ceil(log10(members + 1))
 
 
-class Slowness:
+class LocalHealth:
     """Lifeguard's local health score: a member that misses answers may be slow itself, so it waits longer.
 
     Args:
@@ -85,7 +85,7 @@ class Slowness:
         score: 0 for a member whose probes are answered.
     """
 
-    def __init__(self, pace: Pace) -> None:
+    def __init__(self, pace: GossipTiming) -> None:
         self.score = 0
         self._most = pace.slowness_max
 
@@ -96,3 +96,8 @@ class Slowness:
     def stretched(self, ms: int) -> int:
         """Returns a duration scaled by the current score."""
         return ms * (1 + self.score)
+
+
+# Former names, kept for existing imports.
+Pace = GossipTiming
+Slowness = LocalHealth

@@ -11,16 +11,16 @@ from dataclasses import replace
 from typing import Final
 
 from bridge.gossip.effect import Send
-from bridge.gossip.hearsay import Hearsay
-from bridge.gossip.message import NO_NEWS, Kind, Message, News, build
-from bridge.gossip.pace import Pace
+from bridge.gossip.hearsay import GossipState
+from bridge.gossip.message import NO_NEWS, Kind, Message, Updates, build
+from bridge.gossip.pace import GossipTiming
 
 INTRODUCED: Final = (Kind.PING, Kind.ASK, Kind.SYNC)
 COMPARED: Final = (Kind.OFFER, Kind.ANSWER)
 """Message kinds that carry only the records being compared, without piggybacked updates."""
 
 
-class Post:
+class MessageBuilder:
     """Builds one member's outgoing messages and queues them as ``Send`` effects.
 
     Args:
@@ -30,7 +30,7 @@ class Post:
         seq: the first ping gets this number plus one.
     """
 
-    def __init__(self, known: Hearsay, pace: Pace, cluster: str, seq: int) -> None:
+    def __init__(self, known: GossipState, pace: GossipTiming, cluster: str, seq: int) -> None:
         self._known, self._pace, self._cluster = known, pace, cluster
         self._seq = seq
 
@@ -45,7 +45,7 @@ class Post:
         self.send(Kind.PING, target, seq=self._seq)
         return self._seq
 
-    def send(self, kind: Kind, to: str, news: News = NO_NEWS, *, seq: int = 0) -> None:
+    def send(self, kind: Kind, to: str, news: Updates = NO_NEWS, *, seq: int = 0) -> None:
         """Queues a message that needs no fields besides ``seq``."""
         self.post(Message(kind, self._known.me.name, to, news, seq))
 
@@ -70,5 +70,9 @@ class Post:
         if message.kind not in COMPARED:
             more = known.spread.take(self._pace.repeats_of(len(known.roster)))
             told, accused, owned = told + more.told, accused + more.accused, owned + more.owned
-        value = build(replace(message, news=News(told, accused, owned)), self._cluster)
+        value = build(replace(message, news=Updates(told, accused, owned)), self._cluster)
         known.out.append(Send(message.to, url, value, message.seq if message.kind is Kind.PING else 0))
+
+
+# Former names, kept for existing imports.
+Post = MessageBuilder

@@ -16,7 +16,7 @@ RELAYS_MAX = 256
 NACK_AT_PERCENT = 80
 
 
-class Step(StrEnum):
+class ProbeState(StrEnum):
     """The state of a probe."""
 
     IDLE = "idle"  # no probe is running
@@ -26,7 +26,7 @@ class Step(StrEnum):
     SILENT = "silent"  # no answer on any path; the target is to be accused
 
 
-class Sign(StrEnum):
+class ProbeEvent(StrEnum):
     """An event that advances a probe."""
 
     BEGUN = "begun"  # a new probe starts
@@ -37,12 +37,20 @@ class Sign(StrEnum):
     OVER = "over"  # the period is over
 
 
-STEPS: Final[Mapping[Step, Mapping[Sign, Step]]] = {
-    Step.IDLE: {Sign.BEGUN: Step.DIRECT},
-    Step.DIRECT: {Sign.ACKED: Step.ANSWERED, Sign.REFUSED: Step.INDIRECT, Sign.LATE: Step.INDIRECT},
-    Step.INDIRECT: {Sign.ACKED: Step.ANSWERED, Sign.NACKED: Step.SILENT, Sign.OVER: Step.SILENT},
-    Step.ANSWERED: {Sign.BEGUN: Step.DIRECT},
-    Step.SILENT: {Sign.BEGUN: Step.DIRECT},
+STEPS: Final[Mapping[ProbeState, Mapping[ProbeEvent, ProbeState]]] = {
+    ProbeState.IDLE: {ProbeEvent.BEGUN: ProbeState.DIRECT},
+    ProbeState.DIRECT: {
+        ProbeEvent.ACKED: ProbeState.ANSWERED,
+        ProbeEvent.REFUSED: ProbeState.INDIRECT,
+        ProbeEvent.LATE: ProbeState.INDIRECT,
+    },
+    ProbeState.INDIRECT: {
+        ProbeEvent.ACKED: ProbeState.ANSWERED,
+        ProbeEvent.NACKED: ProbeState.SILENT,
+        ProbeEvent.OVER: ProbeState.SILENT,
+    },
+    ProbeState.ANSWERED: {ProbeEvent.BEGUN: ProbeState.DIRECT},
+    ProbeState.SILENT: {ProbeEvent.BEGUN: ProbeState.DIRECT},
 }
 """Transitions between probe states. An event that is not listed leaves the state unchanged."""
 
@@ -58,7 +66,7 @@ class Prober:
     """
 
     def __init__(self) -> None:
-        self.step = Step.IDLE
+        self.step = ProbeState.IDLE
         self.target = ""
         self.seq = 0
         self.scouts: tuple[str, ...] = ()
@@ -68,12 +76,12 @@ class Prober:
     @property
     def running(self) -> bool:
         """Whether the probe is waiting for an answer."""
-        return self.step in (Step.DIRECT, Step.INDIRECT)
+        return self.step in (ProbeState.DIRECT, ProbeState.INDIRECT)
 
     @property
     def due_ms(self) -> int:
         """The time at which the current step times out."""
-        return self._late_ms if self.step is Step.DIRECT else self._over_ms
+        return self._late_ms if self.step is ProbeState.DIRECT else self._over_ms
 
     @property
     def unheard(self) -> int:
@@ -90,7 +98,7 @@ class Prober:
             over_ms: when to accuse the target.
         """
         self.give_up()
-        self._move(Sign.BEGUN)
+        self._move(ProbeEvent.BEGUN)
         self.target, self.seq, self.scouts, self._nacked = target, seq, (), {}
         self._late_ms, self._over_ms = late_ms, over_ms
 
@@ -100,37 +108,37 @@ class Prober:
 
     def give_up(self) -> None:
         """Abandons the probe without a verdict."""
-        self.step = Step.IDLE
+        self.step = ProbeState.IDLE
 
     def acked(self, sender: str, seq: int) -> bool:
         """Handles an ack and returns whether it answers the running probe."""
         mine = self.running and seq == self.seq and sender in (self.target, *self.scouts)
-        return mine and self._move(Sign.ACKED)
+        return mine and self._move(ProbeEvent.ACKED)
 
     def nacked(self, sender: str, seq: int) -> bool:
         """Handles a scout's nack and returns whether it ends the probe."""
         if seq != self.seq or sender not in self.scouts:
             return False
         self._nacked[sender] = None
-        return len(self._nacked) == len(self.scouts) and self._move(Sign.NACKED)
+        return len(self._nacked) == len(self.scouts) and self._move(ProbeEvent.NACKED)
 
     def refused(self, seq: int) -> bool:
         """Handles a refused connection to the target and returns whether to ask scouts now."""
-        return seq == self.seq and self._move(Sign.REFUSED)
+        return seq == self.seq and self._move(ProbeEvent.REFUSED)
 
     def elapsed(self, now_ms: int) -> bool:
         """Applies timeouts and returns whether the probe's state changed."""
-        if self.step is Step.DIRECT and now_ms >= self._late_ms:
+        if self.step is ProbeState.DIRECT and now_ms >= self._late_ms:
             # Scouts get their full time even if this tick is late.
             self._over_ms = max(self._over_ms, now_ms + self._over_ms - self._late_ms)
-            return self._move(Sign.LATE)
-        return self.step is Step.INDIRECT and now_ms >= self._over_ms and self._move(Sign.OVER)
+            return self._move(ProbeEvent.LATE)
+        return self.step is ProbeState.INDIRECT and now_ms >= self._over_ms and self._move(ProbeEvent.OVER)
 
     def left_ms(self, now_ms: int) -> int:
         """Returns the time left until the probe ends."""
         return max(0, self._over_ms - now_ms)
 
-    def _move(self, sign: Sign) -> bool:
+    def _move(self, sign: ProbeEvent) -> bool:
         after = STEPS[self.step].get(sign, self.step)
         moved, self.step = after is not self.step, after
         return moved
@@ -189,3 +197,8 @@ class Relays:
     def clear(self) -> None:
         """Drops all pending relays."""
         self._waiting.clear()
+
+
+# Former names, kept for existing imports.
+Step = ProbeState
+Sign = ProbeEvent

@@ -1,8 +1,9 @@
 """One member's table of all members: their states, the probe order, and the eviction of departed members.
 
-A suspect is declared dead once two members have accused it and its time to refute is over (``Pace.suspicion_ms``).
-If no second accuser is possible, one is enough: an isolated member must still reach a verdict, and the verdict
-stays local. A direct message from a suspect restarts its timer, whatever other members report.
+A suspect is declared dead once two members have accused it and its time to refute is over
+(``GossipTiming.suspicion_ms``). If no second accuser is possible, one is enough: an isolated member must still
+reach a verdict, and the verdict stays local. A direct message from a suspect restarts its timer, whatever other
+members report.
 
 Non-voters talk only to voters, and voters talk to all members, so any number of non-voters can join without a full
 mesh of connections.
@@ -17,26 +18,26 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from bridge.gossip.buckets import Buckets
-from bridge.gossip.draws import Draws, Pool
+from bridge.gossip.draws import Pool, SplitMix64
 from bridge.gossip.member import (
     ACCUSERS_MAX,
     MEMBER_BUCKETS,
     MOVES,
     Accusation,
     Member,
-    News,
+    MemberEvent,
+    MemberStatus,
     Role,
     State,
-    Told,
-    heard,
+    implied_event,
     merged,
 )
-from bridge.gossip.pace import Pace
+from bridge.gossip.pace import GossipTiming
 
 MEMBERS_MAX = 5_000
 
 
-class Moved(NamedTuple):
+class StateChange(NamedTuple):
     """A change of a member's state.
 
     Attributes:
@@ -50,7 +51,7 @@ class Moved(NamedTuple):
     after: State | None
 
 
-class Roster:
+class MemberTable:
     """The table of all known members.
 
     Args:
@@ -65,7 +66,7 @@ class Roster:
         dead: the dead members, which are still pinged occasionally.
     """
 
-    def __init__(self, me: Told, pace: Pace, members_max: int = MEMBERS_MAX) -> None:
+    def __init__(self, me: MemberStatus, pace: GossipTiming, members_max: int = MEMBERS_MAX) -> None:
         self.buckets = Buckets(MEMBER_BUCKETS)
         self.alive, self.voting, self.dead = Pool(), Pool(), Pool()
         self._me, self._pace, self._members_max = me.name, pace, members_max
@@ -77,7 +78,7 @@ class Roster:
         self._turns: list[str] = []  # probe order; the next target is last
         self.speak(me)
 
-    def speak(self, me: Told) -> None:
+    def speak(self, me: MemberStatus) -> None:
         """Stores this member's own new status."""
         self._members[self._me] = Member(me)
         self._states[self._me] = State.LEFT if me.left else State.ALIVE
@@ -135,7 +136,7 @@ class Roster:
         """Returns the number of alive and suspected members, including this one."""
         return len(self.alive) + len(self._suspects) + 1
 
-    def hear_told(self, told: Told, now_ms: int, draws: Draws) -> tuple[bool, list[Moved]]:
+    def hear_told(self, told: MemberStatus, now_ms: int, draws: SplitMix64) -> tuple[bool, list[StateChange]]:
         """Merges a member's status, received directly or through other members.
 
         Returns:
@@ -156,7 +157,7 @@ class Roster:
         news, also = self._learn(Member(told), now_ms)
         return news, moved + also
 
-    def hear_accused(self, name: str, accused: Accusation, now_ms: int) -> tuple[bool, list[Moved]]:
+    def hear_accused(self, name: str, accused: Accusation, now_ms: int) -> tuple[bool, list[StateChange]]:
         """Merges an accusation and returns as ``hear_told`` does. Accusations of unknown members are ignored."""
         known = self._members.get(name)
         if known is None:
@@ -172,7 +173,7 @@ class Roster:
         """Extends every suspect's timer by the time for which this process was paused and received nothing."""
         self._suspects = {name: since + ms for name, since in self._suspects.items()}
 
-    def overdue(self, now_ms: int) -> list[Moved]:
+    def overdue(self, now_ms: int) -> list[StateChange]:
         """Declares dead the suspects whose time to refute is over, and returns those changes."""
         if not self._suspects:
             return []
@@ -182,10 +183,10 @@ class Roster:
             accusers = self._members[name].accusers
             enough = min(2, self.minding(name))
             if accusers >= enough and now_ms - since >= waits[accusers]:
-                moved += self._stand(name, News.OVERDUE, now_ms)
+                moved += self._stand(name, MemberEvent.OVERDUE, now_ms)
         return moved
 
-    def next_turn(self, draws: Draws) -> str | None:
+    def next_turn(self, draws: SplitMix64) -> str | None:
         """Returns the next member to probe. Each round visits every member once, in a new random order."""
         for _ in range(2):
             while self._turns:
@@ -199,16 +200,16 @@ class Roster:
         """Makes this member the next probe target."""
         self._turns.append(name)
 
-    def _learn(self, member: Member, now_ms: int) -> tuple[bool, list[Moved]]:
+    def _learn(self, member: Member, now_ms: int) -> tuple[bool, list[StateChange]]:
         name = member.told.name
         before = self._members.get(name)
         if member == before:
             return False, []
         self._members[name] = member
-        moved = self._stand(name, heard(member), now_ms)
+        moved = self._stand(name, implied_event(member), now_ms)
         return True, moved
 
-    def _stand(self, name: str, news: News, now_ms: int) -> list[Moved]:
+    def _stand(self, name: str, news: MemberEvent, now_ms: int) -> list[StateChange]:
         before = self._states.get(name)
         after = State.ALIVE if before is None else MOVES[before].get(news, before)
         member = self._members[name]
@@ -233,13 +234,18 @@ class Roster:
         elif after is not State.ALIVE:
             self._gone[name] = None
             self.buckets.drop(name)
-        return [Moved(name, before, after)]
+        return [StateChange(name, before, after)]
 
     def _has_vote(self, name: str) -> bool:
         member = self._members.get(name)
         return member is not None and member.told.role is Role.VOTER
 
-    def _forget(self, name: str) -> Moved:
+    def _forget(self, name: str) -> StateChange:
         del self._members[name], self._gone[name]
         self.dead.discard(name)
-        return Moved(name, self._states.pop(name), None)
+        return StateChange(name, self._states.pop(name), None)
+
+
+# Former names, kept for existing imports.
+Moved = StateChange
+Roster = MemberTable

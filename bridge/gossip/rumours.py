@@ -14,7 +14,7 @@ NEWS_BYTES_MAX = 4_096
 Record = TypeVar("Record")
 
 
-class Rumours(Generic[Record]):
+class BroadcastQueue(Generic[Record]):
     """The queued updates of one kind.
 
     Args:
@@ -83,3 +83,7 @@ class Rumours(Generic[Record]):
             self._told.append({})
         self._told[times + 1][subject] = entry
         self._times[subject] = times + 1
+
+
+# Former names, kept for existing imports.
+Rumours = BroadcastQueue

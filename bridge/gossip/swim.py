@@ -3,12 +3,12 @@
 Each period the member pings one peer. If the peer does not answer, other members ping it; if it answers none of
 them, it is accused and has time to refute. Updates are piggybacked on these messages and also sent on their own
 while any are pending, so each member sends about the same number of messages in any cluster size. Lifeguard adds
-three things: a member that misses answers assumes that it is slow and lengthens its timeouts (``Slowness``); an
-accusation takes effect slowly until others confirm it (``Pace.suspicion_ms``); and an accused member is told so in
-the next message sent to it (``post``).
+three things: a member that misses answers assumes that it is slow and lengthens its timeouts (``LocalHealth``); an
+accusation takes effect slowly until others confirm it (``GossipTiming.suspicion_ms``); and an accused member is
+told so in the next message sent to it (``post``).
 
 The caller invokes ``tick`` by ``due_ms``, passes in received messages and carries out the effects. Each of these
-calls takes the monotonic time and 64 random bits. Any effect may be lost except ``StoreLife``.
+calls takes the monotonic time and 64 random bits. Any effect may be lost except ``PersistLife``.
 
 Gossip serves routing and early failure detection. Only voters decide ownership.
 """
@@ -18,17 +18,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from bridge.gossip.draws import Draws
+from bridge.gossip.draws import SplitMix64
 from bridge.gossip.effect import Effect
-from bridge.gossip.exchange import Exchange
-from bridge.gossip.hearsay import Hearsay
-from bridge.gossip.member import ACCUSERS_MAX, Accusation, State, Told
-from bridge.gossip.message import NO_NEWS, WAIT_MS_MAX, Kind, Message, News, parse
-from bridge.gossip.owners import OwnerView, Tenure
-from bridge.gossip.pace import Pace
-from bridge.gossip.post import COMPARED, Post
-from bridge.gossip.probe import NACK_AT_PERCENT, Prober, Relay, Relays, Step
-from bridge.gossip.roster import Roster
+from bridge.gossip.exchange import AntiEntropy
+from bridge.gossip.hearsay import GossipState
+from bridge.gossip.member import ACCUSERS_MAX, Accusation, MemberStatus, State
+from bridge.gossip.message import NO_NEWS, WAIT_MS_MAX, Kind, Message, Updates, parse
+from bridge.gossip.owners import OwnershipState, OwnerView
+from bridge.gossip.pace import GossipTiming
+from bridge.gossip.post import COMPARED, MessageBuilder
+from bridge.gossip.probe import NACK_AT_PERCENT, Prober, ProbeState, Relay, Relays
+from bridge.gossip.roster import MemberTable
 from bridge.journal import Fence
 
 
@@ -46,19 +46,19 @@ class Gossip:
 
     def __init__(
         self,
-        me: Told,
+        me: MemberStatus,
         seeds: Sequence[str],
         now_ms: int,
         drawn: int,
         *,
-        pace: Pace | None = None,
+        pace: GossipTiming | None = None,
         cluster: str = "",
     ) -> None:
-        draws, self._pace, self._cluster = Draws(drawn), pace or Pace(), cluster
-        self._known = Hearsay(me, self._pace, now_ms)
+        draws, self._pace, self._cluster = SplitMix64(drawn), pace or GossipTiming(), cluster
+        self._known = GossipState(me, self._pace, now_ms)
         # Ping numbers start at random, so that an ack from before a restart cannot match a new ping.
-        self._post = Post(self._known, self._pace, cluster, draws.below(1 << 32))
-        self._exchange = Exchange(me.name, self._known.roster, self._known.owners)
+        self._post = MessageBuilder(self._known, self._pace, cluster, draws.below(1 << 32))
+        self._exchange = AntiEntropy(me.name, self._known.roster, self._known.owners)
         self._prober, self._relays = Prober(), Relays()
         self._seeds = [seed.rstrip("/") for seed in seeds if seed.rstrip("/") != me.peer_url.rstrip("/")]
         self._beat_ms = now_ms
@@ -70,12 +70,12 @@ class Gossip:
         self._facts = me
 
     @property
-    def me(self) -> Told:
+    def me(self) -> MemberStatus:
         """This member's current status."""
         return self._known.me
 
     @property
-    def roster(self) -> Roster:
+    def roster(self) -> MemberTable:
         """The table of members; callers must not modify it."""
         return self._known.roster
 
@@ -111,7 +111,7 @@ class Gossip:
 
     def tick(self, now_ms: int, drawn: int) -> list[Effect]:
         """Runs the timers that are due and returns the resulting effects."""
-        draws = Draws(drawn)
+        draws = SplitMix64(drawn)
         self._wake(now_ms)
         if not self.me.left:
             self._known.moved(self.roster.overdue(now_ms))
@@ -141,7 +141,7 @@ class Gossip:
             ForeignGossip: the message is for another member, cluster or version; nothing was changed.
         """
         message = parse(value, self.me.name, self._cluster)
-        draws, known, sender = Draws(drawn), self._known, message.sender
+        draws, known, sender = SplitMix64(drawn), self._known, message.sender
         before = self.roster.state(sender)
         compared = message.kind in COMPARED
         news = [known.told(told, now_ms, draws, compared=compared) for told in message.news.told]
@@ -162,12 +162,12 @@ class Gossip:
     def refused(self, seq: int, now_ms: int, drawn: int) -> list[Effect]:
         """Handles a refused connection for ping ``seq`` without waiting for the timeout."""
         if self._prober.refused(seq):
-            self._probe_moved(now_ms, Draws(drawn))
+            self._probe_moved(now_ms, SplitMix64(drawn))
         if (relay := self._relays.refused(seq)) is not None:
             self._post.send(Kind.NACK, relay.asker, seq=relay.seq)
         return self._done()
 
-    def say(self, told: Told) -> None:
+    def say(self, told: MemberStatus) -> None:
         """Updates this member's status; the name, incarnation, session and ``left`` of ``told`` are ignored.
 
         Changes are published at once, except that a change between non-zero capacities waits for the next table
@@ -183,7 +183,7 @@ class Gossip:
         """Announces that this member is leaving; the caller keeps ticking until ``quiet``."""
         self._known.speak(self.me._replace(left=True), self.me.incarnation)
 
-    def announce(self, task: str, fence: Fence, tenure: Tenure) -> None:
+    def announce(self, task: str, fence: Fence, tenure: OwnershipState) -> None:
         """Publishes that this member owns a handoff or no longer does (see ``OwnerView.announce``)."""
         self._known.announce(task, fence, tenure)
 
@@ -198,7 +198,7 @@ class Gossip:
             self.roster.slept(gap)
             self._known.slowness.change(1)
 
-    def _probe(self, now_ms: int, draws: Draws) -> None:
+    def _probe(self, now_ms: int, draws: SplitMix64) -> None:
         pace, stretched = self._pace, self._known.slowness.stretched
         over_ms = now_ms + stretched(pace.period_ms)
         self._probe_ms = over_ms + (self.roster.crowd - 1) * pace.period_ms
@@ -206,14 +206,14 @@ class Gossip:
         if target is not None:
             self._prober.begin(target, self._post.ping(target), now_ms + stretched(pace.answer_ms), over_ms)
 
-    def _probe_moved(self, now_ms: int, draws: Draws) -> None:
+    def _probe_moved(self, now_ms: int, draws: SplitMix64) -> None:
         prober, member = self._prober, self.roster.of(self._prober.target)
         if member is None or self.roster.state(prober.target) not in (State.ALIVE, State.SUSPECT):
             prober.give_up()  # the target has left or was declared dead meanwhile
-        elif prober.step is Step.INDIRECT:
+        elif prober.step is ProbeState.INDIRECT:
             prober.ask(self.roster.voting.some(self._pace.scouts, draws, (prober.target,)))
             wait_ms = min(WAIT_MS_MAX, prober.left_ms(now_ms))
-            about = News((member.told,))  # a scout may not know the target
+            about = Updates((member.told,))  # a scout may not know the target
             for name in prober.scouts:
                 self._post.post(Message(Kind.ASK, self.me.name, name, about, prober.seq, prober.target, wait_ms))
         else:
@@ -224,7 +224,7 @@ class Gossip:
                 accusation = Accusation(member.newest, (self.me.name,))
                 self._known.accused(prober.target, accusation, now_ms, draws)
 
-    def _look_further(self, now_ms: int, draws: Draws) -> None:
+    def _look_further(self, now_ms: int, draws: SplitMix64) -> None:
         pace, roster = self._pace, self.roster
         if now_ms >= self._compare_ms:
             self._compare_ms = now_ms + pace.compare_ms
@@ -244,40 +244,40 @@ class Gossip:
 
     # Message handlers.
 
-    def _pinged(self, message: Message, _now_ms: int, _draws: Draws) -> None:
+    def _pinged(self, message: Message, _now_ms: int, _draws: SplitMix64) -> None:
         # A sender that still carries an accusation against this member has missed its newest status.
         accused = any(name == self.me.name for name, _ in message.news.accused)
-        self._post.send(Kind.ACK, message.sender, News((self.me,)) if accused else NO_NEWS, seq=message.seq)
+        self._post.send(Kind.ACK, message.sender, Updates((self.me,)) if accused else NO_NEWS, seq=message.seq)
 
-    def _acked(self, message: Message, _now_ms: int, _draws: Draws) -> None:
+    def _acked(self, message: Message, _now_ms: int, _draws: SplitMix64) -> None:
         if self._prober.acked(message.sender, message.seq):
             self._known.slowness.change(-1)
         if (relay := self._relays.acked(message.sender, message.seq)) is not None:
             self._post.send(Kind.ACK, relay.asker, seq=relay.seq)
 
-    def _asked(self, message: Message, now_ms: int, _draws: Draws) -> None:
+    def _asked(self, message: Message, now_ms: int, _draws: SplitMix64) -> None:
         due_ms = now_ms + message.wait_ms * NACK_AT_PERCENT // 100
         if self._relays.begin(self._post.next_seq, Relay(message.sender, message.seq, message.target, due_ms)):
             self._post.ping(message.target)
 
-    def _nacked(self, message: Message, now_ms: int, draws: Draws) -> None:
+    def _nacked(self, message: Message, now_ms: int, draws: SplitMix64) -> None:
         if self._prober.nacked(message.sender, message.seq):
             self._probe_moved(now_ms, draws)
 
-    def _told(self, message: Message, _now_ms: int, _draws: Draws) -> None:
+    def _told(self, message: Message, _now_ms: int, _draws: SplitMix64) -> None:
         """Does nothing: the message carried only updates, which ``receive`` has already merged."""
 
-    def _synced(self, message: Message, _now_ms: int, _draws: Draws) -> None:
+    def _synced(self, message: Message, _now_ms: int, _draws: SplitMix64) -> None:
         if (digests := self._exchange.digests(message)) is not None:
             self._post.post(digests)
 
-    def _compared(self, message: Message, _now_ms: int, draws: Draws) -> None:
+    def _compared(self, message: Message, _now_ms: int, draws: SplitMix64) -> None:
         self._post.post(self._exchange.offer(message, draws))
 
-    def _offered(self, message: Message, _now_ms: int, _draws: Draws) -> None:
+    def _offered(self, message: Message, _now_ms: int, _draws: SplitMix64) -> None:
         self._post.post(self._exchange.answer(message))
 
-    _HANDLERS: Final[Mapping[Kind, Callable[[Gossip, Message, int, Draws], None]]] = {
+    _HANDLERS: Final[Mapping[Kind, Callable[[Gossip, Message, int, SplitMix64], None]]] = {
         Kind.PING: _pinged,
         Kind.ACK: _acked,
         Kind.ASK: _asked,

@@ -19,6 +19,6 @@ It finds the agent's card, picks a binding and version, and presents every agent
 from sidecar.agent.client import AgentSettings
 from sidecar.agent.gateway import GroupLink, GroupView
 from sidecar.agent.link import HttpAgentLink
-from sidecar.agent.passthrough import Passed
+from sidecar.agent.passthrough import ProxiedResponse
 
-__all__ = ["AgentSettings", "GroupLink", "GroupView", "HttpAgentLink", "Passed"]
+__all__ = ["AgentSettings", "GroupLink", "GroupView", "HttpAgentLink", "ProxiedResponse"]

@@ -47,7 +47,7 @@ class UnusableCard(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class Address:
+class AgentAddress:
     """The agent's address as the operator configured it.
 
     Attributes:
@@ -63,7 +63,7 @@ class Address:
     query: str = field(default="", repr=False)
 
     @classmethod
-    def parse(cls, url: str, endpoint: str = "") -> Address:
+    def parse(cls, url: str, endpoint: str = "") -> AgentAddress:
         """Parses the configured agent URL.
 
         Args:
@@ -86,7 +86,7 @@ class Address:
         """Returns the card's possible paths, likeliest first: below the prefix, the prefix, below the origin."""
         prefix = self.prefix
         if "/.well-known/" in prefix:
-            known = (base_of(prefix) + each for each in (WELL_KNOWN, WELL_KNOWN_OLD))
+            known = (base_path(prefix) + each for each in (WELL_KNOWN, WELL_KNOWN_OLD))
             return list(dict.fromkeys([prefix, f"{prefix}/", *known]))
         below = [prefix + WELL_KNOWN, prefix + WELL_KNOWN_OLD]
         if prefix.endswith(".json"):
@@ -96,7 +96,7 @@ class Address:
 
     def beside(self, url: str) -> str:
         """Returns ``host:port`` from the configured host and the port of ``url``, whose scheme is optional."""
-        parts = parts_of(url)
+        parts = split_address(url)
         host = urlsplit(self.origin).hostname or ""
         return f"{f'[{host}]' if ':' in host else host}:{parts.port or _GRPC_PORT}"
 
@@ -114,7 +114,7 @@ def _origin(url: str) -> str:
     return f"{parts.scheme}://{host}" + (f":{port}" if port else "")
 
 
-def base_of(card_path: str) -> str:
+def base_path(card_path: str) -> str:
     """Returns the agent's base path, given the path of its card: "" or "/…" without a trailing slash."""
     path = card_path.rstrip("/")
     if "/.well-known/" in path:
@@ -122,7 +122,7 @@ def base_of(card_path: str) -> str:
     return path.rpartition("/")[0] if path.endswith(".json") else path
 
 
-def target_of(url: str) -> str:
+def request_target(url: str) -> str:
     """Returns a URL's path and query, encoded for a request line."""
     parts = urlsplit(url)
     return quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), _URL_CHARACTERS)
@@ -133,7 +133,7 @@ def without_queries(text: str) -> str:
     return _QUERY.sub("?…", text)
 
 
-def parts_of(url: str) -> SplitResult:
+def split_address(url: str) -> SplitResult:
     """Splits an address that may lack a scheme."""
     return urlsplit(url if "//" in url else f"//{url}")
 
@@ -199,14 +199,14 @@ def check_servable(card: Json) -> None:
 
 def _view(card: Json, interface: Interface) -> CardView:
     if interface.binding.upper() == "GRPC":
-        _ = parts_of(interface.url).port  # validates the port, which only gRPC takes from the card
+        _ = split_address(interface.url).port  # validates the port, which only gRPC takes from the card
     capabilities = card.get("capabilities")
     capabilities = capabilities if isinstance(capabilities, dict) else {}
     declared = [each.get("uri") for each in _list(capabilities, "extensions") if isinstance(each, dict)]
     extensions = tuple(uri for uri in declared if isinstance(uri, str))
     return CardView(
         interface=interface,
-        path=target_of(interface.url),
+        path=request_target(interface.url),
         tenant=interface.tenant,
         streaming=capabilities.get("streaming") is True,
         durable=DURABILITY in extensions,
@@ -232,7 +232,7 @@ _REPEAT_REQUEST = frozenset({307, 308})
 _PERMANENT = frozenset({301, 308})
 
 
-class Shift(NamedTuple):
+class PrefixMapping(NamedTuple):
     """A path prefix of the card (``public``) and the prefix at which the agent serves it (``own``)."""
 
     public: str = ""
@@ -246,7 +246,7 @@ class Shift(NamedTuple):
         return (self.own + path[len(self.public) :] or "/") + mark + query
 
     @classmethod
-    def between(cls, public: str, own: str) -> Shift:
+    def between(cls, public: str, own: str) -> PrefixMapping:
         """The shift that turns one path into the other: both without their common last segments."""
         ours, theirs = (each.partition("?")[0].rstrip("/").split("/") for each in (public, own))
         while len(ours) > 1 and len(theirs) > 1 and ours[-1] == theirs[-1]:
@@ -266,7 +266,7 @@ class Redirects:
     """
 
     def __init__(self, origin: str, public_url: str = "") -> None:
-        self.shift = Shift()
+        self.shift = PrefixMapping()
         self.public_prefix = urlsplit(public_url).path.rstrip("/")
         self._origin, self._public_url = origin, public_url
         self._hosts = {_host(origin), _host(public_url)}
@@ -276,7 +276,7 @@ class Redirects:
         """Forget what was learned, and take the hosts of a new card's URLs as other names of the agent."""
         self._hosts = {_host(each) for each in (self._origin, self._public_url, *urls)}
         self.forget()
-        self.shift = Shift()
+        self.shift = PrefixMapping()
 
     def local(self, target: str, location: str) -> str | None:
         """The path and query at the agent that a ``Location`` means; None if it names another server.
@@ -291,7 +291,7 @@ class Redirects:
         except ValueError:
             return None
         found = parts.path or "/"
-        for shift in (self.shift, Shift(self.public_prefix)):
+        for shift in (self.shift, PrefixMapping(self.public_prefix)):
             if shift.public and is_below(found, shift.public) and not is_below(path, shift.public):
                 found = shift.apply(found)
                 break

@@ -25,9 +25,9 @@ from bridge.a2a.source import CardSource, digested
 from bridge.errors import MalformedJson
 from bridge.jsontext import parse
 from sidecar.agent.address import HOPS_MAX, REDIRECTS, is_below, without_queries
-from sidecar.agent.client import AgentWire
+from sidecar.agent.client import AgentHttpClient
 from sidecar.agent.headers import printable
-from sidecar.agent.responses import FAULTS, end_of
+from sidecar.agent.responses import FAULTS, run_end_for_error
 from sidecar.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
 from sidecar.ports import EndKind
 from sidecar.records import Json
@@ -70,7 +70,7 @@ class CardSearch:
         last: the card that was found most recently.
     """
 
-    def __init__(self, wire: AgentWire) -> None:
+    def __init__(self, wire: AgentHttpClient) -> None:
         self.last: FoundCard | None = None
         self._wire, self._address = wire, wire.address
 
@@ -224,7 +224,7 @@ class CardSearch:
             except aiohttp.ConnectionTimeoutError as fault:
                 raise AgentTimeout(f"no connection to the agent in time: {without_queries(str(fault))}") from None
             except FAULTS as fault:
-                end = end_of(fault)
+                end = run_end_for_error(fault)
                 what = "" if end.kind is EndKind.REFUSED else "the agent's card cannot be read: "
                 raise AgentUnavailable(what + without_queries(end.detail)) from None
         return response, bytes(body)

@@ -17,18 +17,18 @@ import aiohttp
 from yarl import URL
 
 from bridge.a2a.faults import REFUSALS
-from sidecar.agent.address import HOPS_MAX, REDIRECTS, Address, CardView, Redirects
+from sidecar.agent.address import HOPS_MAX, REDIRECTS, AgentAddress, CardView, Redirects
 from sidecar.agent.dialects import Request
 from sidecar.agent.headers import query_for, request_headers, response_headers
-from sidecar.agent.responses import FAULTS, decode, end_of, excerpt
+from sidecar.agent.responses import FAULTS, decode, excerpt, run_end_for_error
 from sidecar.config import Config
-from sidecar.limits import ANSWER_BYTES_CEILING, SizeLimits, answer_bytes_max, arrived
-from sidecar.net.dns import RememberingResolver
+from sidecar.limits import ANSWER_BYTES_CEILING, SizeLimits, answer_bytes_max, extend_deadlines
+from sidecar.net.dns import FallbackResolver
 from sidecar.ports import EndKind, Gauge, RunEnd
 from sidecar.responses import AgentResponse
 
 Refusal = Callable[[int, Any], RunEnd | None]
-"""See ``Wording.refusal``."""
+"""See ``WireFormat.refusal``."""
 
 _NOT_ALLOWED = 405
 _FAILURE_BYTES = 1024
@@ -117,7 +117,7 @@ class Pool(aiohttp.TCPConnector):
         return sum(map(len, self._conns.values()))
 
 
-class AgentWire:
+class AgentHttpClient:
     """The HTTP client for one agent.
 
     Args:
@@ -131,14 +131,14 @@ class AgentWire:
     """
 
     def __init__(
-        self, address: Address, settings: AgentSettings, credentials: Mapping[str, str] | None = None
+        self, address: AgentAddress, settings: AgentSettings, credentials: Mapping[str, str] | None = None
     ) -> None:
         self.address = address
         self.settings = settings
         self.redirects = Redirects(address.origin, settings.public_url)
         self._credentials = dict(credentials or {})
         self._session: aiohttp.ClientSession | None = None
-        self._names: RememberingResolver | None = None
+        self._names: FallbackResolver | None = None
         self.pool: Pool | None = None
 
     @property
@@ -160,7 +160,7 @@ class AgentWire:
 
     def _addressed(self) -> dict[str, Any]:
         """Returns the connector options. All sessions share one resolver and its remembered addresses."""
-        self._names = self._names or RememberingResolver()
+        self._names = self._names or FallbackResolver()
         return {"ttl_dns_cache": 1, "resolver": self._names, "socket_factory": _socket}
 
     def url(self, path: str) -> URL:
@@ -216,7 +216,7 @@ class AgentWire:
             self._names = None
 
 
-def gauges(wires: Collection[AgentWire]) -> list[Gauge]:
+def gauges(wires: Collection[AgentHttpClient]) -> list[Gauge]:
     """Returns connection gauges for these wires, including wires added to the collection later."""
 
     def pools() -> list[Pool]:
@@ -251,9 +251,9 @@ async def read_body(response: aiohttp.ClientResponse, limit: int, refusal: Refus
             body += chunk
             if len(body) > limit:
                 return RunEnd(EndKind.TOO_LARGE, SizeLimits(limit, limit).task_excess)
-            arrived(len(chunk))
+            extend_deadlines(len(chunk))
     except FAULTS as fault:
-        return end_of(fault)
+        return run_end_for_error(fault)
     return bytes(body) if body else RunEnd(EndKind.MALFORMED, "the answer is empty")
 
 

@@ -16,7 +16,14 @@ from bridge.a2a.interfaces import Interface
 from bridge.a2a.lenient import Layout
 from bridge.jsontext import write
 from sidecar import legacy
-from sidecar.agent.responses import Unsayable, error_in, events_of, refused, result_of, task_or_message
+from sidecar.agent.responses import (
+    Unsayable,
+    parse_events,
+    rpc_error,
+    rpc_result,
+    run_end_for_refusal,
+    task_or_message,
+)
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
@@ -25,7 +32,7 @@ if TYPE_CHECKING:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Encoding of A2A requests and decoding of answers over HTTP, with one ``Wording`` per binding and version.
+# Encoding of A2A requests and decoding of answers over HTTP, with one ``WireFormat`` per binding and version.
 #
 # This part does no I/O, so the code that sends requests is the same for all of them.
 
@@ -56,7 +63,7 @@ class Request(NamedTuple):
     body: bytes | None
 
 
-class Wording(Protocol):
+class WireFormat(Protocol):
     """The encoding of one binding in one version.
 
     Attributes:
@@ -95,7 +102,7 @@ class Wording(Protocol):
         ...
 
 
-async def understood(meaning: Callable[[Given], Meant], given: Given, size: int) -> Meant:
+async def run_decoder(meaning: Callable[[Given], Meant], given: Given, size: int) -> Meant:
     """Calls a wording's method on an answer of ``size`` bytes, in a thread if the answer is large."""
     return meaning(given) if size <= LARGE_BYTES else await asyncio.to_thread(meaning, given)
 
@@ -129,7 +136,7 @@ class JsonRpc:
 
     def card(self, value: Any) -> Json | RunEnd:
         """Returns the ``result`` member."""
-        found: Json | RunEnd = result_of(value)
+        found: Json | RunEnd = rpc_result(value)
         return found
 
     def receivers(self, value: Any) -> Json | RunEnd:
@@ -143,12 +150,12 @@ class JsonRpc:
         if not isinstance(value, dict):
             return None
         # Without the envelope it may be a proxy's or a framework's own error, which keeps its own code.
-        error = error_in(value) if "jsonrpc" in value else value.get("error")
-        return refused(error) if isinstance(error, dict) else None
+        error = rpc_error(value) if "jsonrpc" in value else value.get("error")
+        return run_end_for_refusal(error) if isinstance(error, dict) else None
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
         """Decodes the ``result`` member of each frame as a StreamResponse."""
-        return events_of(payloads, self.layout)
+        return parse_events(payloads, self.layout)
 
 
 class HttpJson:
@@ -170,7 +177,7 @@ class HttpJson:
         if isinstance(found, RunEnd):
             return found
         error = self._error_in(found)
-        return task_or_message(found, self.layout) if error is None else refused(error)
+        return task_or_message(found, self.layout) if error is None else run_end_for_refusal(error)
 
     def card(self, value: Any) -> Json | RunEnd:
         """Returns the body, which must be a JSON object."""
@@ -187,24 +194,24 @@ class HttpJson:
     def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
         """Decodes the body as a ``google.rpc.Status``."""
         error = error_of_body(value)
-        return replace(refused(error), over_rest=True) if error is not None else None
+        return replace(run_end_for_refusal(error), over_rest=True) if error is not None else None
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
         """Decodes each frame as a StreamResponse, or as a Status if the stream failed."""
-        return events_of(payloads, self.layout, self._error_in)
+        return parse_events(payloads, self.layout, self._error_in)
 
     def _error_in(self, value: Json) -> Json | None:
-        return error_of_body(value) or error_in(value) if "error" in value else None
+        return error_of_body(value) or rpc_error(value) if "error" in value else None
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Selection of the ``Wording`` for a card's interface, and the wordings of A2A 0.3.
+# Selection of the ``WireFormat`` for a card's interface, and the wordings of A2A 0.3.
 #
 # ``sidecar.legacy`` converts the requests and ``bridge.a2a.lenient`` the answers. This part supplies the envelopes
 # and paths.
 
 
-async def wording_of(interface: Interface) -> Wording:
+async def wire_format_for(interface: Interface) -> WireFormat:
     """Returns the wording for an HTTP interface listed in ``address.ASKED``."""
     over_rpc = interface.binding.upper() == "JSONRPC"
     if interface.version != V03:
@@ -260,7 +267,7 @@ class LegacyHttpJson(HttpJson):
     def refusal(self, status: int, value: Any) -> RunEnd | None:
         """Decodes an error from its message and HTTP status, or from a Status as in 1.0."""
         error = names.error_of_answer(status, value)
-        return replace(refused(error), over_rest=True) if error is not None else None
+        return replace(run_end_for_refusal(error), over_rest=True) if error is not None else None
 
     def _error_in(self, value: Json) -> Json | None:
         if isinstance(value.get("message"), str) and "status" not in value:

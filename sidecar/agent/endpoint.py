@@ -23,18 +23,18 @@ from bridge.a2a.source import attach
 from sidecar.agent.address import (
     ASKED,
     CardView,
-    Shift,
+    PrefixMapping,
     UnusableCard,
-    base_of,
+    base_path,
     check_servable,
     is_below,
     read_card,
-    target_of,
+    request_target,
     without_queries,
 )
 from sidecar.agent.card import FoundCard
-from sidecar.agent.client import AgentWire
-from sidecar.agent.dialects import wording_of
+from sidecar.agent.client import AgentHttpClient
+from sidecar.agent.dialects import wire_format_for
 from sidecar.agent.http_binding import HttpBinding
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
@@ -56,7 +56,7 @@ _SAYS_NO_SUCH_METHOD = re.compile(r"(-?\d+: )?((unknown|unsupported) method|meth
 _SHIFTS_MAX = 6
 
 
-class Grade(IntEnum):
+class ProbeGrade(IntEnum):
     """What the answer to a probe shows; higher is better."""
 
     NO = 0
@@ -67,11 +67,11 @@ class Grade(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class ProbeResult:
     """One probe: the interface and path that were tried, the grade, and the failure if there was one."""
 
     view: CardView
-    grade: Grade
+    grade: ProbeGrade
     end: RunEnd | None = None
 
 
@@ -79,28 +79,28 @@ class Finding:
 class Survey:
     """The probes at one path prefix, the best first; among equals, in the order in which they were given."""
 
-    findings: tuple[Finding, ...]
-    shift: Shift
+    findings: tuple[ProbeResult, ...]
+    shift: PrefixMapping
 
     @property
-    def best(self) -> Finding:
+    def best(self) -> ProbeResult:
         """The probe with the highest grade."""
         return self.findings[0]
 
     @property
     def conclusive(self) -> bool:
         """Whether any probe reached an endpoint."""
-        return self.best.grade >= Grade.JSON_RPC
+        return self.best.grade >= ProbeGrade.JSON_RPC
 
     @property
     def working(self) -> list[CardView]:
         """The interfaces that answered. Without a GetTask in any version, those that may work."""
-        least = max(min(self.best.grade, Grade.LIKELY), Grade.JSON_RPC)
+        least = max(min(self.best.grade, ProbeGrade.LIKELY), ProbeGrade.JSON_RPC)
         return [each.view for each in self.findings if each.grade >= least]
 
 
 async def survey(
-    wire: AgentWire, views: Sequence[CardView], shifts: Sequence[Shift], headers: Mapping[str, str]
+    wire: AgentHttpClient, views: Sequence[CardView], shifts: Sequence[PrefixMapping], headers: Mapping[str, str]
 ) -> Survey:
     """Probe every view under each shift in turn, until an endpoint answers or the agent refuses to."""
     results: list[Survey] = []
@@ -108,12 +108,14 @@ async def survey(
         shifted = (replace(view, path=shift.apply(view.path)) for view in views)
         findings = await asyncio.gather(*(probe(wire, view, headers) for view in shifted))
         results.append(Survey(tuple(sorted(findings, key=lambda each: -each.grade)), shift))
-        if results[-1].best.grade is not Grade.NO:
+        if results[-1].best.grade is not ProbeGrade.NO:
             return results[-1]
     return results[0]
 
 
-async def undeclared(wire: AgentWire, card: Json, binding: str, headers: Mapping[str, str]) -> list[Interface]:
+async def undeclared(
+    wire: AgentHttpClient, card: Json, binding: str, headers: Mapping[str, str]
+) -> list[Interface]:
     """The versions of a binding that a card does not offer, and that answer at the address which it does."""
     try:
         view = read_card(card)
@@ -123,10 +125,10 @@ async def undeclared(wire: AgentWire, card: Json, binding: str, headers: Mapping
     missing = [way for way in ASKED if way[0] == binding and way not in listed and view.interface.binding != GRPC]
     views = (replace(view, interface=view.interface._replace(binding=way[0], version=way[1])) for way in missing)
     findings = await asyncio.gather(*(probe(wire, each, headers) for each in views))
-    return [each.view.interface for each in findings if each.grade >= Grade.LIKELY]
+    return [each.view.interface for each in findings if each.grade >= ProbeGrade.LIKELY]
 
 
-def shifts_for(path: str, base: str, prefix: str, public_prefix: str) -> list[Shift]:
+def candidate_prefixes(path: str, base: str, prefix: str, public_prefix: str) -> list[PrefixMapping]:
     """Where an endpoint may be that the card places at ``path``, the likeliest first.
 
     The alternatives all lie below the place where the card was found. Other paths may belong to other agents.
@@ -139,46 +141,50 @@ def shifts_for(path: str, base: str, prefix: str, public_prefix: str) -> list[Sh
     """
     segments = path.partition("?")[0].rstrip("/").split("/")
     leading = ["/".join(segments[:count]) for count in range(1, len(segments) + 1)]
-    shifts = [Shift(), Shift(public_prefix, base), *(Shift(each, base) for each in leading)]
-    shifts.insert(3, Shift.between(path, prefix) if prefix else Shift())
-    by_result: dict[str, Shift] = {}
+    shifts = [
+        PrefixMapping(),
+        PrefixMapping(public_prefix, base),
+        *(PrefixMapping(each, base) for each in leading),
+    ]
+    shifts.insert(3, PrefixMapping.between(path, prefix) if prefix else PrefixMapping())
+    by_result: dict[str, PrefixMapping] = {}
     for shift in shifts:
         by_result.setdefault(shift.apply(path), shift)
     return list(by_result.values())
 
 
-async def probe(wire: AgentWire, view: CardView, headers: Mapping[str, str]) -> Finding:
+async def probe(wire: AgentHttpClient, view: CardView, headers: Mapping[str, str]) -> ProbeResult:
     """Ask one interface for a task that does not exist."""
     task = str(uuid.uuid4())
     params = {"id": task, "tenant": view.tenant} if view.tenant else {"id": task}
-    binding = HttpBinding(wire, view, await wording_of(view.interface))
+    binding = HttpBinding(wire, view, await wire_format_for(view.interface))
     try:
         async with asyncio.timeout(wire.settings.card_timeout_s):
             answer = await binding.ask("GetTask", params, dict(headers))  # a copy: its cookies are no task's
     except TimeoutError:
         answer = RunEnd(EndKind.BROKEN, f"no answer within {wire.settings.card_timeout_s:g} s")
-    grade = grade_of(view.interface.binding, task, answer)
-    return Finding(view, grade, answer if isinstance(answer, RunEnd) else None)
+    grade = grade_probe(view.interface.binding, task, answer)
+    return ProbeResult(view, grade, answer if isinstance(answer, RunEnd) else None)
 
 
-def grade_of(binding: str, task: str, answer: Json | RunEnd) -> Grade:
+def grade_probe(binding: str, task: str, answer: Json | RunEnd) -> ProbeGrade:
     """What the answer to a GetTask for the unknown id ``task`` says about a binding."""
     if not isinstance(answer, RunEnd):
-        return Grade.LIKELY if binding == JSONRPC or answer.get("id") == task else Grade.NO
+        return ProbeGrade.LIKELY if binding == JSONRPC or answer.get("id") == task else ProbeGrade.NO
     if answer.refuses_caller or answer.status in (429, 502, 503, 504):
-        return Grade.UNKNOWN
+        return ProbeGrade.UNKNOWN
     if answer.kind in (EndKind.REFUSED, EndKind.BROKEN):
-        return Grade.UNKNOWN
+        return ProbeGrade.UNKNOWN
     # A web server's own 404 page may repeat the path, which has the word "tasks" in it.
     no_such_task = _SAYS_NO_SUCH_TASK.search(answer.detail.replace(f"/tasks/{task}", ""))
     if binding != JSONRPC:
-        return Grade.YES if no_such_task else Grade.NO
+        return ProbeGrade.YES if no_such_task else ProbeGrade.NO
     code = code_of(answer)
     if code is None or code == VERSION_NOT_SUPPORTED:
-        return Grade.NO
+        return ProbeGrade.NO
     if code in (METHOD_NOT_FOUND, INVALID_REQUEST):
-        return Grade.JSON_RPC
-    return Grade.YES if code == TASK_NOT_FOUND or no_such_task else Grade.LIKELY
+        return ProbeGrade.JSON_RPC
+    return ProbeGrade.YES if code == TASK_NOT_FOUND or no_such_task else ProbeGrade.LIKELY
 
 
 def code_of(end: RunEnd) -> int | None:
@@ -220,9 +226,9 @@ class Endpoint:
         UnusableCard: the card has no interface that the sidecar can call.
     """
 
-    def __init__(self, wire: AgentWire, found: FoundCard, on_change: Callable[[], None]) -> None:
+    def __init__(self, wire: AgentHttpClient, found: FoundCard, on_change: Callable[[], None]) -> None:
         self._wire, self.found, self._on_change = wire, found, on_change
-        self._base = base_of(found.source.path)
+        self._base = base_path(found.source.path)
         self.declared = normalise(found.card, wire.address.origin + self._base)
         self._discovered: dict[Interface, bool] = {}  # and whether each replaces the card's preferred binding
         self.proven = False
@@ -238,7 +244,7 @@ class Endpoint:
         self._views = {self.view}
         wire.redirects.reset(each.url for each in interfaces(self.declared))
         if settings.endpoint and self.view.interface.binding != GRPC:
-            wire.redirects.shift = Shift.between(target_of(self.view.interface.url), self.view.path)
+            wire.redirects.shift = PrefixMapping.between(request_target(self.view.interface.url), self.view.path)
         self.card = self._card()
 
     @property
@@ -315,16 +321,16 @@ class Endpoint:
             by_code: the rejection was a JSON-RPC error such as -32601. A bare HTTP status may be the agent's
                 verdict on the message, and counts only if the interface does not answer a probe either.
         """
-        right = Grade.YES if by_code else Grade.UNKNOWN
+        right = ProbeGrade.YES if by_code else ProbeGrade.UNKNOWN
         if rejected == self.view and not self._survey_is_fresh():
             grade = (await probe(self._wire, rejected, headers)).grade
             if grade >= right:
-                self.proven = self.proven or grade >= Grade.LIKELY
+                self.proven = self.proven or grade >= ProbeGrade.LIKELY
                 return []
         result = await self.examine(headers, keep=not by_code)
         if not result.conclusive or any(each.view == rejected and each.grade >= right for each in result.findings):
             return []
-        if result.best.grade > Grade.JSON_RPC or self.proven:
+        if result.best.grade > ProbeGrade.JSON_RPC or self.proven:
             return [self.view] if self.view != rejected else []
         return [view for view in result.working if view != rejected]
 
@@ -376,7 +382,7 @@ class Endpoint:
         view = read_card(self._offered(), self._ways)
         if settings.endpoint and view.interface.binding == GRPC:
             return replace(view, interface=view.interface._replace(url=settings.endpoint))
-        return replace(view, path=target_of(settings.endpoint)) if settings.endpoint else view
+        return replace(view, path=request_target(settings.endpoint)) if settings.endpoint else view
 
     def _candidates(self) -> list[CardView]:
         """Each permitted HTTP binding and version at the card's addresses; the one in use comes first."""
@@ -392,22 +398,22 @@ class Endpoint:
         ]
 
     def _path(self, interface: Interface) -> str:
-        path = target_of(interface.url)
+        path = request_target(interface.url)
         if not self._fixed:
             return path
         return (
             self.view.path if interface.url == self.view.interface.url else self._wire.redirects.shift.apply(path)
         )
 
-    def _shifts(self) -> list[Shift]:
+    def _shifts(self) -> list[PrefixMapping]:
         if self._fixed:
-            return [Shift()]
+            return [PrefixMapping()]
         if self.proven:
             return [self._wire.redirects.shift]
         address = self._wire.address
         prefix = "" if address.prefix == self.found.source.path.rstrip("/") else address.prefix
-        return shifts_for(
-            target_of(self.view.interface.url), self._base, prefix, self._wire.redirects.public_prefix
+        return candidate_prefixes(
+            request_target(self.view.interface.url), self._base, prefix, self._wire.redirects.public_prefix
         )
 
     def _use(self, view: CardView) -> None:

@@ -14,8 +14,8 @@ from typing import Any, cast
 from bridge.a2a.labels import JSONRPC
 from sidecar.agent.address import CardView
 from sidecar.agent.binding import Binding, Noticed
-from sidecar.agent.client import AgentWire
-from sidecar.agent.dialects import wording_of
+from sidecar.agent.client import AgentHttpClient
+from sidecar.agent.dialects import wire_format_for
 from sidecar.agent.endpoint import (
     INVALID_REQUEST,
     METHOD_NOT_FOUND,
@@ -56,7 +56,7 @@ class FallbackBinding:
         binding: of that interface.
     """
 
-    def __init__(self, wire: AgentWire, endpoint: Endpoint, view: CardView, binding: Binding) -> None:
+    def __init__(self, wire: AgentHttpClient, endpoint: Endpoint, view: CardView, binding: Binding) -> None:
         self._wire, self.endpoint, self.view, self._binding = wire, endpoint, view, binding
 
     async def ask(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
@@ -95,7 +95,7 @@ class FallbackBinding:
 
     async def binding_of(self, view: CardView) -> Binding:
         """The binding of an alternative."""
-        return HttpBinding(self._wire, view, await wording_of(view.interface))
+        return HttpBinding(self._wire, view, await wire_format_for(view.interface))
 
 
 class _FallbackRun:

@@ -13,10 +13,10 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mappin
 from dataclasses import dataclass
 
 from bridge.a2a.labels import offering
-from sidecar.agent.address import Address
-from sidecar.agent.client import AgentSettings, AgentWire, gauges
+from sidecar.agent.address import AgentAddress
+from sidecar.agent.client import AgentHttpClient, AgentSettings, gauges
 from sidecar.agent.endpoint import undeclared
-from sidecar.agent.passthrough import Passed, forward, unavailable
+from sidecar.agent.passthrough import ProxiedResponse, forward, unavailable
 from sidecar.agent.stream import EndedRun
 from sidecar.errors import AgentUnavailable, StoreError
 from sidecar.ports import AgentRun, EndKind, Gauge, Probe, RunEnd
@@ -65,7 +65,7 @@ class GroupLink:
         self.reason = "no sidecar of the group has been seen"
         self._look, self._settings, self._on_change = look, settings, on_change
         self._url = ""
-        self._wires: dict[str, AgentWire] = {}
+        self._wires: dict[str, AgentHttpClient] = {}
 
     async def run_forever(self) -> None:
         """Keeps ``card`` and ``reason`` current until cancelled."""
@@ -161,7 +161,7 @@ class GroupLink:
         path: str,
         headers: Iterable[tuple[bytes, bytes]],
         body: AsyncIterable[bytes] | bytes | None = None,
-    ) -> Passed:
+    ) -> ProxiedResponse:
         """Proxies a request that is not A2A to a sidecar of the group that has an agent."""
         if not self._url:
             return unavailable(self.reason)
@@ -173,9 +173,9 @@ class GroupLink:
             for interface in await undeclared(self._wire(), self.card, binding, headers):
                 self.card = offering(self.card, interface, preferred=False)
 
-    def _wire(self) -> AgentWire:
+    def _wire(self) -> AgentHttpClient:
         if self._url not in self._wires:
-            self._wires[self._url] = AgentWire(Address.parse(self._url), self._settings)
+            self._wires[self._url] = AgentHttpClient(AgentAddress.parse(self._url), self._settings)
         return self._wires[self._url]
 
     def gauges(self) -> list[Gauge]:

@@ -28,7 +28,7 @@ from bridge.a2a.faults import error_object, error_of_status
 from bridge.a2a.lenient import Layout, read_events
 from sidecar.agent.address import CardView
 from sidecar.agent.binding import Noticed
-from sidecar.agent.client import AgentWire
+from sidecar.agent.client import AgentHttpClient
 from sidecar.agent.headers import response_headers
 from sidecar.agent.responses import task_or_message
 from sidecar.agent.stream import Run
@@ -65,7 +65,7 @@ class GrpcBinding:
         view: the chosen interface of the card.
     """
 
-    def __init__(self, wire: AgentWire, view: CardView) -> None:
+    def __init__(self, wire: AgentHttpClient, view: CardView) -> None:
         self._wire, self._view = wire, view
         self._target = wire.address.beside(view.interface.url)
         options = [
@@ -200,11 +200,11 @@ def _trusted() -> bytes | None:
 
 
 def _failure(error: grpc.aio.AioRpcError, sizes: SizeLimits) -> RunEnd:
-    end = end_of(error)
+    end = run_end_for_grpc_error(error)
     return RunEnd(end.kind, sizes.task_excess) if end.kind is EndKind.TOO_LARGE else end
 
 
-def end_of(error: grpc.aio.AioRpcError) -> RunEnd:
+def run_end_for_grpc_error(error: grpc.aio.AioRpcError) -> RunEnd:
     """Returns the ``RunEnd`` for a call that raised ``error``."""
     code, text = error.code(), error.details() or ""
     detail = f"{code.name}: {text}"

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from sidecar.agent.address import CardView, UnusableCard, without_queries
 from sidecar.agent.card import CardSearch, FoundCard
-from sidecar.agent.client import AgentWire
+from sidecar.agent.client import AgentHttpClient
 from sidecar.agent.endpoint import Endpoint
 from sidecar.agent.fallback import is_unrecognised
 from sidecar.agent.responses import CONNECTION_REFUSED
@@ -29,7 +29,7 @@ _REREAD_GAP_S = 0.05
 _SILENT = "the agent accepts connections but does not answer"
 
 
-class AgentPresence:
+class AgentMonitor:
     """Keeps one agent's card and readiness current.
 
     Args:
@@ -49,7 +49,7 @@ class AgentPresence:
 
     def __init__(
         self,
-        wire: AgentWire,
+        wire: AgentHttpClient,
         *,
         on_ready: Callable[[], None] | None = None,
         on_lost: Callable[[], None] | None = None,

@@ -1,7 +1,7 @@
 """The HTTP implementation of ``binding.Binding``.
 
-It sends a request and reads the answer, whole or as a stream. A ``Wording`` supplies the encoding for the binding
-and version.
+It sends a request and reads the answer, whole or as a stream. A ``WireFormat`` supplies the encoding for the
+binding and version.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ import aiohttp
 
 from sidecar.agent.address import CardView
 from sidecar.agent.binding import Noticed
-from sidecar.agent.client import AgentWire, read_body
-from sidecar.agent.dialects import CARD, LIST, RECEIVERS, Wording, understood
+from sidecar.agent.client import AgentHttpClient, read_body
+from sidecar.agent.dialects import CARD, LIST, RECEIVERS, WireFormat, run_decoder
 from sidecar.agent.headers import response_headers
-from sidecar.agent.responses import FAULTS, decode, end_of
+from sidecar.agent.responses import FAULTS, decode, run_end_for_error
 from sidecar.agent.stream import StreamRun
 from sidecar.ports import RunEnd
 from sidecar.records import Json
@@ -28,32 +28,36 @@ class HttpBinding:
     Args:
         wire: the connections to the agent; this binding does not own them.
         view: the chosen interface of the card.
-        wording: the encoding for that interface's binding and version.
+        wire_format: the encoding for that interface's binding and version.
     """
 
-    def __init__(self, wire: AgentWire, view: CardView, wording: Wording) -> None:
-        self._wire, self._view, self._wording = wire, view, wording
+    def __init__(self, wire: AgentHttpClient, view: CardView, wire_format: WireFormat) -> None:
+        self._wire, self._view, self._wire_format = wire, view, wire_format
 
     async def ask(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
         """See ``Binding``."""
         try:
             response = await self._send(operation, params, headers)
         except FAULTS as fault:
-            return end_of(fault)
+            return run_end_for_error(fault)
         try:
-            body = await read_body(response, self._wire.settings.answer_bytes_max, self._wording.refusal)
+            body = await read_body(response, self._wire.settings.answer_bytes_max, self._wire_format.refusal)
             if isinstance(body, RunEnd):
                 return body
-            others = {CARD: self._wording.card, RECEIVERS: self._wording.receivers, LIST: self._wording.card}
-            meaning = others.get(operation, self._wording.result)
-            return await understood(meaning, decode(body), len(body))
+            others = {
+                CARD: self._wire_format.card,
+                RECEIVERS: self._wire_format.receivers,
+                LIST: self._wire_format.card,
+            }
+            meaning = others.get(operation, self._wire_format.result)
+            return await run_decoder(meaning, decode(body), len(body))
         finally:
             response.close()  # a fully read answer has already released its connection
 
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> StreamRun:
         """See ``Binding``."""
         opening = self._send(operation, params, headers)
-        return StreamRun(opening, self._wording, self._wire.settings.sizes, noticed)
+        return StreamRun(opening, self._wire_format, self._wire.settings.sizes, noticed)
 
     async def reached(self) -> bool:
         """Returns True, since the card was fetched over HTTP too."""
@@ -64,8 +68,8 @@ class HttpBinding:
 
     async def _send(self, operation: str, params: Json, headers: Mapping[str, str]) -> aiohttp.ClientResponse:
         """Sends a request and returns when the response headers arrive. Raises ``FAULTS``."""
-        request = self._wording.request(operation, params)
-        response = await self._wire.send(self._view, request, headers, self._wording.version)
+        request = self._wire_format.request(operation, params)
+        response = await self._wire.send(self._view, request, headers, self._wire_format.version)
         if isinstance(headers, TaskHeaders):
             kept = response_headers(response.raw_headers, self._wire.address.origin)
             headers.received(AgentResponse(response.status, kept), to_message=operation.startswith("Send"))

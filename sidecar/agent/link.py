@@ -19,17 +19,17 @@ from typing import Any
 from bridge.a2a.dialect import V03
 from bridge.a2a.faults import refusal_object
 from bridge.a2a.receiver import of_agent
-from bridge.a2a.shown import tells_of
-from sidecar.agent.address import Address, CardView
+from bridge.a2a.shown import history_contains
+from sidecar.agent.address import AgentAddress, CardView
 from sidecar.agent.binding import Binding
-from sidecar.agent.client import AgentSettings, AgentWire, gauges
-from sidecar.agent.dialects import CARD, LIST, RECEIVERS, wording_of
+from sidecar.agent.client import AgentHttpClient, AgentSettings, gauges
+from sidecar.agent.dialects import CARD, LIST, RECEIVERS, wire_format_for
 from sidecar.agent.fallback import FallbackBinding
-from sidecar.agent.health import AgentPresence
+from sidecar.agent.health import AgentMonitor
 from sidecar.agent.http_binding import HttpBinding
-from sidecar.agent.passthrough import Passed, forward
+from sidecar.agent.passthrough import ProxiedResponse, forward
 from sidecar.agent.poll import Asked, PollRun
-from sidecar.agent.responses import FAULTS, end_of
+from sidecar.agent.responses import FAULTS, run_end_for_error
 from sidecar.agent.stream import EndedRun
 from sidecar.errors import (
     AgentBusy,
@@ -41,7 +41,7 @@ from sidecar.errors import (
     AgentUnavailable,
     RpcError,
 )
-from sidecar.limits import Deadlines
+from sidecar.limits import AdaptiveTimeouts
 from sidecar.ports import AgentRun, EndKind, Gauge, Probe, RunEnd
 from sidecar.records import Json
 from sidecar.responses import TaskHeaders
@@ -183,7 +183,7 @@ _CARDS_MAX = 8
 _PAGES_MAX = 20
 
 
-class HttpAgentLink(AgentPresence):
+class HttpAgentLink(AgentMonitor):
     """An A2A agent at a URL, called over the best interface in its card (``address.ASKED``).
 
     ``ready`` stays current only while ``run_forever`` runs. Everything else works without it.
@@ -192,8 +192,8 @@ class HttpAgentLink(AgentPresence):
         url: the agent's configured URL; the card is read below it.
         settings: limits and timeouts.
         credentials: headers for requests whose client sent no ``Authorization``.
-        on_ready: see ``AgentPresence``.
-        on_lost: see ``AgentPresence``.
+        on_ready: see ``AgentMonitor``.
+        on_lost: see ``AgentMonitor``.
 
     Raises:
         ConfigError: the URL is invalid.
@@ -210,11 +210,11 @@ class HttpAgentLink(AgentPresence):
     ) -> None:
         settings = settings or AgentSettings()
         # Only the port of a gRPC endpoint is used; HTTP requests still go to the card's origin.
-        address = Address.parse(url, "" if settings.binding == "GRPC" else settings.endpoint)
-        wire = AgentWire(address, settings, credentials)
+        address = AgentAddress.parse(url, "" if settings.binding == "GRPC" else settings.endpoint)
+        wire = AgentHttpClient(address, settings, credentials)
         super().__init__(wire, on_ready=on_ready, on_lost=on_lost)
         self._settings = settings
-        self._deadlines = Deadlines(settings.call_timeout_s)
+        self._deadlines = AdaptiveTimeouts(settings.call_timeout_s)
         self._bindings: dict[CardView, Binding] = {}
         self._streams = StreamingSupport()
         self._grpc: Any = None  # the ``grpc_binding`` module, imported on first use
@@ -266,7 +266,7 @@ class HttpAgentLink(AgentPresence):
         with suppress(AgentError, AttributeError, KeyError, TypeError):  # the list may have any shape
             page = await self._call(LIST, {"tenant": tenant} if tenant else {}, headers, set()) or {}
             for task in page["tasks"]:
-                if tells_of(task, {"message": message}):
+                if history_contains(task, {"message": message}):
                     first = self._ask(view, "GetTask", _named(task["id"], tenant), headers)
                     return self._poll(view, first, headers, tenant)
         return None
@@ -366,7 +366,7 @@ class HttpAgentLink(AgentPresence):
         except TimeoutError:
             return Probe.HANGING
         except FAULTS as fault:
-            return Probe.HANGING if end_of(fault).kind is EndKind.MALFORMED else Probe.REFUSED
+            return Probe.HANGING if run_end_for_error(fault).kind is EndKind.MALFORMED else Probe.REFUSED
         finally:
             await session.close()
 
@@ -376,7 +376,7 @@ class HttpAgentLink(AgentPresence):
         path: str,
         headers: Iterable[tuple[bytes, bytes]],
         body: AsyncIterable[bytes] | bytes | None = None,
-    ) -> Passed:
+    ) -> ProxiedResponse:
         """Proxies any other HTTP request to the agent; see ``passthrough.forward``."""
         return await forward(self._wire, method, self._wire.redirects.shift.apply(path), headers, body)
 
@@ -415,7 +415,7 @@ class HttpAgentLink(AgentPresence):
             if over_grpc:
                 binding = self._grpc.GrpcBinding(self._wire, view)
             else:
-                binding = HttpBinding(self._wire, view, await wording_of(view.interface))
+                binding = HttpBinding(self._wire, view, await wire_format_for(view.interface))
             self._bindings[view] = binding
         if chosen is None or chosen.proven or over_grpc or view != chosen.view:
             return binding

@@ -17,9 +17,9 @@ from multidict import CIMultiDict
 from bridge.a2a.dialect import V10
 from bridge.a2a.interfaces import interfaces
 from bridge.a2a.source import CardSource, split
-from sidecar.agent.client import AgentWire
+from sidecar.agent.client import AgentHttpClient
 from sidecar.agent.headers import end_to_end, printable
-from sidecar.agent.responses import FAULTS, end_of
+from sidecar.agent.responses import FAULTS, run_end_for_error
 from sidecar.errors import AgentError
 from sidecar.records import Json
 
@@ -35,7 +35,7 @@ _AUTOMATIC = ("User-Agent", "Accept", "Accept-Encoding", "Content-Type")
 
 
 @dataclass(slots=True)
-class Passed:
+class ProxiedResponse:
     """A proxied response.
 
     Attributes:
@@ -59,12 +59,12 @@ class Passed:
 
 
 async def forward(
-    wire: AgentWire,
+    wire: AgentHttpClient,
     method: str,
     path: str,
     headers: Iterable[tuple[bytes, bytes]],
     body: AsyncIterable[bytes] | bytes | None = None,
-) -> Passed:
+) -> ProxiedResponse:
     """Sends any HTTP request to the agent.
 
     Args:
@@ -88,7 +88,7 @@ async def forward(
     except aiohttp.ConnectionTimeoutError as fault:
         return _problem(504, "Gateway Timeout", f"no connection to the agent in time: {fault}")
     except FAULTS as fault:
-        end = end_of(fault)
+        end = run_end_for_error(fault)
         return _problem(502, "Bad Gateway", f"the agent gave no answer ({end.kind}): {end.detail}")
     if response.status not in _STATUSES:
         response.close()
@@ -99,7 +99,7 @@ async def forward(
     if response.status in _BODILESS:  # no body follows, so drop its length
         kept.discard("content-length")
     raw = [(name, value) for name, value in response.raw_headers if _text(name).lower() in kept]
-    return Passed(response.status, raw, _body(response), response, wire.address.origin)
+    return ProxiedResponse(response.status, raw, _body(response), response, wire.address.origin)
 
 
 async def _body(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
@@ -107,13 +107,13 @@ async def _body(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
         while chunk := await response.content.readany():
             yield chunk
     except FAULTS as fault:
-        end = end_of(fault)
+        end = run_end_for_error(fault)
         raise AgentError(f"the agent broke off its answer ({end.kind}): {end.detail}") from fault
     finally:
         response.close()
 
 
-def _problem(status: int, title: str, detail: str) -> Passed:
+def _problem(status: int, title: str, detail: str) -> ProxiedResponse:
     document = orjson.dumps({"type": "about:blank", "title": title, "status": status, "detail": detail})
 
     async def body() -> AsyncIterator[bytes]:
@@ -124,10 +124,10 @@ def _problem(status: int, title: str, detail: str) -> Passed:
         (b"content-length", str(len(document)).encode()),
         (b"cache-control", b"no-store"),
     ]
-    return Passed(status, headers, body())
+    return ProxiedResponse(status, headers, body())
 
 
-def unavailable(detail: str) -> Passed:
+def unavailable(detail: str) -> ProxiedResponse:
     """Returns the 503 response for a request that has no agent to go to."""
     return _problem(503, "Service Unavailable", detail)
 
@@ -156,7 +156,7 @@ class ClientLeft(Exception):
     """The client went away before its request body was complete."""
 
 
-class Reached(Protocol):
+class ProxiedAgent(Protocol):
     """The part of the agent link that the gate uses."""
 
     card: Json | None
@@ -175,7 +175,7 @@ class Reached(Protocol):
         path: str,
         headers: Iterable[tuple[bytes, bytes]],
         body: AsyncIterable[bytes] | bytes | None = None,
-    ) -> Passed:
+    ) -> ProxiedResponse:
         """Forwards a request."""
         ...
 
@@ -187,7 +187,7 @@ class AgentGate:
         link: the connection to the agent.
     """
 
-    def __init__(self, link: Reached) -> None:
+    def __init__(self, link: ProxiedAgent) -> None:
         self._link = link
         self._seen: Json | None = None
         self._split: tuple[Json | None, CardSource] = (None, CardSource())

@@ -45,10 +45,10 @@ class Unsayable(ValueError):
     """A request that the agent's version of A2A cannot express."""
 
 
-def end_of(fault: BaseException) -> RunEnd:
+def run_end_for_error(fault: BaseException) -> RunEnd:
     """Returns the ``RunEnd`` for a request that raised ``fault``."""
     if isinstance(fault, Unsayable):
-        return refused(error_object("InvalidParams", str(fault)))
+        return run_end_for_refusal(error_object("InvalidParams", str(fault)))
     detail = _told(fault)
     if isinstance(fault, _NEVER_SENT):
         return RunEnd(EndKind.REFUSED, detail)
@@ -92,7 +92,7 @@ def _strict_json(payload: bytes) -> str:
     return json.dumps(value, ensure_ascii=False).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
-def refused(error: Json) -> RunEnd:
+def run_end_for_refusal(error: Json) -> RunEnd:
     """Returns the ``RunEnd`` for an agent's error.
 
     Args:
@@ -101,20 +101,20 @@ def refused(error: Json) -> RunEnd:
     return RunEnd(EndKind.RPC_FAILURE, f"{error.get('code')}: {error.get('message')}", error=error)
 
 
-def result_of(frame: Any) -> Any:
+def rpc_result(frame: Any) -> Any:
     """Returns the result object of a JSON-RPC answer, or a ``RunEnd`` if it has none."""
     if isinstance(frame, RunEnd):
         return frame
     if isinstance(frame, dict):
-        if (error := error_in(frame)) is not None:
-            return refused(error)
+        if (error := rpc_error(frame)) is not None:
+            return run_end_for_refusal(error)
         result = frame.get("result")
         if isinstance(result, dict):
             return result
     return RunEnd(EndKind.MALFORMED, "not a JSON-RPC answer with a result or an error object")
 
 
-def error_in(frame: Json) -> Json | None:
+def rpc_error(frame: Json) -> Json | None:
     """Returns the error of a JSON-RPC answer, with a numeric code and a text message; None if it has none."""
     error = frame.get("error")
     if not error:
@@ -143,8 +143,8 @@ def task_or_message(value: Json, layout: Layout) -> Json | RunEnd:
     return task
 
 
-def events_of(
-    payloads: list[bytes], layout: Layout = Layout.V10, error_of: Callable[[Json], Json | None] = error_in
+def parse_events(
+    payloads: list[bytes], layout: Layout = Layout.V10, error_of: Callable[[Json], Json | None] = rpc_error
 ) -> tuple[list[Json], RunEnd | None]:
     """Reads the frames that one chunk of a stream carried, with or without their JSON-RPC envelope.
 
@@ -163,7 +163,7 @@ def events_of(
         frame = decode(payload)
         if type(frame) is dict:
             if (error := error_of(frame)) is not None:
-                return events, refused(error)
+                return events, run_end_for_refusal(error)
             events += read_events(frame["result"] if type(frame.get("result")) is dict else frame, layout)
         elif isinstance(frame, RunEnd) and payload.lstrip().startswith(b"{"):
             return events, frame

@@ -16,8 +16,8 @@ import aiohttp
 
 from sidecar.agent.binding import Noticed
 from sidecar.agent.client import encoding_problem, failure_of
-from sidecar.agent.dialects import Wording, understood
-from sidecar.agent.responses import FAULTS, end_of, excerpt
+from sidecar.agent.dialects import WireFormat, run_decoder
+from sidecar.agent.responses import FAULTS, excerpt, run_end_for_error
 from sidecar.agent.sse import BodyParser
 from sidecar.limits import SizeLimits
 from sidecar.ports import EndKind, RunEnd
@@ -135,7 +135,7 @@ class StreamRun(Run):
 
     Args:
         opening: sends the request and returns when the response headers arrive.
-        wording: decodes the answer.
+        wire_format: decodes the answer.
         sizes: the size limits of one event.
         noticed: called with the run's end.
     """
@@ -143,12 +143,12 @@ class StreamRun(Run):
     def __init__(
         self,
         opening: Coroutine[Any, Any, aiohttp.ClientResponse],
-        wording: Wording,
+        wire_format: WireFormat,
         sizes: SizeLimits,
         noticed: Noticed,
     ) -> None:
         super().__init__(opening, noticed)
-        self._wording = wording
+        self._wire_format = wire_format
         self._sizes = sizes
         self._first_frame = ""
 
@@ -156,10 +156,10 @@ class StreamRun(Run):
         try:
             response: aiohttp.ClientResponse = await self._wait(self._pending)
         except FAULTS as fault:
-            self._ended = end_of(fault)
+            self._ended = run_end_for_error(fault)
             return
         if not 200 <= response.status < 300:
-            self._ended = await self._until_closed(failure_of(response, self._wording.refusal))
+            self._ended = await self._until_closed(failure_of(response, self._wire_format.refusal))
             return
         if (problem := encoding_problem(response)) is not None:
             self._ended = problem
@@ -179,7 +179,7 @@ class StreamRun(Run):
             )
 
     async def _understood(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        return await understood(self._wording.events, payloads, sum(map(len, payloads)))
+        return await run_decoder(self._wire_format.events, payloads, sum(map(len, payloads)))
 
     async def _until_closed(self, reading: Awaitable[T]) -> T:
         result = await reading
@@ -197,7 +197,7 @@ class StreamRun(Run):
             except FAULTS as fault:
                 if self._closed:
                     raise Closed from None
-                broken, chunk = end_of(fault), _arrived(content)
+                broken, chunk = run_end_for_error(fault), _arrived(content)
             payloads = parser.feed(chunk)
             if not chunk and broken is None and (cut_off := parser.finish()):
                 payloads.append(cut_off)

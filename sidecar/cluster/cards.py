@@ -19,9 +19,9 @@ from bridge.a2a.card import rewrite
 from bridge.jsontext import parse, write
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.ports import Keeping
+from sidecar.ports import ClusterKeyValue
 from sidecar.records import SessionRow
-from sidecar.runtime.cards import of_group
+from sidecar.runtime.cards import group_card_key
 
 log = logging.getLogger(__name__)
 
@@ -31,7 +31,7 @@ TOLD_MAX = 100
 _ANYWHERE = "http://sidecar.invalid"
 
 
-class Sessions(Protocol):
+class SessionSource(Protocol):
     """The source of the session list (``ClusterSessions``)."""
 
     async def list(self) -> Sequence[SessionRow]:
@@ -39,8 +39,8 @@ class Sessions(Protocol):
         ...
 
 
-class Lines(Protocol):
-    """The source of links to sessions (``Guests``)."""
+class SessionLinks(Protocol):
+    """The source of links to sessions (``GuestLinks``)."""
 
     def leading_to(self, session: str) -> PeerLink | None:
         """Returns the link to a session, or None."""
@@ -60,7 +60,7 @@ class GroupCards:
         keeping: the local store.
     """
 
-    def __init__(self, lines: Lines, sessions: Sessions, keeping: Keeping) -> None:
+    def __init__(self, lines: SessionLinks, sessions: SessionSource, keeping: ClusterKeyValue) -> None:
         self._lines, self._sessions, self._keeping = lines, sessions, keeping
         self._drawn = random.getrandbits(16)
         self._told: set[str] = set()
@@ -100,7 +100,7 @@ class GroupCards:
         return any(self._lines.need(row.session) for row in (*rows[first:], *rows[:first]))
 
     async def _known(self, group: str, links: Sequence[PeerLink]) -> bool:
-        kept = await self._keeping.kept(of_group(group))
+        kept = await self._keeping.kept(group_card_key(group))
         digest = b"" if kept is None else sha256(kept.encode()).digest()
         for link in links:
             try:
@@ -113,7 +113,7 @@ class GroupCards:
             if not card:  # that peer has not read its agent's card yet
                 continue
             if (problem := problem_of(card)) is None:
-                await self._keeping.keep(of_group(group), card.decode())
+                await self._keeping.keep(group_card_key(group), card.decode())
                 return True
             self._tell(f"{link.name} has a card of group {group} that cannot be served: {problem}")
         return kept is not None

@@ -39,7 +39,7 @@ CLUSTER_ID = 32
 """Length of a cluster id, which is a prefix of the hash of the member list's first entry."""
 
 
-class Held(NamedTuple):
+class PeerMemberList(NamedTuple):
     """The member list that a peer holds.
 
     Attributes:
@@ -55,7 +55,7 @@ class Held(NamedTuple):
     entries: Sequence[Entry] = ()
 
 
-class Reach:
+class PeerConnections:
     """One sidecar's view of which peers are reachable.
 
     Args:
@@ -109,7 +109,7 @@ class Reach:
         """Describes the peers that are disconnected now and why; "" if all are connected."""
         return "; ".join(f"{link.name} {link.problem}" for link in self.others if not link.connected)
 
-    async def lists(self) -> list[tuple[PeerLink, Held]]:
+    async def lists(self) -> list[tuple[PeerLink, PeerMemberList]]:
         """Fetches every other peer's member list, concurrently."""
         links = self.others
         return [*zip(links, await asyncio.gather(*map(_held, links)), strict=True)]
@@ -127,26 +127,26 @@ class Reach:
                 return f"{link.peer.identity.member} at {link.url}"
         return f"the unknown voter {voter[:ID_SHOWN]}"
 
-    def all_called(self, voters: Sequence[str]) -> str:
+    def labels_of(self, voters: Sequence[str]) -> str:
         """Returns the labels of several voters, separated by commas."""
         return ", ".join(self.called(voter) for voter in voters)
 
 
-async def _held(link: PeerLink) -> Held:
+async def _held(link: PeerLink) -> PeerMemberList:
     if not link.connected:
-        return Held(None, why=link.problem)
+        return PeerMemberList(None, why=link.problem)
     try:
         async with asyncio.timeout(ASK_S):
             entries = await link.entries(MEMBERS, 0, LIST_ENTRIES)
         if not entries:
-            return Held(MemberList(0, ()))
-        return Held(member_list(entries, entries[-1].seq), entries[0].hash[:CLUSTER_ID], "", entries)
+            return PeerMemberList(MemberList(0, ()))
+        return PeerMemberList(member_list(entries, entries[-1].seq), entries[0].hash[:CLUSTER_ID], "", entries)
     except TimeoutError:
-        return Held(None, why=f"is connected and has not answered within {ASK_S:g} s")
+        return PeerMemberList(None, why=f"is connected and has not answered within {ASK_S:g} s")
     except PeerUnavailable as error:
-        return Held(None, why=f"is connected and does not answer: {error}")
+        return PeerMemberList(None, why=f"is connected and does not answer: {error}")
     except BridgeError as error:
-        return Held(None, why=f"has an invalid member list: {error}")
+        return PeerMemberList(None, why=f"has an invalid member list: {error}")
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -166,7 +166,7 @@ IDLE_S = 10.0
 ARRIVES_S = 1.0
 
 
-class Guests:
+class GuestLinks:
     """Manages one sidecar's links to guests.
 
     Args:
@@ -239,7 +239,7 @@ class Guests:
         vain = link is not None and (link.connected or link.deserted)
         return not vain and now - self._needed[url] < ARRIVES_S
 
-    def take_up(self) -> None:
+    def promote_guests(self) -> None:
         """Moves the links of guests that have become members to the configured links."""
         members = self._members()
         for link in [each for each in self.links if each.voter in members]:
@@ -263,7 +263,7 @@ class Guests:
         ]
 
     def _look(self) -> None:
-        self.take_up()
+        self.promote_guests()
         rows = self._unled()
         self._leave_idle({row.address for row in rows})
         kept = {row.address for row in rows if self.keeps(row)}

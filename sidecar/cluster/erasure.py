@@ -32,7 +32,7 @@ Orders = Mapping[str, Callable[[bytes], Awaitable[None]]]
 """Handlers for the orders that a peer may send, by name. Each takes the payload."""
 
 
-class Erasing:
+class ErasurePropagator:
     """Erases tasks locally and propagates the erasures to peers.
 
     Args:
@@ -81,9 +81,9 @@ class Erasing:
             await asyncio.sleep(LOOK_S)
 
     async def _here(self, stone: Tombstone) -> None:
-        hand = self._store.voter.owned(stone.task)
-        if hand is not None:  # it holds the whole journal in memory and must append nothing more
-            hand.drop(hand.standing.refusal("purged", hand.fence))
+        replicator = self._store.voter.owned(stone.task)
+        if replicator is not None:  # it holds the whole journal in memory and must append nothing more
+            replicator.drop(replicator.progress.refusal("purged", replicator.fence))
         await self._store.erase(stone)
         self._stones[stone.task] = stone
 

@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 FORWARD_S = 0.25
 
 
-class Forwarding:
+class InboxForwarder:
     """Forwards the local inbox to remote owners.
 
     Args:

@@ -11,24 +11,24 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from bridge.errors import BridgeError
-from bridge.gossip.effect import Effect, NameTaken, OwnerHeard, Send, StoreLife
-from bridge.gossip.member import Incarnation, Member, Role, State, Told
-from bridge.gossip.owners import Owned, Tenure
-from bridge.gossip.roster import Moved
+from bridge.gossip.effect import Effect, NameTaken, OwnerChanged, PersistLife, Send
+from bridge.gossip.member import Incarnation, Member, MemberStatus, Role, State
+from bridge.gossip.owners import OwnershipRecord, OwnershipState
+from bridge.gossip.roster import StateChange
 from bridge.gossip.swim import Gossip
 from bridge.journal import TERMINAL, Entry, Fence, Kind
 from bridge.jsontext import parse, write
 from bridge.placement import MEMBERS
 from sidecar.cluster.leases import INCARNATION, ClusterSessions
-from sidecar.cluster.replication.election import Circle
+from sidecar.cluster.replication.election import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.cluster.rpc import methods
-from sidecar.cluster.rpc.client import Line
+from sidecar.cluster.rpc.client import RpcClient
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.cluster.transport.handshake import Side
+from sidecar.cluster.transport.handshake import HandshakeConfig
 from sidecar.config import Config
 from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.ports import Gauge, Keeping, Observer
+from sidecar.ports import ClusterKeyValue, Gauge, Observer
 from sidecar.records import Json
 
 log = logging.getLogger(__name__)
@@ -45,10 +45,10 @@ VISITS_MAX = 16
 IDLE_S = 10.0
 WAIT_S = 1.0
 
-Dial = Callable[[str, Callable[[Line], None]], PeerLink]
+Dial = Callable[[str, Callable[[RpcClient], None]], PeerLink]
 
 
-class _Visit:
+class _TemporaryLink:
     def __init__(self, url: str, dial: Dial) -> None:
         self.changed = asyncio.Event()
         self.line = dial(url, lambda _: self.changed.set())
@@ -65,7 +65,7 @@ class _Visit:
         return self.line.connected
 
 
-class Visits:
+class TemporaryLinks:
     """One sidecar's pool of temporary links.
 
     Args:
@@ -74,7 +74,7 @@ class Visits:
 
     def __init__(self, dial: Dial) -> None:
         self._dial = dial
-        self._visits: dict[str, _Visit] = {}
+        self._visits: dict[str, _TemporaryLink] = {}
         self._bringing: set[asyncio.Task[None]] = set()
 
     def __len__(self) -> int:
@@ -106,7 +106,7 @@ class Visits:
         if visit is None:
             while len(self._visits) >= VISITS_MAX:
                 self._end(next(iter(self._visits)))
-            visit = self._visits[url] = _Visit(url, self._dial)
+            visit = self._visits[url] = _TemporaryLink(url, self._dial)
         if visit.ends is not None:
             visit.ends.cancel()
         visit.ends = asyncio.get_running_loop().call_later(IDLE_S, self._end, url)
@@ -137,7 +137,7 @@ LEAVE_S = 0.5
 """How long a departing sidecar waits for its leave announcement to spread."""
 
 
-class Ways(NamedTuple):
+class GossipTransport(NamedTuple):
     """The transport for gossip messages.
 
     Attributes:
@@ -147,7 +147,7 @@ class Ways(NamedTuple):
     """
 
     lines: Callable[[], Iterable[PeerLink]]
-    visits: Visits
+    visits: TemporaryLinks
     observer: Observer
 
     def to(self, member: str) -> PeerLink | None:
@@ -159,7 +159,7 @@ class Ways(NamedTuple):
         return self.to(send.to or "?") or next((line for line in self.lines() if line.url == send.url), None)
 
 
-class Gossiping:
+class GossipRunner:
     """Runs one sidecar's gossip protocol. Bound to the running event loop.
 
     Args:
@@ -176,12 +176,17 @@ class Gossiping:
     """
 
     def __init__(
-        self, me: Callable[[], Told], seeds: Sequence[str], ways: Ways, keeping: Keeping, now_ms: Callable[[], int]
+        self,
+        me: Callable[[], MemberStatus],
+        seeds: Sequence[str],
+        ways: GossipTransport,
+        keeping: ClusterKeyValue,
+        now_ms: Callable[[], int],
     ) -> None:
         self._me, self._ways, self._keeping, self._now_ms = me, ways, keeping, now_ms
         self.rules = Gossip(me(), seeds, now_ms(), _drawn())
         self.on_moved: list[Callable[[str, State | None], None]] = []
-        self.on_owner: list[Callable[[Owned], None]] = []
+        self.on_owner: list[Callable[[OwnershipRecord], None]] = []
         self._due = asyncio.Event()
         self._facts_ms = 0
         self._life = 0
@@ -215,7 +220,7 @@ class Gossiping:
         self._ways.observer.count("gossip.messages", side="heard")
         return self._carry_out(self.rules.receive(value, self._now_ms(), _drawn()), member)
 
-    def announce(self, task: str, fence: Fence, tenure: Tenure) -> None:
+    def announce(self, task: str, fence: Fence, tenure: OwnershipState) -> None:
         """Announces that this sidecar owns a handoff, or no longer does."""
         self.rules.announce(task, fence, tenure)
         self._due.set()
@@ -223,7 +228,7 @@ class Gossiping:
     def owner_of(self, task: str) -> str:
         """Returns the name of a handoff's owner according to gossip, or "". It is only a hint."""
         record = self.rules.owners.of(task)
-        return record.owner if record is not None and record.tenure is Tenure.OWNS else ""
+        return record.owner if record is not None and record.tenure is OwnershipState.OWNS else ""
 
     async def leave(self) -> None:
         """Announces this sidecar's departure, so that peers need not detect it as a failure."""
@@ -257,14 +262,14 @@ class Gossiping:
                     said = write(effect.message)
                 case Send():
                     self._send(effect)
-                case StoreLife(life):
+                case PersistLife(life):
                     self._life = max(self._life, life)
                 case NameTaken(session):
                     self._contested(session)
-                case OwnerHeard(record):
+                case OwnerChanged(record):
                     for heard in self.on_owner:
                         heard(record)
-                case Moved(name, before, after):
+                case StateChange(name, before, after):
                     self._moved(name, before, after)
         if effects:
             self._due.set()
@@ -355,10 +360,10 @@ def _drawn() -> int:
 AFTER_S = 1.0
 SEEN_MAX = 50_000
 
-Announce = Callable[[str, Fence, Tenure], None]
+Announce = Callable[[str, Fence, OwnershipState], None]
 
 
-class Tenures:
+class OwnershipAnnouncer:
     """Announces the start and end of this sidecar's ownerships. Bound to the running event loop.
 
     Args:
@@ -379,9 +384,9 @@ class Tenures:
         self._seen[task] = fence, seq
         if len(self._seen) > SEEN_MAX:
             oldest = next(iter(self._seen))
-            self._over(oldest, self._seen[oldest][0], Tenure.LET_GO)  # evicted: announce its end now
+            self._over(oldest, self._seen[oldest][0], OwnershipState.LET_GO)  # evicted: announce its end now
         tenure = _last(log[before[1] if before[0] == fence else 0 : seq], fence)
-        if tenure is Tenure.OWNS:
+        if tenure is OwnershipState.OWNS:
             self._hold(task)
             if task in self._told:  # announced under an earlier fence
                 self._announce(task, fence, tenure)
@@ -390,7 +395,7 @@ class Tenures:
         elif tenure is not None:
             self._over(task, fence, tenure)
 
-    def _over(self, task: str, fence: Fence, tenure: Tenure) -> None:
+    def _over(self, task: str, fence: Fence, tenure: OwnershipState) -> None:
         self._hold(task)
         del self._seen[task]
         if task in self._told:
@@ -404,18 +409,18 @@ class Tenures:
     def _owns(self, task: str, fence: Fence) -> None:
         del self._soon[task]
         self._told.add(task)
-        self._announce(task, fence, Tenure.OWNS)
+        self._announce(task, fence, OwnershipState.OWNS)
 
 
-def _last(entries: Sequence[Entry], fence: Fence) -> Tenure | None:
-    tenure: Tenure | None = None
+def _last(entries: Sequence[Entry], fence: Fence) -> OwnershipState | None:
+    tenure: OwnershipState | None = None
     for entry in entries:
         if entry.kind in TERMINAL:
-            return Tenure.ENDED
+            return OwnershipState.ENDED
         if entry.kind is Kind.CLAIMED and entry.fence == fence:
-            tenure = Tenure.OWNS
+            tenure = OwnershipState.OWNS
         elif entry.kind is Kind.ORPHANED:
-            tenure = Tenure.LET_GO
+            tenure = OwnershipState.LET_GO
     return tenure
 
 
@@ -433,12 +438,12 @@ AFTER_MS = 5
 KEPT_MAX = 500
 
 
-class Store(Keeping, Protocol):
+class GossipStore(ClusterKeyValue, Protocol):
     """The part of ``ClusterStore`` that gossip uses."""
 
     said_owner: Callable[[str], str]
 
-    def let_go_elsewhere(self, task: str) -> None:
+    def refresh_released(self, task: str) -> None:
         """Reacts to gossip that a handoff's owner has released it."""
         ...
 
@@ -447,18 +452,18 @@ class Store(Keeping, Protocol):
         ...
 
 
-class Here(NamedTuple):
+class GossipDeps(NamedTuple):
     """The parts of a sidecar that gossip reads from or notifies."""
 
     config: Config
-    circle: Circle
+    replication: ReplicationContext
     quorum: QuorumVoter
     sessions: ClusterSessions
-    store: Store
+    store: GossipStore
     observer: Observer
 
 
-class Hints:
+class GossipAdapter:
     """Connects the gossip protocol to the rest of the sidecar.
 
     Args:
@@ -467,25 +472,27 @@ class Hints:
         side: returns this sidecar's handshake inputs, for new links.
     """
 
-    def __init__(self, here: Here, lines: Callable[[], Iterable[PeerLink]], side: Callable[[], Side]) -> None:
+    def __init__(
+        self, here: GossipDeps, lines: Callable[[], Iterable[PeerLink]], side: Callable[[], HandshakeConfig]
+    ) -> None:
         self._here, observer = here, here.observer
-        visits = Visits(lambda url, changed: PeerLink(url, side, observer, on_change=changed))
-        ways = Ways(lines, visits, observer)
-        self._gossip = Gossiping(self._told, here.config.peer_urls, ways, here.store, here.circle.now_ms)
+        visits = TemporaryLinks(lambda url, changed: PeerLink(url, side, observer, on_change=changed))
+        ways = GossipTransport(lines, visits, observer)
+        self._gossip = GossipRunner(self._told, here.config.peer_urls, ways, here.store, here.replication.now_ms)
         self._gossip.on_moved.append(self._moved)
         self._gossip.on_owner.append(self._owner)
         self.heard, self.leave, self.run_forever = (
             self._gossip.heard, self._gossip.leave, self._gossip.run_forever
         )  # fmt: skip
-        here.circle.committed = Tenures(self._gossip.announce).committed
+        here.replication.committed = OwnershipAnnouncer(self._gossip.announce).committed
         here.store.said_owner = self._gossip.owner_of
 
-    def _told(self) -> Told:
+    def _told(self) -> MemberStatus:
         """Returns this sidecar's current description for gossip."""
         config, card = self._here.config, self._here.sessions.card
         role = Role.VOTER if not config.join else Role.GATEWAY if config.gateway else Role.STANDBY
-        room = max(0, ROOM - len(self._here.quorum.hands)) // ROOM_STEP * ROOM_STEP
-        return Told(
+        room = max(0, ROOM - len(self._here.quorum.replicators)) // ROOM_STEP * ROOM_STEP
+        return MemberStatus(
             card.name, Incarnation(card.incarnation, 0), card.session, role, card.group, card.url, card.peer_url,
             card.ready, card.draining, room if card.ready and not card.draining else 0,
         )  # fmt: skip
@@ -505,9 +512,9 @@ class Hints:
             if row.name == name and row.evidence is None and wait_ms > 0:
                 asyncio.get_running_loop().call_later((wait_ms + AFTER_MS) / 1000, self._here.store.look)
 
-    def _owner(self, record: Owned) -> None:
-        if record.tenure is Tenure.LET_GO:
-            self._here.store.let_go_elsewhere(record.task)
+    def _owner(self, record: OwnershipRecord) -> None:
+        if record.tenure is OwnershipState.LET_GO:
+            self._here.store.refresh_released(record.task)
 
     def shown(self) -> Json:
         """Returns the gossip state for the status report."""

@@ -13,10 +13,10 @@ from dataclasses import dataclass, replace
 
 from bridge import session as rules
 from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Evidence
-from bridge.session import Renewal, SessionsHeard
-from bridge.voterset import Voters, everyone, has_majority
+from bridge.session import Renewal, SessionTable
+from bridge.voterset import Voters, all_voters, has_majority
 from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.ports import OwnFile, RemoteVoter
+from sidecar.ports import RemoteVoter, VoterKeyValue
 from sidecar.records import RenewalResult, Session, SessionCard, SessionRow
 
 log = logging.getLogger(__name__)
@@ -40,7 +40,7 @@ KEPT_MAX = 1_000
 
 
 @dataclass(slots=True)
-class _Known:
+class _KnownSession:
     card: SessionCard
     heard_ms: int
     fenced: bool = False
@@ -48,7 +48,7 @@ class _Known:
     refused: bool = False
 
 
-class Heard:
+class LeaseTable:
     """The sessions that this host knows, including its own. Single event loop; only ``blocks`` is thread-safe.
 
     Args:
@@ -67,9 +67,9 @@ class Heard:
         refused_is_dead: bool = False,
     ) -> None:
         self.now_ms, self.ttl_ms, self.margin_ms = now_ms, ttl_ms, margin_ms
-        self._rules = SessionsHeard(now_ms(), ttl_ms, margin_ms, refused_is_dead=refused_is_dead)
+        self._rules = SessionTable(now_ms(), ttl_ms, margin_ms, refused_is_dead=refused_is_dead)
         self._refused_is_dead = refused_is_dead
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _KnownSession] = {}
         self._newest: dict[str, SessionCard] = {}
         self._listeners: list[Callable[[], None]] = []
         self._news: list[Callable[[], None]] = []
@@ -156,10 +156,10 @@ class Heard:
         known = sorted(self._known.values(), key=lambda each: (each.card.name, each.card.incarnation))
         return [_row(each, self._silent_ms(each)) for each in known]
 
-    def _lasts(self, known: _Known) -> bool:
+    def _lasts(self, known: _KnownSession) -> bool:
         return known.card.idle and self._listening[known.card.session] > 0
 
-    def _silent_ms(self, known: _Known) -> int:
+    def _silent_ms(self, known: _KnownSession) -> int:
         if self._lasts(known):
             return 0
         now = self.now_ms() if self._as_told_ms is None else self._as_told_ms
@@ -168,7 +168,7 @@ class Heard:
     def _note(self, card: SessionCard, at_ms: int) -> None:
         known = self._known.get(card.session)
         if known is None:
-            self._known[card.session] = _Known(card, at_ms)
+            self._known[card.session] = _KnownSession(card, at_ms)
             self._begun(card)
             self._forget()
             self._tell_news()
@@ -208,7 +208,7 @@ class Heard:
             listener()
 
 
-def _row(known: _Known, silent_ms: int) -> SessionRow:
+def _row(known: _KnownSession, silent_ms: int) -> SessionRow:
     card = known.card
     return SessionRow(
         card.session, card.name, card.incarnation, card.group, card.role, card.url, card.peer_url, card.ready,
@@ -222,8 +222,8 @@ def _row(known: _Known, silent_ms: int) -> SessionRow:
 #
 # One session covers all handoffs of the process. It is renewed at every known voter, including the local one, and
 # ``bridge.session.OwnSession`` decides how long each accepted renewal counts. An idle sidecar need not renew at
-# voters where it holds a subscription (``Heard.listening``). The incarnation number is stored locally before it is
-# announced, so it is never reused.
+# voters where it holds a subscription (``LeaseTable.listening``). The incarnation number is stored locally before
+# it is announced, so it is never reused.
 
 
 Rows = list[SessionRow]
@@ -238,7 +238,7 @@ IDLE_AFTER_MS = 5_000
 
 
 class ClusterSessions:
-    """Implements ``store.sqlite.sessions.Sessions`` and ``replication.election.Life`` over a set of voters.
+    """Implements ``ports.Leases`` and ``replication.election.SessionLease`` over a set of voters.
 
     Args:
         heard: this host's session table.
@@ -256,10 +256,10 @@ class ClusterSessions:
 
     def __init__(
         self,
-        heard: Heard,
+        heard: LeaseTable,
         voters: Mapping[str, RemoteVoter],
         sets: Callable[[], Sequence[Voters]],
-        keeping: OwnFile,
+        keeping: VoterKeyValue,
         *,
         peer_url: Callable[[], str] = str,
         missing: Callable[[], str] = str,
@@ -383,7 +383,7 @@ class ClusterSessions:
             each.cancel()
         await asyncio.gather(*asking, return_exceptions=True)
 
-    # --- circle.Life ------------------------------------------------------------------------------------------
+    # --- SessionLease -----------------------------------------------------------------------------------------
 
     def may_write(self, sets: Sequence[Voters]) -> bool:
         """Returns whether the lease is valid for handoffs with these voter sets."""
@@ -437,7 +437,7 @@ class ClusterSessions:
         ]  # fmt: skip
 
     def _too_few(self, sets: Sequence[Voters]) -> str:
-        voters = everyone(sets)
+        voters = all_voters(sets)
         stand = sum(voter in self._yes for voter in voters)
         why = self._missing() or "the other members are connected but did not answer in time"
         return f"{stand} of {len(voters)} members confirmed the lease, a majority is needed: {why}"

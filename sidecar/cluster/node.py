@@ -11,31 +11,51 @@ from typing import Any
 
 from bridge.journal import Entry
 from bridge.placement import MEMBERS
-from bridge.voterset import Voters, everyone
+from bridge.voterset import Voters, all_voters
 from sidecar.cluster.cards import GroupCards
-from sidecar.cluster.connections import Guests, Reach, role_of, url_of
-from sidecar.cluster.erasure import Erasing
-from sidecar.cluster.forwarding import Forwarding
-from sidecar.cluster.gossip import Here, Hints
-from sidecar.cluster.leases import ClusterSessions, Heard
-from sidecar.cluster.membership.members import InForce, Members, Own, Sources, repeated_s, sources_of
-from sidecar.cluster.membership.nonvoter import WHO, WORK, JoinedMembers, Listeners, Listening
+from sidecar.cluster.connections import GuestLinks, PeerConnections, role_of, url_of
+from sidecar.cluster.erasure import ErasurePropagator
+from sidecar.cluster.forwarding import InboxForwarder
+from sidecar.cluster.gossip import GossipAdapter, GossipDeps
+from sidecar.cluster.leases import ClusterSessions, LeaseTable
+from sidecar.cluster.membership.members import (
+    ActiveMemberLists,
+    LocalIdentity,
+    Members,
+    MembershipSources,
+    retry_window_s,
+    sources_of,
+)
+from sidecar.cluster.membership.nonvoter import (
+    WHO,
+    WORK,
+    NonVoterMembers,
+    NotificationPublisher,
+    NotificationSubscriber,
+)
 from sidecar.cluster.membership.pair import AnyMembers, Pair
-from sidecar.cluster.membership.rebalance import Around, Rehoming
-from sidecar.cluster.membership.reconfigure import Change, Changing, LostVoters, Means, no_list, of_a_pair
-from sidecar.cluster.reads.routing import Near, Others
-from sidecar.cluster.replication.catchup import Behind
-from sidecar.cluster.replication.election import Circle
+from sidecar.cluster.membership.rebalance import LiveSessions, Rebalancer
+from sidecar.cluster.membership.reconfigure import (
+    Change,
+    LostVoterGuard,
+    ReconfigureDeps,
+    Reconfigurer,
+    refuse_on_nonvoter,
+    refuse_on_pair,
+)
+from sidecar.cluster.reads.routing import RemoteReads, ReplicaSelector
+from sidecar.cluster.replication.catchup import CatchUp
+from sidecar.cluster.replication.election import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
-from sidecar.cluster.rpc.client import Line
-from sidecar.cluster.rpc.server import PeerPort
+from sidecar.cluster.rpc.client import RpcClient
+from sidecar.cluster.rpc.server import PeerServer
 from sidecar.cluster.rpc.stub import PeerLink, by_voter
-from sidecar.cluster.service import Hearsay, Misfits, PeerService
+from sidecar.cluster.service import MisconfigurationDetector, PeerService, ServiceSources
 from sidecar.cluster.startup import Startup
-from sidecar.cluster.status import Report
+from sidecar.cluster.status import StatusReporter
 from sidecar.cluster.store import ClusterStore, MemberReads, NonVoterReads, PairReads
 from sidecar.cluster.transport.channel import Identity
-from sidecar.cluster.transport.handshake import Lives, Peer, Side
+from sidecar.cluster.transport.handshake import HandshakeConfig, Incarnations, Peer
 from sidecar.config import Config
 from sidecar.errors import PeerUnavailable
 from sidecar.ports import Clock, Observer, RemoteVoter, Store
@@ -71,17 +91,17 @@ class Cluster:
         links: one link to each configured peer.
         reach: which peers are reachable, and why the others are not.
         report: the cluster's status as data.
-        change: changes the member list for an operator (``Changing.carry_out``).
-        rehoming: moves handoffs to new voters; None without a vote in a member list.
+        change: changes the member list for an operator (``Reconfigurer.carry_out``).
+        rebalancer: moves handoffs to new voters; None without a vote in a member list.
         gossip: the gossip layer; None in a pair.
         erasing: propagates the erasure of a task to all hosts.
     """
 
     session: Session
     members: AnyMembers
-    report: Report
+    report: StatusReporter
     change: Change
-    rehoming: Rehoming | None = None
+    rebalancer: Rebalancer | None = None
 
     def __init__(
         self, config: Config, store: ClusterStore, observer: Observer, clock: Clock, listener: socket.socket
@@ -90,21 +110,25 @@ class Cluster:
         self._config, self._observer, self._clock, self._listener = config, observer, clock, listener
         lease, proof = config.lease, config.takeover.refused_is_dead
         self._patience_ms = lease.ttl_ms + lease.margin_ms
-        self._heard = Heard(self._now_ms, lease.ttl_ms, lease.margin_ms, refused_is_dead=proof)
+        self._heard = LeaseTable(self._now_ms, lease.ttl_ms, lease.margin_ms, refused_is_dead=proof)
         self._local = store.local.local_voter(self._heard, listed=not config.pair)
-        self._listeners = Listeners(self._heard, store)
+        self._listeners = NotificationPublisher(self._heard, store)
         self._own: dict[str, RemoteVoter] = {} if config.join else {store.voter_id: self._local}
         self._voters = {**self._own}
         self._peers: dict[str, PeerLink] = {}
         self._talking: asyncio.Task[None] | None = None
-        self.gossip: Hints | None = None
-        self._behind: Behind | None = None
+        self.gossip: GossipAdapter | None = None
+        self._behind: CatchUp | None = None
         self.links = [PeerLink(url, self._side, observer, on_change=self._changed) for url in config.peer_urls]
-        self.reach = Reach("" if config.join else store.voter_id, config.name, self.links)
+        self.reach = PeerConnections("" if config.join else store.voter_id, config.name, self.links)
         self._sessions = ClusterSessions(
             self._heard, self._voters, self._sets, store, peer_url=self._url, missing=self.reach.missing
         )
-        self._lives, self._forwarding, self.erasing = Lives(store), Forwarding(store), Erasing(store, self._lines)
+        self._lives, self._forwarding, self.erasing = (
+            Incarnations(store),
+            InboxForwarder(store),
+            ErasurePropagator(store, self._lines),
+        )
 
     async def begin(self, role: str) -> Session:
         """Registers a new session and builds the parts that depend on it.
@@ -119,34 +143,36 @@ class Cluster:
         self.members = self._list()
         await self._lives.recall()
         await self.members.recall()  # handshakes need the cluster id
-        circle = Circle(
+        replication = ReplicationContext(
             session.session, self.reach.voter, self._voters, self._sessions, self._now_ms,
             taken_in=self._forwarding.taken_in, lost=self.members.lost, reached=self.reach.reached,
         )  # fmt: skip
-        self._lost = LostVoters(self.reach.voter, lambda: self.members.list.lost)
-        self._quorum = QuorumVoter(circle, self.members, self._read)
+        self._lost = LostVoterGuard(self.reach.voter, lambda: self.members.list.lost)
+        self._quorum = QuorumVoter(replication, self.members, self._read)
         self._sessions.on_contact(self._quorum.contact)
-        near = Near(self.links, self._members, self._keepers)
-        others = Others(near, self.members, self.links, self.reach.voter, config.name)
-        self._guests = Guests(self.links, self._living, session.session, self._dial, self._members)
+        replicas = ReplicaSelector(self.links, self._members, self._keepers)
+        others = RemoteReads(replicas, self.members, self.links, self.reach.voter, config.name)
+        self._guests = GuestLinks(self.links, self._living, session.session, self._dial, self._members)
         self.reach.guests = self._guests.links
         what = "pair" if config.pair else "cluster"
         startup = Startup(self.members, self.reach, self._sessions, config.agent.absent_timeout_s, what)
         policy = self._read_policy(others)
         store.join(self._quorum, self._sessions, self.members, policy, guests=self._guests, startup=startup)
         store.on_change(self._written)
-        self.report = Report(config.name, store, self.members, self.reach, self._sessions.known, self._patience_ms)
-        self.change = of_a_pair if config.pair else no_list
+        self.report = StatusReporter(
+            config.name, store, self.members, self.reach, self._sessions.known, self._patience_ms
+        )
+        self.change = refuse_on_pair if config.pair else refuse_on_nonvoter
         if isinstance(self.members, Members) and not config.join:
-            who = Around(self._living, (self.links, self._guests.links), self._patience_ms)
-            means = Means(self.members, self._quorum, self.reach, store.local.reads, who)
-            self.change = Changing(means, self._guests).carry_out
-            self.rehoming = self.report.rehoming = Rehoming(
+            who = LiveSessions(self._living, (self.links, self._guests.links), self._patience_ms)
+            means = ReconfigureDeps(self.members, self._quorum, self.reach, store.local.reads, who)
+            self.change = Reconfigurer(means, self._guests).carry_out
+            self.rebalancer = self.report.rebalancer = Rebalancer(
                 self._of_list()[0], self.members, store.local.reads, who
             )
         if not config.pair:  # two hosts talk directly and need no gossip
-            here = Here(config, circle, self._quorum, self._sessions, store, self._observer)
-            self.gossip = self.report.gossip = Hints(here, self._lines, self._side)
+            here = GossipDeps(config, replication, self._quorum, self._sessions, store, self._observer)
+            self.gossip = self.report.gossip = GossipAdapter(here, self._lines, self._side)
         return session
 
     def _list(self) -> AnyMembers:
@@ -155,13 +181,13 @@ class Cluster:
             return Pair(store.voter_id, config.peer_urls, self.reach, store, self._read, self._clock)
         return Members(*self._of_list())
 
-    def _read_policy(self, others: Others) -> MemberReads:
+    def _read_policy(self, others: RemoteReads) -> MemberReads:
         parts = self.store.local, self._quorum, self.members, others, self.store.swept
         return PairReads(*parts, links=self._peers) if self._config.pair else MemberReads(*parts)
 
-    def _of_list(self) -> tuple[Own, Sources, Reach, Clock, InForce]:
-        own = Own(self.reach.voter, self._config.name, self.session.session)
-        used = InForce(self._clock, int(repeated_s(self._config.journal) * 1000))
+    def _of_list(self) -> tuple[LocalIdentity, MembershipSources, PeerConnections, Clock, ActiveMemberLists]:
+        own = LocalIdentity(self.reach.voter, self._config.name, self.session.session)
+        used = ActiveMemberLists(self._clock, int(retry_window_s(self._config.journal) * 1000))
         return own, sources_of(self.store.local, self.store), self.reach, self._clock, used
 
     async def _read(self, task: str, after: int, limit: int) -> list[Entry]:
@@ -185,7 +211,7 @@ class Cluster:
             DeclaredLost: the cluster has declared this sidecar's voter lost.
         """
         if isinstance(self.members, Members) and not self._config.join:  # a pair needs no catch-up
-            self._behind = Behind(
+            self._behind = CatchUp(
                 self.links, self.store, self.session.session, self.members.votes_for, learn,
                 lambda: self.members.list.version if self.members.formed else 0,
             )  # fmt: skip
@@ -193,20 +219,24 @@ class Cluster:
         await self._lost.unless(self._talking)
 
     async def _talk(self, deliver: Callable[[str, str, bytes], Awaitable[int]], move: Told) -> None:
-        misfits = Misfits(self.store.voter_id, lambda: self.members.cluster, self._observer)
-        hearsay = Hearsay(self._listeners.news, self.gossip.heard if self.gossip else None)
-        service = PeerService(self._local, self.store, deliver, misfits, self.erasing.orders(move), hearsay)
-        port = PeerPort(service, self._side, self._observer, on_met=self._heard_from)
+        misconfig_detector = MisconfigurationDetector(
+            self.store.voter_id, lambda: self.members.cluster, self._observer
+        )
+        hearsay = ServiceSources(self._listeners.news, self.gossip.heard if self.gossip else None)
+        service = PeerService(
+            self._local, self.store, deliver, misconfig_detector, self.erasing.orders(move), hearsay
+        )
+        port = PeerServer(service, self._side, self._observer, on_met=self._heard_from)
         async with asyncio.TaskGroup() as group:
             parts = [self.store.startup.run(), *(link.run_forever() for link in self.links)]
             parts += [port.run_forever(self._listener), self.members.run_forever(self._quorum)]
             parts += [self._lives.run_forever(), self._forwarding.run_forever(), self.erasing.run_forever()]
             if not self._config.pair:
                 parts += [self._guests.run_forever(), self.store.policy.tails.compare_forever()]
-                parts += [self._lost.part_forever(port)]
+                parts += [self._lost.disconnect_forever(port)]
             parts += [each.run_forever() for each in (self.gossip, self._behind) if each is not None]
-            if self.rehoming is not None:
-                parts.append(self.rehoming.run_forever(move))
+            if self.rebalancer is not None:
+                parts.append(self.rebalancer.run_forever(move))
             if self._config.gateway:
                 parts.append(GroupCards(self._guests, self._sessions, self.store).run_forever())
             for part in (*parts, *self._parts()):
@@ -231,8 +261,8 @@ class Cluster:
     def _dial(self, url: str) -> PeerLink:
         return PeerLink(url, self._side, self._observer, on_change=self._guest_changed)
 
-    def _guest_changed(self, line: Line) -> None:
-        self._guests.take_up()
+    def _guest_changed(self, line: RpcClient) -> None:
+        self._guests.promote_guests()
         if line.connected:
             self.store.left.set()  # the local inbox may hold messages for this peer
         if line.voter:
@@ -243,7 +273,7 @@ class Cluster:
     def _lines(self) -> Sequence[PeerLink]:
         return self._guests.lines
 
-    def _deserted(self, line: Line) -> None:
+    def _deserted(self, line: RpcClient) -> None:
         if line.deserted and line.peer is not None:
             self._heard.refused(line.peer.identity.session)
 
@@ -261,14 +291,14 @@ class Cluster:
         return self.members.list.members
 
     def _keepers(self, task: str) -> Voters:
-        return everyone(self.members.placed(task)) if self._members() else ()
+        return all_voters(self.members.placed(task)) if self._members() else ()
 
-    def _side(self) -> Side:
+    def _side(self) -> HandshakeConfig:
         config, session = self._config, self.session
         role, voter, cluster = role_of(config) if config.join else "voter", self.reach.voter, self.members.cluster
         who = config.name, session.session, session.boot, role, voter, cluster
         identity = Identity(*who, self._url(), self.members.list.lost)
-        return Side(identity, config.cluster_secret.encode(), lives=self._lives, stops=self._lost.stops)
+        return HandshakeConfig(identity, config.cluster_secret.encode(), lives=self._lives, stops=self._lost.stops)
 
     def _url(self) -> str:
         """Returns this sidecar's peer URL: the configured one that leads back here, else the listener's."""
@@ -282,7 +312,7 @@ class Cluster:
             return ((self.store.voter_id,),)
         return (self.members.list.members,) if self.members.list.members else ()
 
-    def _changed(self, line: Line) -> None:
+    def _changed(self, line: RpcClient) -> None:
         """Handles a link's change of state. Voters are keyed by store id: a replaced store is a new voter."""
         self._take_stock()
         if line.connected:
@@ -317,10 +347,10 @@ HEAR_MISSING_S, HEAR_TOLD_S = 0.1, 60.0
 """Polling intervals for the session list: while no voter replies, and while a voter pushes changes."""
 
 
-class Joined(Cluster):
+class NonVoterNode(Cluster):
     """A cluster node without a vote; see ``Cluster``."""
 
-    members: JoinedMembers
+    members: NonVoterMembers
     _policy: NonVoterReads
 
     def __init__(
@@ -328,23 +358,23 @@ class Joined(Cluster):
     ) -> None:
         super().__init__(config, store, observer, clock, listener)
         self._news = asyncio.Event()
-        self._listening = Listening(self.links, self._told)
+        self._listening = NotificationSubscriber(self.links, self._told)
 
     async def begin(self, role: str) -> Session:
         """See ``Cluster.begin``. Permanent links are kept to voters only."""
         session = await super().begin(role)
         self._guests.keeps = lambda row: self.gossip is not None and self.gossip.votes(row.name)
-        self._sessions.owns = lambda: bool(self._quorum.hands)
+        self._sessions.owns = lambda: bool(self._quorum.replicators)
         self._sessions.listens = self._listening.voters
-        self._policy.told_of_work(lambda: self._listening.everywhere, lambda: self._sessions.card.idle)
+        self._policy.set_work_callbacks(lambda: self._listening.everywhere, lambda: self._sessions.card.idle)
         return session
 
-    def _list(self) -> JoinedMembers:
-        members = JoinedMembers(*self._of_list())
+    def _list(self) -> NonVoterMembers:
+        members = NonVoterMembers(*self._of_list())
         members.told = lambda: self._listening.everywhere
         return members
 
-    def _read_policy(self, others: Others) -> NonVoterReads:
+    def _read_policy(self, others: RemoteReads) -> NonVoterReads:
         self._policy = NonVoterReads(self.store.local, self._quorum, self.members, others, self.store.swept)
         return self._policy
 
@@ -362,7 +392,7 @@ class Joined(Cluster):
         if topic == WHO:
             self._news.set()
         elif topic == WORK:
-            self._policy.look_elsewhere()
+            self._policy.sweep_voters()
         else:
             self.members.news()
 
@@ -375,7 +405,7 @@ class Joined(Cluster):
         while True:
             pause = HEAR_MISSING_S
             self._news.clear()
-            link = self._policy.others.near.link()
+            link = self._policy.others.replicas.link()
             told = False
             if link is not None:
                 try:
@@ -387,7 +417,7 @@ class Joined(Cluster):
                     pause = HEAR_TOLD_S if told else self._config.lease.ttl_ms / 4000
                 except PeerUnavailable as error:
                     log.debug("could not get the session list from %s: %s", link.name, error)
-                    self._policy.others.near.leave(link)
+                    self._policy.others.replicas.leave(link)
             self._heard.stands(told=told)
             if told:
                 self.store.look()  # the set of live sessions may have changed
@@ -400,7 +430,7 @@ class Joined(Cluster):
 # Opening of a sidecar's store and session: standalone, as a cluster member, in a pair, or as a non-voter.
 
 
-async def opened(
+async def open_store_and_session(
     config: Config, observer: Observer, clock: Clock, listener: socket.socket | None
 ) -> tuple[Store, Session, Cluster | None]:
     """Opens the configured store and returns it with a new session and the cluster node (None if standalone).
@@ -415,5 +445,5 @@ async def opened(
         return store, session, None
     # A voter among several is always a SQLite file: the cluster replicates it.
     own = ClusterStore(await SqliteStore.open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms, alone=False))
-    cluster = (Joined if config.join else Cluster)(config, own, observer, clock, listener)
+    cluster = (NonVoterNode if config.join else Cluster)(config, own, observer, clock, listener)
     return own, await cluster.begin(role), cluster

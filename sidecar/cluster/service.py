@@ -18,14 +18,23 @@ from bridge.session import Renewal
 from sidecar.cluster.connections import CLUSTER_ID, ID_SHOWN
 from sidecar.cluster.erasure import Orders
 from sidecar.cluster.reads.routing import count
-from sidecar.cluster.rpc.messages import BEHIND_MAX, ROWS_MAX, Begun, Page, Stand, TaskCount, Told, told
+from sidecar.cluster.rpc.messages import (
+    BEHIND_MAX,
+    ROWS_MAX,
+    Begun,
+    Page,
+    ReportedSession,
+    Stand,
+    TaskCount,
+    sessions_to_report,
+)
 from sidecar.cluster.store import ClusterStore
 from sidecar.cluster.transport.handshake import Peer
 from sidecar.errors import PeerUnavailable
 from sidecar.ports import Observer
-from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
-from sidecar.runtime.cards import of_group
-from sidecar.store.sqlite.queries import begun_after, committed
+from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
+from sidecar.runtime.cards import group_card_key
+from sidecar.store.sqlite.queries import committed, committed_handoffs_page
 from sidecar.store.sqlite.voter import LocalVoter
 
 log = logging.getLogger(__name__)
@@ -50,7 +59,7 @@ _WORDS = {
 }
 
 
-class Misfits:
+class MisconfigurationDetector:
     """Detects, counts and logs requests from misconfigured peers.
 
     Args:
@@ -112,11 +121,11 @@ Deliver = Callable[[str, str, bytes], Awaitable[int]]
 Gossips = Callable[[str, bytes], bytes]
 
 
-class Hearsay(NamedTuple):
+class ServiceSources(NamedTuple):
     """The sources of data that peers get from outside the store.
 
     Attributes:
-        news: streams change notifications for a session (``Listeners.news``).
+        news: streams change notifications for a session (``NotificationPublisher.news``).
         gossip: handles a member's gossip message and returns the response; None if gossip is off.
     """
 
@@ -130,42 +139,48 @@ class PeerService:
     Args:
         voter: the local voter.
         store: the node's store. Only its local part is read; requests are never passed on to other peers.
-        deliver: passes input to a local owner (``Mail.brought``).
-        misfits: reports requests from misconfigured peers.
-        orders: handlers for peers' orders, by kind (``Erasing.orders``).
+        deliver: passes input to a local owner (``InboxConsumer.brought``).
+        misconfig_detector: reports requests from misconfigured peers.
+        orders: handlers for peers' orders, by kind (``ErasurePropagator.orders``).
         hearsay: notifications and gossip.
     """
 
     def __init__(
-        self, voter: LocalVoter, store: ClusterStore, deliver: Deliver, misfits: Misfits, orders: Orders,
-        hearsay: Hearsay,
+        self, voter: LocalVoter, store: ClusterStore, deliver: Deliver,
+        misconfig_detector: MisconfigurationDetector, orders: Orders,
+        hearsay: ServiceSources,
     ) -> None:  # fmt: skip
         self._hearsay = hearsay
-        self._voter, self._deliver, self._misfits, self._orders = voter, deliver, misfits, orders
+        self._voter, self._deliver, self._misconfig_detector, self._orders = (
+            voter,
+            deliver,
+            misconfig_detector,
+            orders,
+        )
         self._store, self._sessions = store.local, store.sessions
         self._waiting: dict[str, list[asyncio.Event]] = {}
         store.on_change(self._changed)
 
     async def pre_vote(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
         """See ``LocalVoter``."""
-        return self._misfits.seen(peer, await self._voter.pre_vote(claim, asked=to))
+        return self._misconfig_detector.seen(peer, await self._voter.pre_vote(claim, asked=to))
 
     async def claim(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
         """See ``LocalVoter``."""
-        return self._misfits.seen(peer, await self._voter.claim(claim, asked=to))
+        return self._misconfig_detector.seen(peer, await self._voter.claim(claim, asked=to))
 
     async def read_prefix(self, peer: Peer, to: str, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
         """See ``LocalVoter``."""
         return await self._voter.read_prefix(task, tip, after, asked=to)
 
     def append_soon(
-        self, peer: Peer, to: str, append: Append, riders: Riders
+        self, peer: Peer, to: str, append: Append, append_metadata: AppendMetadata
     ) -> asyncio.Future[Appended | Refused]:
         """See ``LocalVoter``. Another cluster's member list is rejected before it reaches the voter."""
-        if (foreign := self._misfits.foreign(peer, append)) is not None:
+        if (foreign := self._misconfig_detector.foreign(peer, append)) is not None:
             return foreign
-        answer = self._voter.append_soon(append, riders, asked=to)
-        answer.add_done_callback(lambda done: self._misfits.answered(peer, done))
+        answer = self._voter.append_soon(append, append_metadata, asked=to)
+        answer.add_done_callback(lambda done: self._misconfig_detector.answered(peer, done))
         return answer
 
     async def renew(self, peer: Peer, to: str, renewal: Renewal, card: SessionCard) -> bool:
@@ -208,8 +223,8 @@ class PeerService:
         return await count(self._store.reads, asked, self._store.voter_id)
 
     async def card(self, peer: Peer, group: str, digest: bytes) -> bytes | None:
-        """Returns the last stored card (``Cards.keep``), or None if it matches ``digest``."""
-        card = (await self._store.kept(of_group(group)) or "").encode()
+        """Returns the last stored card (``CardStore.keep``), or None if it matches ``digest``."""
+        card = (await self._store.kept(group_card_key(group)) or "").encode()
         return card if not card or sha256(card).digest() != digest else None
 
     async def behind(self, peer: Peer, stands: Sequence[Stand]) -> list[str]:
@@ -219,11 +234,11 @@ class PeerService:
 
     async def begun(self, peer: Peer, after: int) -> Sequence[Begun]:
         """Returns one page of the local store's handoffs with a sequence number above ``after``."""
-        return await begun_after(self._store.reads, after, BEHIND_MAX)
+        return await committed_handoffs_page(self._store.reads, after, BEHIND_MAX)
 
-    async def sessions(self, peer: Peer) -> Sequence[Told]:
+    async def sessions(self, peer: Peer) -> Sequence[ReportedSession]:
         """Returns the sessions of ``ClusterSessions.list``, except those that have long been silent."""
-        return told(await self._sessions.list())
+        return sessions_to_report(await self._sessions.list())
 
     async def at_work(self, peer: Peer, but_of: Sequence[str], promised: str, after: str) -> Sequence[HandoffRow]:
         """Returns one page of active local handoffs, leaving out those with nothing committed here."""
@@ -248,7 +263,7 @@ class PeerService:
                 self._waiting.pop(task, None)
 
     def news(self, peer: Peer) -> AsyncIterator[str]:
-        """See ``Listeners``."""
+        """See ``NotificationPublisher``."""
         return self._hearsay.news(peer.identity.session)
 
     def _changed(self, tasks: frozenset[str] | None, _: bool) -> None:
@@ -257,7 +272,7 @@ class PeerService:
                 changed.set()
 
     async def gossip(self, peer: Peer, payload: bytes) -> bytes:
-        """See ``Gossiping.heard``."""
+        """See ``GossipRunner.heard``."""
         if self._hearsay.gossip is None:
             raise PeerUnavailable("this sidecar does not gossip")
         return self._hearsay.gossip(peer.identity.member, payload)

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from bridge.placement import VOTERS_PER_HANDOFF
 from bridge.voterset import has_majority
-from sidecar.cluster.connections import Reach
+from sidecar.cluster.connections import PeerConnections
 from sidecar.cluster.leases import ClusterSessions
 from sidecar.cluster.membership.pair import AnyMembers
 from sidecar.errors import StoreUnavailable
@@ -35,7 +35,7 @@ class Startup:
     """
 
     def __init__(
-        self, members: AnyMembers, reach: Reach, sessions: ClusterSessions, timeout_s: float, what: str
+        self, members: AnyMembers, reach: PeerConnections, sessions: ClusterSessions, timeout_s: float, what: str
     ) -> None:
         self._members, self._reach, self._sessions = members, reach, sessions
         self._timeout_s, self._what = timeout_s, what

@@ -12,9 +12,9 @@ from datetime import UTC, datetime
 from typing import Protocol
 
 from bridge.gist import WORKING
-from sidecar.cluster.connections import ID_SHOWN, Held, Reach
+from sidecar.cluster.connections import ID_SHOWN, PeerConnections, PeerMemberList
 from sidecar.cluster.membership.pair import AnyMembers, Pair
-from sidecar.cluster.membership.rebalance import Rehoming
+from sidecar.cluster.membership.rebalance import Rebalancer
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.store import ClusterStore
 from sidecar.ports import Gauge
@@ -23,8 +23,8 @@ from sidecar.records import Json, SessionRow
 _STATES = frozenset(map(str, WORKING))
 
 
-class Heard(Protocol):
-    """The part of the gossip layer that the report uses (``gossip.Hints``)."""
+class GossipStatus(Protocol):
+    """The part of the gossip layer that the report uses (``gossip.GossipAdapter``)."""
 
     def shown(self) -> Json:
         """Returns the gossip state for the report."""
@@ -35,7 +35,7 @@ class Heard(Protocol):
         ...
 
 
-class Report:
+class StatusReporter:
     """Builds one sidecar's cluster status report.
 
     Args:
@@ -48,23 +48,23 @@ class Report:
 
     Attributes:
         gossip: the gossip layer, if this sidecar has one.
-        rehoming: the migration of handoffs to new voters, if this sidecar runs it.
+        rebalancer: the migration of handoffs to new voters, if this sidecar runs it.
     """
 
-    rehoming: Rehoming | None = None
+    rebalancer: Rebalancer | None = None
 
     def __init__(
         self,
         name: str,
         store: ClusterStore,
         members: AnyMembers,
-        reach: Reach,
+        reach: PeerConnections,
         sessions: Callable[[], list[SessionRow]],
         patience_ms: int,
     ) -> None:
         self._name, self._store, self._members, self._reach = name, store, members, reach
         self._sessions, self._patience_ms = sessions, patience_ms
-        self.gossip: Heard | None = None
+        self.gossip: GossipStatus | None = None
 
     async def made(self) -> Json:
         """Returns the full report.
@@ -98,7 +98,7 @@ class Report:
 
     def _change(self) -> Json:
         """Returns the progress of the latest member list change."""
-        left = self.rehoming.left if self.rehoming is not None else 0
+        left = self.rebalancer.left if self.rebalancer is not None else 0
         if isinstance(self._members, Pair):
             return {"settled": True, "lacking": [], "left": 0, "asked": []}
         used = self._members.used
@@ -132,7 +132,7 @@ class Report:
             (
                 "handoffs_to_move",
                 "handoffs in this host's store that have too few voters, or a voter that is no longer a member",
-                lambda: self.rehoming.left if self.rehoming is not None else 0,
+                lambda: self.rebalancer.left if self.rebalancer is not None else 0,
             ),
             ("sessions", "live sidecar sessions, this one included", self._living),
         )
@@ -165,7 +165,7 @@ class Report:
             "member": voter in self._members.list.members, "list": self._members.list.version,
         }  # fmt: skip
 
-    def _peer(self, link: PeerLink, held: Held) -> Json:
+    def _peer(self, link: PeerLink, held: PeerMemberList) -> Json:
         return {
             "name": link.peer.identity.member if link.peer is not None else "", "voter": link.voter,
             "address": link.url, "itself": False, "reached": not held.why, "why": held.why,
@@ -216,7 +216,7 @@ class Report:
         left = any(link.voter in each.members for each in members.used.lists)
         return link in self._reach.configured and not left
 
-    def _wrong(self, held: list[tuple[PeerLink, Held]]) -> list[str]:
+    def _wrong(self, held: list[tuple[PeerLink, PeerMemberList]]) -> list[str]:
         members = self._members
         wrong = [each for each in (members.problem, members.doubt) if each]
         expected = [(link, said) for link, said in held if self._expected(link)]
@@ -229,7 +229,7 @@ class Report:
                 wrong.append(f"{link.name} holds {_named(*there)}, this sidecar {_named(*here)}")
         change = self._change()
         if not change["settled"]:
-            who = self._reach.all_called(change["lacking"])
+            who = self._reach.labels_of(change["lacking"])
             wrong.append(f"the last change of the member list is still in progress: {who} have not confirmed it")
         if change["left"]:
             wrong.append(

@@ -10,13 +10,13 @@ from typing import Any, TypeVar
 from bridge.journal import Entry, Fence
 from bridge.placement import MEMBERS
 from bridge.tombstone import Tombstone
-from sidecar.cluster.connections import Guests
+from sidecar.cluster.connections import GuestLinks
 from sidecar.cluster.membership.pair import AnyMembers
-from sidecar.cluster.membership.rebalance import named_anew
-from sidecar.cluster.reads.routing import Others, WorkElsewhere, newer, settled
-from sidecar.cluster.reads.subscriptions import Tails, VoterTails
+from sidecar.cluster.membership.rebalance import next_voters_body
+from sidecar.cluster.reads.routing import ActiveHandoffPoller, RemoteReads, newer_view, settled
+from sidecar.cluster.reads.subscriptions import PeerTails, VoterTails
 from sidecar.cluster.replication.quorum import QuorumVoter
-from sidecar.cluster.replication.replicator import Hand
+from sidecar.cluster.replication.replicator import Replicator
 from sidecar.cluster.rpc.messages import Page
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.startup import Startup
@@ -61,12 +61,12 @@ class MemberReads:
     """
 
     def __init__(
-        self, local: SqliteStore, quorum: QuorumVoter, members: AnyMembers, others: Others, swept: Swept
+        self, local: SqliteStore, quorum: QuorumVoter, members: AnyMembers, others: RemoteReads, swept: Swept
     ) -> None:
         self._local, self._reads = local, local.reads
         self._quorum, self._members, self._swept = quorum, members, swept
-        self.others, self.tails = others, VoterTails(others.near, self._news)
-        self._work = WorkElsewhere(others.near, self._due)
+        self.others, self.tails = others, VoterTails(others.replicas, self._news)
+        self._work = ActiveHandoffPoller(others.replicas, self._due)
         self._here: dict[str, None] = {}
 
     def close(self) -> None:
@@ -79,9 +79,13 @@ class MemberReads:
     ) -> list[Entry]:
         """Returns committed entries, from the local store if it knows the task."""
         found = await self._reads.entries(task, after, limit, bytes_max)
-        hand = self._quorum.owned(task)
-        if hand is not None and hand.committed > after + len(found):  # the local store lags the commit slightly
-            return max(found, cut(hand.log[after : min(hand.committed, after + limit)], bytes_max), key=len)
+        replicator = self._quorum.owned(task)
+        if replicator is not None and replicator.committed > after + len(
+            found
+        ):  # the local store lags the commit slightly
+            return max(
+                found, cut(replicator.log[after : min(replicator.committed, after + limit)], bytes_max), key=len
+            )
         if found or (not self.others.has_shown(task, after) and await self._heard_of(task)):
             return found
         return await self._piece(task, after, limit, bytes_max or PIECE_BYTES)
@@ -97,8 +101,8 @@ class MemberReads:
         return cut(known, bytes_max)
 
     def _has_more(self, task: str, after: int) -> bool:
-        hand = self._quorum.owned(task)
-        return hand is not None and hand.committed > after
+        replicator = self._quorum.owned(task)
+        return replicator is not None and replicator.committed > after
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
         """Watches a task locally if the local store has it, otherwise through a subscription at a voter."""
@@ -114,7 +118,7 @@ class MemberReads:
         for _ in range(TOLD_LOOKS):  # a voter learns of a commit slightly after the owner's client does
             found = await self._own_view(task)
             if found is None or not settled(found):
-                found = newer(found, await self._seen(task))
+                found = newer_view(found, await self._seen(task))
             if found is not None and settled(found):
                 return found
             if found is None and ((row := await self.handoff_row(task)) is None or row.voter.purged):
@@ -176,7 +180,7 @@ class MemberReads:
 
     async def _seen(self, task: str) -> TaskView | None:
         """Returns the first settled view from a peer, else the local owner's view, else any unsettled one."""
-        what, hand = f"task {task}", self._quorum.owned(task)
+        what, replicator = f"task {task}", self._quorum.owned(task)
         best: list[TaskView] = []
 
         async def ask(peer: PeerLink) -> TaskView | None:
@@ -188,7 +192,7 @@ class MemberReads:
 
         found = await self.others.find(task, what, ask)
         # The voters learn of this owner's commits with a short delay.
-        of_hand = hand.baggage.view if hand is not None else None
+        of_hand = replicator.pending_metadata.view if replicator is not None else None
         return found or of_hand or next(iter(best), None)
 
     async def _heard_of(self, task: str) -> bool:
@@ -215,7 +219,7 @@ class MemberReads:
         """Triggers a sweep now."""
         self._due(frozenset())
 
-    def let_go_elsewhere(self, task: str) -> None:
+    def refresh_released(self, task: str) -> None:
         """Queries a handoff's voters at once, because gossip says that its owner has released it."""
         if self.others.scattered:
             self._work.let_go(task)
@@ -240,7 +244,7 @@ class ClusterStore:
     sessions: Leases
     members: AnyMembers
     policy: MemberReads
-    guests: Guests
+    guests: GuestLinks
     swept: Swept
     startup: Startup
 
@@ -251,7 +255,7 @@ class ClusterStore:
 
     def join(
         self, voter: QuorumVoter, sessions: Leases, members: AnyMembers, policy: MemberReads,
-        *, guests: Guests, startup: Startup,
+        *, guests: GuestLinks, startup: Startup,
     ) -> None:  # fmt: skip
         """Attaches the store to the cluster.
 
@@ -282,10 +286,10 @@ class ClusterStore:
         """Returns whether this session still owns the task."""
         return self.voter.owned(task) is not None
 
-    def outdone(self, row: HandoffRow, fence: Fence) -> bool:
-        """See ``Placement.outdone``. A higher promise by the local voter alone does not end the ownership."""
-        hand = self.voter.owned(row.task)
-        return hand is None or hand.fence != fence
+    def is_outbid(self, row: HandoffRow, fence: Fence) -> bool:
+        """See ``Placement.is_outbid``. A higher promise by the local voter alone does not end the ownership."""
+        replicator = self.voter.owned(row.task)
+        return replicator is None or replicator.fence != fence
 
     def step_back(self) -> Sequence[str]:
         """See ``QuorumVoter.step_back``."""
@@ -293,7 +297,7 @@ class ClusterStore:
 
     def moving(self, task: str) -> Json | None:
         """See ``Placement.moving``."""
-        return named_anew(self.voter.owned(task), self.members)
+        return next_voters_body(self.voter.owned(task), self.members)
 
     def let_go(self, task: str) -> None:
         """See ``QuorumVoter.let_go``."""
@@ -351,9 +355,9 @@ class ClusterStore:
         """See ``MemberReads.look``."""
         self.policy.look()
 
-    def let_go_elsewhere(self, task: str) -> None:
-        """See ``MemberReads.let_go_elsewhere``."""
-        self.policy.let_go_elsewhere(task)
+    def refresh_released(self, task: str) -> None:
+        """See ``MemberReads.refresh_released``."""
+        self.policy.refresh_released(task)
 
     # --- the local store alone --------------------------------------------------------------------------------
 
@@ -399,7 +403,7 @@ class ClusterStore:
         return self.local.purge(task)
 
     def erase(self, stone: Tombstone) -> Coroutine[Any, Any, Sequence[str]]:
-        """Erases a task on this host. ``Erasing`` carries the order to the others."""
+        """Erases a task on this host. ``ErasurePropagator`` carries the order to the others."""
         return self.local.erase(stone)
 
     def idling(self, before_ms: int, limit: int) -> Coroutine[Any, Any, tuple[int, list[IdleTask]]]:
@@ -471,9 +475,9 @@ class NonVoterReads(MemberReads):
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
         """Returns committed entries: from memory for a handoff owned here, otherwise from a voter."""
-        hand = self._quorum.owned(task)
-        if hand is not None and hand.committed > after:
-            return cut(hand.log[after : min(hand.committed, after + limit)], bytes_max)
+        replicator = self._quorum.owned(task)
+        if replicator is not None and replicator.committed > after:
+            return cut(replicator.log[after : min(replicator.committed, after + limit)], bytes_max)
         found = await self._piece(task, after, limit, bytes_max or PIECE_BYTES)
         while bytes_max is None and found and len(found) < limit:
             more = await self._piece(task, found[-1].seq, limit - len(found), PIECE_BYTES)
@@ -498,7 +502,7 @@ class NonVoterReads(MemberReads):
         """Returns one page of a caller's tasks: from one voter, or merged from all if none has every task."""
         if self.others.scattered:
             return await self.others.list_tasks(query, caller, body_max, None)
-        return await self.others.near.ask("the list", lambda peer: peer.list_tasks(query, caller, body_max))
+        return await self.others.replicas.ask("the list", lambda peer: peer.list_tasks(query, caller, body_max))
 
     async def open_handoffs(self) -> list[HandoffRow]:
         """Returns an empty list, because only voters store handoffs."""
@@ -512,15 +516,15 @@ class NonVoterReads(MemberReads):
         """
         if self.others.scattered:
             return self._work.rows(but_of, promised)
-        return await self._work.at_one(but_of, promised)
+        return await self._work.poll_voter(but_of, promised)
 
-    def look_elsewhere(self) -> None:
+    def sweep_voters(self) -> None:
         """Triggers a sweep that queries the voters, after one of them has reported unowned work."""
         self._work.due()
         self.look()
 
-    def told_of_work(self, told: Callable[[], bool], idle: Callable[[], bool]) -> None:
-        """Sets the ``told`` and ``idle`` callbacks of ``WorkElsewhere``."""
+    def set_work_callbacks(self, told: Callable[[], bool], idle: Callable[[], bool]) -> None:
+        """Sets the ``told`` and ``idle`` callbacks of ``ActiveHandoffPoller``."""
         self._work.told, self._work.idle = told, idle
 
     async def _own_view(self, task: str) -> TaskView | None:  # noqa: ARG002 - the local store holds no views
@@ -546,11 +550,11 @@ class PairReads(MemberReads):
     """
 
     def __init__(
-        self, local: SqliteStore, quorum: QuorumVoter, members: AnyMembers, others: Others, swept: Swept,
+        self, local: SqliteStore, quorum: QuorumVoter, members: AnyMembers, others: RemoteReads, swept: Swept,
         *, links: Mapping[str, PeerLink],
     ) -> None:  # fmt: skip
         super().__init__(local, quorum, members, others, swept)
-        self._links, self._tails = links, Tails(links, self._news)
+        self._links, self._tails = links, PeerTails(links, self._news)
 
     def close(self) -> None:
         """See ``MemberReads.close``."""
@@ -571,9 +575,9 @@ class PairReads(MemberReads):
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
         """Returns committed entries from the local owner's memory, the local store or the other host."""
-        hand = self._driven(task)
-        if hand is not None:
-            return cut(hand.log[after : min(hand.committed, after + limit)], bytes_max)
+        replicator = self._driven(task)
+        if replicator is not None:
+            return cut(replicator.log[after : min(replicator.committed, after + limit)], bytes_max)
         if await self._kept_here(task):
             return await self._reads.entries(task, after, limit, bytes_max)
         size = bytes_max or PIECE_BYTES
@@ -581,9 +585,9 @@ class PairReads(MemberReads):
 
     async def view(self, task: str) -> TaskView | None:
         """Returns the task's view from the local owner's memory, the local store or the other host."""
-        hand = self._driven(task)
-        if hand is not None and hand.baggage.view is not None:
-            return hand.baggage.view
+        replicator = self._driven(task)
+        if replicator is not None and replicator.pending_metadata.view is not None:
+            return replicator.pending_metadata.view
         if await self._kept_here(task):
             return await self._reads.view(task)
         found = await self._there(f"task {task}", lambda peer: peer.view(task))
@@ -621,10 +625,10 @@ class PairReads(MemberReads):
                 rows[row.generation] = row
         return [rows[generation] for generation in sorted(rows)]
 
-    def _driven(self, task: str) -> Hand | None:
+    def _driven(self, task: str) -> Replicator | None:
         """Returns the local owner's replicator, or None once it has given the task up and may be out of date."""
-        hand = self._quorum.owned(task)
-        return None if hand is None or hand.standing.given_up else hand
+        replicator = self._quorum.owned(task)
+        return None if replicator is None or replicator.progress.given_up else replicator
 
     async def _kept_here(self, task: str) -> bool:
         """Returns whether this host is the task's voter. Only the voter's store has committed entries."""
@@ -664,12 +668,12 @@ class PairReads(MemberReads):
             return found
         kept = [row.task for row, taken in zip(begun, there, strict=True) if taken]
         if kept:
-            await operations.mark(self._local.writer, kept)
+            await operations.mark_elsewhere(self._local.writer, kept)
         return [*found, *(row for row, taken in zip(begun, there, strict=True) if not taken)]
 
     async def _taken_there(self, peer: PeerLink, row: HandoffRow) -> bool:
-        hand = self._quorum.owned(row.task)
-        return (hand is not None and hand.committed > 0) or await peer.row(row.task) is not None
+        replicator = self._quorum.owned(row.task)
+        return (replicator is not None and replicator.committed > 0) or await peer.row(row.task) is not None
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
         """Returns one page of tasks, merged from both stores.

@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from sidecar.config.options import Option, build, from_env, from_file, from_flags, is_loopback, option, table
 from sidecar.errors import ConfigError, StoreError
-from sidecar.net.egress import Allowed
+from sidecar.net.egress import AllowList
 
 # -----------------------------------------------------------------------------------------------------------------
 # The sections of the option table, one for each component. ``config`` loads and validates them.
@@ -421,7 +421,7 @@ def read_toml(path: Path) -> dict[str, Any]:
         raise ConfigError(f"{path} is not valid TOML: {error}") from error
 
 
-def ready_to_run(config: Config) -> Config:
+def validate_for_run(config: Config) -> Config:
     """Validates the settings that a running sidecar needs, and fills in its name and peer settings.
 
     Raises:
@@ -449,7 +449,7 @@ def ready_to_run(config: Config) -> Config:
             raise ConfigError(
                 f"{url.partition('?')[0]} is this sidecar's own address", "give the agent another port"
             )
-    config = replace(config, name=config.name or kept_name(config.store_path, config.port))
+    config = replace(config, name=config.name or persistent_name(config.store_path, config.port))
     return _ready_for_peers(config) if config.peer_urls else config
 
 
@@ -491,7 +491,7 @@ def _ready_for_peers(config: Config) -> Config:
     return replace(config, cluster_secret=secret, peer_host=host)
 
 
-def kept_name(store: Path, port: int) -> str:
+def persistent_name(store: Path, port: int) -> str:
     """Returns the sidecar's generated name, which is persisted in a file beside the store.
 
     There is one file per port: two sidecars on one store must not share a name, or the newer would replace the
@@ -523,7 +523,7 @@ def kept_name(store: Path, port: int) -> str:
 
 
 def _checked(config: Config) -> Config:
-    Allowed.of(config.push.allow)
+    AllowList.of(config.push.allow)
     if (config.agent.binding, config.agent.protocol_version) == ("GRPC", "0.3"):
         raise ConfigError("the sidecar cannot call an agent over gRPC with A2A 0.3", "use another --agent-binding")
     if config.lease.margin_ms * 2 >= config.lease.ttl_ms:

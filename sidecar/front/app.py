@@ -13,16 +13,16 @@ from sidecar.front.bindings.grpc.port import GrpcPort
 from sidecar.front.bindings.jsonrpc import JsonRpc
 from sidecar.front.bindings.legacy import LegacyRest
 from sidecar.front.bindings.rest import Rest
-from sidecar.front.card import CardDesk
-from sidecar.front.cors import Origins, is_preflight
-from sidecar.front.keepalive import Attendance
+from sidecar.front.card import CardCache
+from sidecar.front.cors import CorsCache, is_preflight
+from sidecar.front.keepalive import ResponseTracker
 from sidecar.front.operations import Operations
-from sidecar.front.passthrough import BypassGate, Passage, replayed
+from sidecar.front.passthrough import BypassGate, ReverseProxy, replay_body
 from sidecar.front.ports import AgentSide
-from sidecar.front.responses import Answers
-from sidecar.front.routes import Places
+from sidecar.front.responses import Responder
+from sidecar.front.routes import A2APaths
 from sidecar.front.settings import FrontSettings
-from sidecar.ports import Observer, Tasks
+from sidecar.ports import Observer, TaskService
 
 
 class Front:
@@ -38,19 +38,19 @@ class Front:
         grpc: the gRPC port, which the caller must run alongside this application.
     """
 
-    def __init__(self, tasks: Tasks, agent: AgentSide, settings: FrontSettings, observer: Observer) -> None:
+    def __init__(self, tasks: TaskService, agent: AgentSide, settings: FrontSettings, observer: Observer) -> None:
         self._agent = agent
         self._operations = Operations(tasks)
-        self._attendance = Attendance()
-        self._desk = CardDesk(agent, settings)
-        self._origins = Origins(agent)
-        answers = Answers(self._operations, self._attendance, settings, observer)
+        self._response_tracker = ResponseTracker()
+        self._desk = CardCache(agent, settings)
+        self._origins = CorsCache(agent)
+        answers = Responder(self._operations, self._response_tracker, settings, observer)
         fasta2a = Fasta2aRpc(self._operations, answers, observer, self._desk)
         self._rpc = JsonRpc(answers, settings, observer, self._desk, fasta2a)
-        self._passage = Passage(agent, self._desk)
-        self._bypass = BypassGate(tasks, agent, self._passage, settings.request_bytes_max)
+        self._reverse_proxy = ReverseProxy(agent, self._desk)
+        self._bypass = BypassGate(tasks, agent, self._reverse_proxy, settings.request_bytes_max)
         self._rest = Rest(answers, settings, observer, self._desk)
-        self.grpc = GrpcPort(self._operations, self._attendance, self._desk, settings, observer)
+        self.grpc = GrpcPort(self._operations, self._response_tracker, self._desk, settings, observer)
         self._legacy_rest = LegacyRest(answers, settings, observer, self._desk)
 
     @property
@@ -61,11 +61,11 @@ class Front:
     @property
     def open_responses(self) -> int:
         """The number of open streams and blocking responses."""
-        return len(self._attendance)
+        return len(self._response_tracker)
 
     def drain(self) -> None:
         """Ends every open stream and blocking response. Their tasks continue."""
-        self._attendance.drain()
+        self._response_tracker.drain()
 
     async def close(self) -> None:
         """Waits for the runtime calls that clients have started."""
@@ -95,7 +95,7 @@ class Front:
             await self._desk.verify(binding, scope)
             places = self._desk.places or places
         if query and path not in places.card and places.names_another(path, query.decode("latin-1")):
-            await self._passage.forward(places, scope, receive, send, call=places.means(method, path))
+            await self._reverse_proxy.forward(places, scope, receive, send, call=places.means(method, path))
         elif places.means(method, path):
             await self._serve(places, scope, receive, send)
         elif is_preflight(scope) and header(scope, b"origin") is not None and places.knows(path):
@@ -105,9 +105,9 @@ class Front:
             await problem(send, 400, "Ambiguous path", told)
         else:
             call = method == "POST" and places.bypass.fullmatch(path) is not None
-            await self._passage.forward(places, scope, receive, send, call=call)
+            await self._reverse_proxy.forward(places, scope, receive, send, call=call)
 
-    async def _serve(self, places: Places, scope: Scope, receive: Receive, plain: Send) -> None:
+    async def _serve(self, places: A2APaths, scope: Scope, receive: Receive, plain: Send) -> None:
         """Answers a request whose method and path are A2A."""
         path, method, send = scope["path"], scope["method"], plain
         for_card = method in ("GET", "HEAD") and path in places.card
@@ -116,7 +116,7 @@ class Front:
             place = self._agent.source.path if for_card else places.base_of(path)
             send = await self._origins.telling(at, plain, place, card=for_card)
         if for_card:
-            await self._passage.card(places, scope, receive, send)
+            await self._reverse_proxy.card(places, scope, receive, send)
             return
         if self._operations.unjournalled:
             rest = await self._bypass.take(places, scope, receive, send)
@@ -125,7 +125,7 @@ class Front:
             receive = rest
         if method == "POST" and path in places.rpc:
             if (body := await self._rpc(scope, receive, send)) is not None:
-                await self._passage.forward(places, scope, replayed(body, receive), plain, call=True)
+                await self._reverse_proxy.forward(places, scope, replay_body(body, receive), plain, call=True)
         elif match := places.legacy_rest.find(method, path):
             await self._legacy_rest(match, scope, receive, send)
         elif match := places.rest.find(method, path):

@@ -170,10 +170,10 @@ class ResponseHeaders:
         self.relayed = headers
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
-        return iter(merged(self._own, encoded(self.relayed)) if self.relayed else self._own)
+        return iter(merge_headers(self._own, encode_headers(self.relayed)) if self.relayed else self._own)
 
 
-def encoded(headers: HeaderPairs) -> Headers:
+def encode_headers(headers: HeaderPairs) -> Headers:
     """An agent's headers as ASGI takes them. A2A 0.3 and 1.0 confirm extensions under different names."""
     found = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
     names = {name for name, _ in found}
@@ -183,7 +183,7 @@ def encoded(headers: HeaderPairs) -> Headers:
     return found
 
 
-def merged(own: Headers, more: Iterable[tuple[bytes, bytes]]) -> Headers:
+def merge_headers(own: Headers, more: Iterable[tuple[bytes, bytes]]) -> Headers:
     """Both sets of headers. Where both have a name, lists are joined, and otherwise ``more`` wins."""
     added = list(more)
     if not added:

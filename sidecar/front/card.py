@@ -25,10 +25,10 @@ from bridge.a2a.source import digest, digested
 from bridge.errors import MalformedJson
 from sidecar.errors import AgentError, AgentTimeout, RpcError
 from sidecar.front.asgi import JSON, ClientGone, Headers, Message, Receive, Scope, Send, header, respond
-from sidecar.front.keepalive import departure, end
+from sidecar.front.keepalive import end, wait_for_disconnect
 from sidecar.front.ports import AgentSide
 from sidecar.front.request import headers_for_agent
-from sidecar.front.routes import Places
+from sidecar.front.routes import A2APaths
 from sidecar.front.settings import FrontSettings
 from sidecar.records import Json
 from sidecar.responses import AgentResponse
@@ -46,14 +46,14 @@ _NO_ANSWER = (502, 504)
 _NOT_RELAYED = frozenset({"content-length", "date", "server", "etag", "last-modified"})
 
 
-class Served(NamedTuple):
+class ServedCard(NamedTuple):
     """A card as JSON text, with its entity tag."""
 
     text: bytes
     etag: bytes
 
     @classmethod
-    def of(cls, text: bytes) -> Served:
+    def of(cls, text: bytes) -> ServedCard:
         """Wraps a text with an entity tag made from its hash."""
         return cls(text, b'"%b"' % sha256(text).hexdigest()[:32].encode())
 
@@ -68,7 +68,7 @@ class Served(NamedTuple):
             await respond(send, 200, self.text, headers)
 
 
-class CardDesk:
+class CardCache:
     """Holds the agent's newest card and serves it to clients.
 
     Args:
@@ -87,12 +87,12 @@ class CardDesk:
         self._agent_url, self._follows_host = settings.agent_url, settings.follows_host
         self._max_age_s = settings.card_max_age_s
         self._seen: Json | None = None
-        self._places: Places | None = None
+        self._places: A2APaths | None = None
         self._unusable = ""
         self._version_optional = False
         self.text = b""
         self._card: Json = {}
-        self._served: dict[str, Served] = {}
+        self._served: dict[str, ServedCard] = {}
         self._neighbours: dict[str, None] = {}
         self._modified = b""
 
@@ -107,7 +107,7 @@ class CardDesk:
         return None if places.usable else "the agent's card has no interface that the sidecar can serve"
 
     @property
-    def places(self) -> Places | None:
+    def places(self) -> A2APaths | None:
         """The A2A paths of the newest usable card; None before any card was seen."""
         card = self._agent.card
         if card is not self._seen and card is not None:
@@ -181,16 +181,16 @@ class CardDesk:
     async def serve(self, scope: Scope, send: Send) -> None:
         """Answers GET or HEAD with the cached card (§8.6)."""
         base = self._base(scope)
-        served = self._served.get(base) or Served.of(self.rewritten(self._card, scope))
+        served = self._served.get(base) or ServedCard.of(self.rewritten(self._card, scope))
         if len(self._served) < NAMES_KEPT:
             self._served[base] = served
         headers = [JSON, (b"cache-control", self.cache_control(scope)), (b"last-modified", self._modified)]
         await served.send(scope, send, headers)
 
-    def readdresser(self, scope: Scope, origin: str) -> addresses.Readdresser:
+    def readdresser(self, scope: Scope, origin: str) -> addresses.UrlRewriter:
         """Returns the address rewriter for this client. ``origin`` is that of the server that answered."""
         own = [origin, self._agent_url, *addresses.http_urls(self._card)]
-        return addresses.Readdresser(self._base(scope), own)
+        return addresses.UrlRewriter(self._base(scope), own)
 
     def passed(self, scope: Scope, origin: str, card: Json) -> Json:
         """Rewrites a card in a proxied response, which may be this agent's or another's on the same server."""
@@ -285,14 +285,14 @@ class CardDesk:
     def _base(self, scope: Scope) -> str:
         """Returns the public URL for a request's client."""
         host = header(scope, b"host") if self._follows_host else None
-        return addresses.as_called(self._public_url, host) if host else self._public_url
+        return addresses.public_url_for_host(self._public_url, host) if host else self._public_url
 
     def _take(self, card: Json) -> None:
         self._version_optional = False
         rewritten = rules.rewrite(card, self._public_url, self._grpc, self._agent_url)
         body = jsontext.write(self._signatures.on(card, rewritten))
         prefix = urlsplit(self._public_url).path
-        self._places = Places(card, rewritten, prefix, self._places, self._agent.source.path)
+        self._places = A2APaths(card, rewritten, prefix, self._places, self._agent.source.path)
         self._card = card
         self._signatures.tell(rewritten)
         for each in rewritten.dropped:
@@ -305,7 +305,7 @@ class CardDesk:
             log.error("the agent's card has no interface that the sidecar can serve: no task can be made durable")
         if body != self.text:
             self.text = body
-            self._served = {self._public_url: Served.of(body)}
+            self._served = {self._public_url: ServedCard.of(body)}
             self._modified = formatdate(time.time(), usegmt=True).encode()
 
 
@@ -350,7 +350,7 @@ async def _ask(
         "headers": [pair for pair in scope["headers"] if pair[0] != b"accept-encoding"],
     }
     asking = asyncio.ensure_future(ask())
-    leaving = asyncio.ensure_future(departure(receive))
+    leaving = asyncio.ensure_future(wait_for_disconnect(receive))
     try:
         await asyncio.wait((asking, leaving), timeout=EXTENDED_WITHIN_S, return_when=asyncio.FIRST_COMPLETED)
         if asking.done():

@@ -31,7 +31,7 @@ _AWAY = (502, 503, 504)
 
 
 @dataclass(slots=True)
-class _Said:
+class _CorsResponse:
     """The status and CORS headers of an agent's response, with their expiry time."""
 
     status: int
@@ -39,7 +39,7 @@ class _Said:
     until: float
 
 
-class Origins:
+class CorsCache:
     """A cache of the agent's CORS headers per origin.
 
     Args:
@@ -49,7 +49,7 @@ class Origins:
 
     def __init__(self, agent: AgentSide, clock: Callable[[], float] = time.monotonic) -> None:
         self._agent, self._clock = agent, clock
-        self._said: dict[tuple[str, ...], _Said] = {}
+        self._said: dict[tuple[str, ...], _CorsResponse] = {}
         self._asks_from = float("-inf")
 
     async def preflight(self, scope: Scope, send: Send) -> None:
@@ -104,11 +104,11 @@ class Origins:
 
         return answer
 
-    async def _ask(self, scope: Scope, key: tuple[str, ...]) -> _Said:
+    async def _ask(self, scope: Scope, key: tuple[str, ...]) -> _CorsResponse:
         known, now = self._said.get(key), self._clock()
         if known is not None and now < known.until:
             return known
-        said = _Said(504, [], now + KEPT_S)
+        said = _CorsResponse(504, [], now + KEPT_S)
         if now < self._asks_from:
             return known or said
 

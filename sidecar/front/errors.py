@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from bridge.a2a.faults import A2AFault, error_object, refusal_of
 from sidecar.errors import RpcError, SidecarError
-from sidecar.front.asgi import JSON, Headers, encoded, merged
+from sidecar.front.asgi import JSON, Headers, encode_headers, merge_headers
 from sidecar.records import Json
 from sidecar.responses import AgentResponse
 
@@ -42,7 +42,7 @@ class Failure(NamedTuple):
         """Returns the status, body and headers of a response that consists of this error."""
         if self.agent is None:
             return self.status, self.body, [JSON, *((RETRY,) if self.status == 503 else ()), *self.headers, *more]
-        headers = merged([*self.headers, *more], encoded(self.agent.headers))
+        headers = merge_headers([*self.headers, *more], encode_headers(self.agent.headers))
         if self.agent.body is None:
             return self.status, self.body, [JSON, *headers]
         return self.status, self.agent.body, headers
@@ -80,7 +80,7 @@ def refusal(error: Json) -> tuple[int, Headers]:
     return status, [(b"www-authenticate", challenge.encode("latin-1", "replace"))] if challenge else []
 
 
-def is_answer(error: Exception) -> bool:
+def is_final_error(error: Exception) -> bool:
     """Returns whether an error is the message's final answer, so that its messageId may be reused.
 
     An error from the agent is final. After a sidecar failure the outcome is unknown, and a retry with the same
@@ -92,7 +92,7 @@ def is_answer(error: Exception) -> bool:
     )
 
 
-def unusable(status: int) -> A2AFault:
+def unusable_card_error(status: int) -> A2AFault:
     """Returns the error for an agent that answered GetExtendedAgentCard without a card."""
     return A2AFault(
         "InvalidAgentResponse", f"The agent answered GetExtendedAgentCard with HTTP {status} and no card"

@@ -22,7 +22,7 @@ class Outcome(Enum):
     DRAINED = "drained"
 
 
-class Attendance:
+class ResponseTracker:
     """The open long-running responses of a front."""
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class Attendance:
             work.close()
             return Outcome.DRAINED
         working = asyncio.ensure_future(work)
-        leaving = asyncio.ensure_future(departure(receive))
+        leaving = asyncio.ensure_future(wait_for_disconnect(receive))
         self._open.add(working)
         try:
             while True:
@@ -73,7 +73,7 @@ class Attendance:
             await end(working, leaving)
 
 
-async def while_there(
+async def until_disconnect(
     answer: Callable[[Receive], Coroutine[Any, Any, None]], scope: Scope, receive: Receive
 ) -> None:
     """Runs ``answer``, and cancels it if the client disconnects.
@@ -93,7 +93,7 @@ async def while_there(
 
     async def leaves() -> None:
         await read.wait()  # one reader at a time
-        await departure(receive)
+        await wait_for_disconnect(receive)
 
     if not has_body(scope):
         read.set()
@@ -106,7 +106,7 @@ async def while_there(
         await end(answering, leaving)
 
 
-async def departure(receive: Receive) -> None:
+async def wait_for_disconnect(receive: Receive) -> None:
     """Waits until the client disconnects. The request's body must have been read."""
     while (await receive())["type"] != "http.disconnect":
         pass

@@ -1,4 +1,4 @@
-"""The A2A operations over ``ports.Tasks``, shared by all bindings.
+"""The A2A operations over ``ports.TaskService``, shared by all bindings.
 
 Parameters are JSON objects, and results are JSON text or journal frames. Every operation that changes a task runs
 in its own asyncio task, so a client's disconnect cannot cancel it.
@@ -32,8 +32,8 @@ from bridge.a2a.faults import A2AFault
 from bridge.a2a.fold import with_history
 from bridge.a2a.holder import NOBODY, Holder
 from sidecar.front.asgi import ResponseHeaders
-from sidecar.ports import Tasks
-from sidecar.records import Caller, Frame, Json, ListQuery, SendCall, Sent
+from sidecar.ports import TaskService
+from sidecar.records import AcceptedMessage, Caller, Frame, Json, ListQuery, SendCall
 
 # -----------------------------------------------------------------------------------------------------------------
 # Page tokens: list cursors encoded as opaque, URL-safe text.
@@ -103,7 +103,7 @@ def is_message(event: bytes) -> bool:
     return not event.startswith(_NO_MESSAGE) and kind_of(jsontext.parse(event)) == "message"
 
 
-def joined(messages: list[bytes]) -> bytes:
+def merge_messages(messages: list[bytes]) -> bytes:
     """Returns a series of Message events as one: the last, with the parts of all."""
     if len(messages) == 1:
         return messages[0]
@@ -122,7 +122,7 @@ def interrupts(event: bytes) -> bool:
     return _AUTH_REQUIRED in event and state_of(jsontext.parse(event)) in INTERRUPTED
 
 
-def trimmed(frame: Frame, length: int) -> Frame:
+def trim_history(frame: Frame, length: int) -> Frame:
     """Trims the history of a Task frame to ``length`` messages. Other frames are returned unchanged."""
     if not frame.event.startswith(TASK):
         return frame
@@ -137,7 +137,7 @@ def trimmed(frame: Frame, length: int) -> Frame:
 # after a change of owner. Other clients get the journalled bytes unchanged, at no extra cost.
 
 
-class Teller:
+class TaskStreamer:
     """Adds one task's owner to the answers for one client.
 
     Args:
@@ -148,7 +148,7 @@ class Teller:
 
     __slots__ = ("_asked", "_fence", "_task_id", "_tasks", "_told")
 
-    def __init__(self, tasks: Tasks, task_id: str, extensions: tuple[str, ...]) -> None:
+    def __init__(self, tasks: TaskService, task_id: str, extensions: tuple[str, ...]) -> None:
         self._tasks, self._task_id = tasks, task_id
         self._asked = URI in extensions
         self._fence = -1
@@ -187,7 +187,7 @@ def _with(told: Json, holder: Holder) -> Json:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The A2A operations over ``ports.Tasks``, shared by all bindings.
+# The A2A operations over ``ports.TaskService``, shared by all bindings.
 
 
 T = TypeVar("T")
@@ -231,7 +231,7 @@ class Operations:
         kept: the operations are journalled; False for those that bypass the journal.
     """
 
-    def __init__(self, tasks: Tasks, *, kept: bool = True) -> None:
+    def __init__(self, tasks: TaskService, *, kept: bool = True) -> None:
         self._tasks, self.kept = tasks, kept
         self._running: set[asyncio.Task[Any]] = set()
         self.unary: dict[str, Callable[[Call], Awaitable[bytes]]] = {
@@ -283,7 +283,7 @@ class Operations:
         task_id = check.required(call.params, "id")
         length = check.history_length(call.params)
         task = await self._known(task_id, call, lambda: self._tasks.get(task_id, call.caller, length))
-        return await self._teller(task_id, call).task(task)
+        return await self._streamer(task_id, call).task(task)
 
     async def page(self, call: Call) -> bytes:
         """Handles ListTasks (§3.1.4) and returns a ListTasksResponse."""
@@ -302,7 +302,7 @@ class Operations:
         """Handles CancelTask (§3.1.5) and returns the Task."""
         task_id = check.required(call.params, "id")
         cancel = partial(self._tasks.cancel, task_id, call.caller, call.params, call.headers)
-        return await self._teller(task_id, call).task(await self._detached(self._known(task_id, call, cancel)))
+        return await self._streamer(task_id, call).task(await self._detached(self._known(task_id, call, cancel)))
 
     async def put_receiver(self, call: Call) -> bytes:
         """Handles CreateTaskPushNotificationConfig (§3.1.7) and returns the configuration."""
@@ -332,7 +332,7 @@ class Operations:
         await self._detached(self._of_receivers(self._tasks.receivers.delete, call.params, call))
         return b""
 
-    async def send(self, call: Call, *, unary: bool = False) -> Sent:
+    async def send(self, call: Call, *, unary: bool = False) -> AcceptedMessage:
         """Accepts a message. Pass the result to ``follow``, or to ``conclude`` if ``unary``."""
         check.check_send(call.params)
         accepted = SendCall(
@@ -342,19 +342,19 @@ class Operations:
         send = partial(self._tasks.send, accepted)
         return await self._detached(self._known(task_id, call, send) if task_id else send())
 
-    async def follow(self, sent: Sent, call: Call) -> AsyncGenerator[list[Frame], None]:
+    async def follow(self, sent: AcceptedMessage, call: Call) -> AsyncGenerator[list[Frame], None]:
         """Yields the events that follow a message (§3.1.2), until its stream ends."""
         length = check.history_length(check.section(call.params, "configuration"))
-        teller = self._teller(sent.task_id, call)
+        streamer = self._streamer(sent.task_id, call)
         async with AsyncExitStack() as stack:
             async for batch in _closing(stack, self._tasks.tail(sent.task_id, sent.after, since=sent.since)):
                 if batch[0].headers:
                     call.response_headers.relay(batch[0].headers)
                     continue
-                frames = await teller.frames(batch)
-                yield frames if length is None else [trimmed(frame, length) for frame in frames]
+                frames = await streamer.frames(batch)
+                yield frames if length is None else [trim_history(frame, length) for frame in frames]
 
-    async def conclude(self, sent: Sent, call: Call) -> bytes:
+    async def conclude(self, sent: AcceptedMessage, call: Call) -> bytes:
         """Returns a message's SendMessageResponse once the task is terminal or interrupted (§3.2.2).
 
         With ``returnImmediately``, it returns after the first event.
@@ -366,7 +366,7 @@ class Operations:
         if message is not None:
             return message
         task = await self._tasks.get(task_id, call.caller, length)
-        return TASK + await self._teller(task_id, call).task(task) + b"}"
+        return TASK + await self._streamer(task_id, call).task(task) + b"}"
 
     async def subscribe(self, call: Call) -> AsyncGenerator[list[Frame], None]:
         """Handles SubscribeToTask (§3.1.6): yields the Task and then its events, until the task ends.
@@ -376,16 +376,16 @@ class Operations:
         """
         task_id = check.required(call.params, "id")
         seq, task = await self._known(task_id, call, partial(self._tasks.snapshot, task_id, call.caller))
-        teller, after = self._teller(task_id, call), _position(call.last_event_id)
+        streamer, after = self._streamer(task_id, call), _position(call.last_event_id)
         if after is None or after > seq:
             after = seq
-            yield await teller.frames([Frame(seq, TASK + task + b"}", False)])
+            yield await streamer.frames([Frame(seq, TASK + task + b"}", False)])
         del task  # it may be large, and a subscription lives long
         async with AsyncExitStack() as stack:
             async for batch in _closing(stack, self._tasks.tail(task_id, after, past_questions=True)):
-                yield await teller.frames(batch)
+                yield await streamer.frames(batch)
 
-    def answered(self, sent: Sent) -> None:
+    def answered(self, sent: AcceptedMessage) -> None:
         """Records in the background that the response was sent in full."""
         self._start(self._tasks.answered(sent))
 
@@ -394,8 +394,8 @@ class Operations:
         while self._running:
             await asyncio.wait(tuple(self._running))
 
-    def _teller(self, task_id: str, call: Call) -> Teller:
-        return Teller(self._tasks, task_id, call.extensions)
+    def _streamer(self, task_id: str, call: Call) -> TaskStreamer:
+        return TaskStreamer(self._tasks, task_id, call.extensions)
 
     async def _known(self, task_id: str, call: Call, ask: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Calls ``ask``. If the task has no journal, tries to adopt it from the agent and calls again."""
@@ -411,7 +411,7 @@ class Operations:
     async def _of_receivers(self, ask: Callable[..., Coroutine[Any, Any, T]], params: Json, call: Call) -> T:
         return await self._known(params.get("taskId", ""), call, partial(ask, params, call.caller, call.headers))
 
-    async def _wait(self, sent: Sent, call: Call, *, immediately: bool) -> tuple[bytes | None, str]:
+    async def _wait(self, sent: AcceptedMessage, call: Call, *, immediately: bool) -> tuple[bytes | None, str]:
         """Waits until a blocking send can return. Returns the Message (None for a Task) and the task's id."""
         messages: list[bytes] = []
         with suppress(TimeoutError):
@@ -428,7 +428,7 @@ class Operations:
                         else:
                             messages.clear()
                     silence.reschedule(asyncio.get_running_loop().time() + NEXT_MESSAGE_S if messages else None)
-        return joined(messages) if messages else None, sent.task_id
+        return merge_messages(messages) if messages else None, sent.task_id
 
     async def _detached(self, work: Coroutine[Any, Any, T]) -> T:
         """Awaits work that continues even if the caller is cancelled."""

@@ -20,16 +20,16 @@ from bridge.a2a import addresses
 from bridge.a2a.dialect import OPERATIONS
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.routes import ANY_PATH
-from bridge.a2a.shapes import settle_request
+from bridge.a2a.shapes import normalise_request
 from bridge.errors import MalformedJson
 from sidecar.errors import AgentError
 from sidecar.front.asgi import BodyTooLarge, ClientGone, Headers, Message, Receive, Scope, Send, problem, read_body
-from sidecar.front.card import CardDesk, Served
-from sidecar.front.keepalive import while_there
+from sidecar.front.card import CardCache, ServedCard
+from sidecar.front.keepalive import until_disconnect
 from sidecar.front.ports import AgentSide
 from sidecar.front.responses import UNJOURNALLED
-from sidecar.front.routes import Places
-from sidecar.ports import Tasks
+from sidecar.front.routes import A2APaths
+from sidecar.ports import TaskService
 
 # -----------------------------------------------------------------------------------------------------------------
 # Passes requests that the sidecar does not serve to the agent.
@@ -51,7 +51,7 @@ _OF_THE_BODY = frozenset(
 )
 
 
-class Passage:
+class ReverseProxy:
     """The way through to the agent.
 
     Args:
@@ -59,11 +59,11 @@ class Passage:
         desk: rewrites cards.
     """
 
-    def __init__(self, agent: AgentSide, desk: CardDesk) -> None:
+    def __init__(self, agent: AgentSide, desk: CardCache) -> None:
         self._agent, self._desk = agent, desk
 
     async def forward(
-        self, places: Places, scope: Scope, receive: Receive, send: Send, *, call: bool = False
+        self, places: A2APaths, scope: Scope, receive: Receive, send: Send, *, call: bool = False
     ) -> None:
         """Pass a request through until it is answered or its client leaves.
 
@@ -75,9 +75,9 @@ class Passage:
             call: the request is known to be a call; otherwise its path and body tell.
         """
         exchange = _Exchange(self._desk, places, scope, send, call=call)
-        await while_there(partial(exchange.run, self._agent, places.at_agent(scope)), scope, receive)
+        await until_disconnect(partial(exchange.run, self._agent, places.at_agent(scope)), scope, receive)
 
-    async def card(self, places: Places, scope: Scope, receive: Receive, send: Send) -> None:
+    async def card(self, places: A2APaths, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer GET or HEAD at one of the card's paths.
 
         The agent is asked where its answer may depend on the request: on a query, which may select another agent,
@@ -106,7 +106,7 @@ class Passage:
             if not exchange.begun:
                 await self._desk.serve(scope, send)
 
-        await while_there(answer, scope, receive)
+        await until_disconnect(answer, scope, receive)
 
 
 class _Exchange:
@@ -118,8 +118,8 @@ class _Exchange:
 
     def __init__(
         self,
-        desk: CardDesk,
-        places: Places,
+        desk: CardCache,
+        places: A2APaths,
         scope: Scope,
         send: Send,
         *,
@@ -226,7 +226,7 @@ class _Exchange:
         if self._own_card and not _value(kept, b"cache-control"):
             kept.append((b"cache-control", self._desk.cache_control(self._scope)))
         self._head, self.begun = None, True
-        await Served.of(jsontext.write(served)).send(self._scope, self._send, kept)
+        await ServedCard.of(jsontext.write(served)).send(self._scope, self._send, kept)
         return True
 
     def _readdressed(self, name: bytes, value: bytes) -> bytes:
@@ -239,7 +239,7 @@ class _Exchange:
         return value if changed == absolute else changed.encode("latin-1", "replace")
 
 
-def replayed(body: bytes, receive: Receive) -> Receive:
+def replay_body(body: bytes, receive: Receive) -> Receive:
     """A request's body once more, and then whatever else the client does."""
     left = [body]
 
@@ -280,14 +280,14 @@ class BypassGate:
     Args:
         tasks: decides which requests bypass it.
         agent: reports the bindings that the agent supports.
-        passage: the proxy.
+        reverse_proxy: the proxy.
         bytes_max: the size limit of a request.
     """
 
-    def __init__(self, tasks: Tasks, agent: AgentSide, passage: Passage, bytes_max: int) -> None:
-        self._tasks, self._agent, self._passage, self._bytes_max = tasks, agent, passage, bytes_max
+    def __init__(self, tasks: TaskService, agent: AgentSide, reverse_proxy: ReverseProxy, bytes_max: int) -> None:
+        self._tasks, self._agent, self._reverse_proxy, self._bytes_max = tasks, agent, reverse_proxy, bytes_max
 
-    async def take(self, places: Places, scope: Scope, receive: Receive, send: Send) -> Receive | None:
+    async def take(self, places: A2APaths, scope: Scope, receive: Receive, send: Send) -> Receive | None:
         """Proxies a request to the agent if it bypasses the journal.
 
         Returns:
@@ -300,14 +300,14 @@ class BypassGate:
         except BodyTooLarge:
             await problem(send, 413, "Payload too large", f"a request may have at most {self._bytes_max} bytes")
             return None
-        again = replayed(body, receive)
+        again = replay_body(body, receive)
         named = self._named(places, scope, body)
         if named is None or not await self._tasks.passes(named[0]):
             return again
-        await self._passage.forward(places, scope, again, send, call=True)
+        await self._reverse_proxy.forward(places, scope, again, send, call=True)
         return None
 
-    def _named(self, places: Places, scope: Scope, body: bytes) -> tuple[str | None] | None:
+    def _named(self, places: A2APaths, scope: Scope, body: bytes) -> tuple[str | None] | None:
         """Returns ``(task id,)``, or ``(None,)`` for a new task; None if the request cannot be proxied."""
         try:
             found = jsontext.parse(body) if body else {}
@@ -321,7 +321,7 @@ class BypassGate:
                 return None
             if operation is None or type(params) is not dict:
                 return None
-            settle_request(operation.name, params)
+            normalise_request(operation.name, params)
         except (MalformedJson, A2AFault):
             return None
         if operation.kind == "send":

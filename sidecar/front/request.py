@@ -48,7 +48,7 @@ def caller_of(params: Json, tenant: str) -> Caller:
 
     Args:
         params: the request's normalized parameters, including a tenant from its path.
-        tenant: the card's default for requests that name none (``CardDesk.tenant``).
+        tenant: the card's default for requests that name none (``CardCache.tenant``).
     """
     named = params.get("tenant") or tenant
     return Caller(named) if named else ANYBODY
@@ -89,7 +89,7 @@ def query_of(scope: Scope) -> list[tuple[str, str]]:
     return parse_qsl(query.decode("latin-1"), keep_blank_values=True) if query else []
 
 
-def echoed(call: Call) -> Headers:
+def extension_echo(call: Call) -> Headers:
     """Returns the header that confirms the durability extension, if the client activated it (§3.2.6)."""
     if extension.URI in call.extensions:
         return [(b"a2a-extensions", extension.URI.encode())]

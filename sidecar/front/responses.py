@@ -1,7 +1,7 @@
 """HTTP responses to operations, for any binding: immediate, blocking or streamed.
 
-The table of operations determines the kind of response, and the binding's ``Wording`` its encoding. A client's
-disconnect ends only its response, never its task.
+The table of operations determines the kind of response, and the binding's ``ResponseFormat`` its encoding. A
+client's disconnect ends only its response, never its task.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from typing import NamedTuple
 
 from bridge.a2a.dialect import Operation
 from sidecar.errors import RpcError
-from sidecar.front.asgi import JSON, Headers, Receive, Send, merged, respond
-from sidecar.front.errors import Failure, is_answer
-from sidecar.front.keepalive import Attendance, Outcome
+from sidecar.front.asgi import JSON, Headers, Receive, Send, merge_headers, respond
+from sidecar.front.errors import Failure, is_final_error
+from sidecar.front.keepalive import Outcome, ResponseTracker
 from sidecar.front.operations import Call, Operations
-from sidecar.front.request import echoed, keep_alive
+from sidecar.front.request import extension_echo, keep_alive
 from sidecar.front.settings import FrontSettings
 from sidecar.front.sse import EventStream
 from sidecar.ports import Observer
-from sidecar.records import Frame, Sent
+from sidecar.records import AcceptedMessage, Frame
 
 # -----------------------------------------------------------------------------------------------------------------
 # A blocking JSON response that is kept alive with leading white space.
@@ -30,7 +30,7 @@ from sidecar.records import Frame, Sent
 # later error is not mistaken for a result.
 
 
-class BlockingAnswer:
+class BlockingResponse:
     """One JSON response.
 
     Args:
@@ -82,7 +82,7 @@ class BlockingAnswer:
             if not self._started:
                 self._started = True
                 own = [self._media, (b"cache-control", b"no-cache"), (b"x-accel-buffering", b"no")]
-                headers = merged(own, self._headers)
+                headers = merge_headers(own, self._headers)
                 await self._send({"type": "http.response.start", "status": 200, "headers": headers})
             await self._send({"type": "http.response.body", "body": b" ", "more_body": True})
             self._written_at = self._loop.time()
@@ -133,7 +133,7 @@ UNJOURNALLED = (b"dhp-unjournalled", b"?1")
 Retold = Callable[[bytes], Awaitable[bytes]]
 
 
-class Wording(NamedTuple):
+class ResponseFormat(NamedTuple):
     """The encoding of one request's answers in its binding.
 
     Attributes:
@@ -155,25 +155,31 @@ class Wording(NamedTuple):
     framed: bool = False
 
 
-class Answers:
+class Responder:
     """Writes the responses to parsed requests.
 
     Args:
         operations: the A2A operations.
-        attendance: tracks the front's long-running responses.
+        response_tracker: tracks the front's long-running responses.
         settings: limits and intervals.
         observer: records metrics.
     """
 
     def __init__(
-        self, operations: Operations, attendance: Attendance, settings: FrontSettings, observer: Observer
+        self,
+        operations: Operations,
+        response_tracker: ResponseTracker,
+        settings: FrontSettings,
+        observer: Observer,
     ) -> None:
         self._operations = operations
-        self._attendance = attendance
+        self._response_tracker = response_tracker
         self._keep_alive_s = settings.keep_alive_s
         self._observer = observer
 
-    async def give(self, operation: Operation, call: Call, wording: Wording, receive: Receive, send: Send) -> None:
+    async def give(
+        self, operation: Operation, call: Call, wire_format: ResponseFormat, receive: Receive, send: Send
+    ) -> None:
         """Runs an operation and writes its response.
 
         Raises:
@@ -182,34 +188,40 @@ class Answers:
         asked = await self._operations.whose(operation, call.params)
         unary = asked.unary.get(operation.name)
         if unary is not None:
-            value = await _told(wording, await unary(call)) or wording.nothing
-            body = b"%b%b%b" % (wording.before, value, wording.after)
-            await respond(send, 200, body, (wording.media, *echoed(call), *self._age(asked)))
+            value = await _told(wire_format, await unary(call)) or wire_format.nothing
+            body = b"%b%b%b" % (wire_format.before, value, wire_format.after)
+            await respond(send, 200, body, (wire_format.media, *extension_echo(call), *self._age(asked)))
         elif operation.streaming:
-            await self._stream(asked, operation, call, wording, receive, send)
+            await self._stream(asked, operation, call, wire_format, receive, send)
         else:
-            await self._block(asked, operation, call, wording, receive, send)
+            await self._block(asked, operation, call, wire_format, receive, send)
 
-    async def refuse(self, error: Exception, wording: Wording, send: Send) -> None:
+    async def refuse(self, error: Exception, wire_format: ResponseFormat, send: Send) -> None:
         """Writes an error response."""
-        failure = self._failure(error, wording)
+        failure = self._failure(error, wire_format)
         await respond(send, *failure.response())
 
     async def _stream(
-        self, asked: Operations, operation: Operation, call: Call, wording: Wording, receive: Receive, send: Send
+        self,
+        asked: Operations,
+        operation: Operation,
+        call: Call,
+        wire_format: ResponseFormat,
+        receive: Receive,
+        send: Send,
     ) -> None:
         keep_alive_s, applied = keep_alive(call, self._keep_alive_s)
         stream = EventStream(
             send,
-            before=wording.before,
-            after=wording.after,
+            before=wire_format.before,
+            after=wire_format.after,
             keep_alive_s=keep_alive_s,
-            headers=call.response_headers.add(*echoed(call), *applied, *self._age(asked)),
-            framed=wording.framed,
+            headers=call.response_headers.add(*extension_echo(call), *applied, *self._age(asked)),
+            framed=wire_format.framed,
         )
 
         async def work() -> None:
-            sent: Sent | None = None
+            sent: AcceptedMessage | None = None
             try:
                 frames: AsyncIterator[list[Frame]]
                 if operation.kind == "send":
@@ -218,29 +230,37 @@ class Answers:
                 else:
                     frames = asked.subscribe(call)
                 async for batch in frames:
-                    await stream.frames(batch if wording.retold is None else await _retold(wording.retold, batch))
+                    await stream.frames(
+                        batch if wire_format.retold is None else await _retold(wire_format.retold, batch)
+                    )
                 await stream.close()
             except Exception as error:  # noqa: BLE001 - a client is always answered
-                await stream.fail(self._failure(error, wording))
-                if not is_answer(error):
+                await stream.fail(self._failure(error, wire_format))
+                if not is_final_error(error):
                     return
             if sent is not None:
                 asked.answered(sent)
 
-        outcome = await self._attendance.attend(work(), receive, stream.pulse)
+        outcome = await self._response_tracker.attend(work(), receive, stream.pulse)
         if outcome is Outcome.DRAINED:
-            await stream.fail(wording.failure(DRAINED))
+            await stream.fail(wire_format.failure(DRAINED))
         self._observer.count("front.streams", outcome=outcome.value)
 
     async def _block(
-        self, asked: Operations, operation: Operation, call: Call, wording: Wording, receive: Receive, send: Send
+        self,
+        asked: Operations,
+        operation: Operation,
+        call: Call,
+        wire_format: ResponseFormat,
+        receive: Receive,
+        send: Send,
     ) -> None:
         keep_alive_s, applied = keep_alive(call, self._keep_alive_s)
-        headers = call.response_headers.add(*echoed(call), *applied, *self._age(asked))
-        response = BlockingAnswer(send, keep_alive_s=keep_alive_s, media=wording.media, headers=headers)
+        headers = call.response_headers.add(*extension_echo(call), *applied, *self._age(asked))
+        response = BlockingResponse(send, keep_alive_s=keep_alive_s, media=wire_format.media, headers=headers)
 
         async def work() -> None:
-            sent: Sent | None = None
+            sent: AcceptedMessage | None = None
             told = True
             try:
                 if operation.kind == "send":
@@ -248,17 +268,17 @@ class Answers:
                     value = await asked.conclude(sent, call)
                 else:
                     value = await asked.blocking[operation.name](call)
-                value = await _told(wording, value)
+                value = await _told(wire_format, value)
             except Exception as error:  # noqa: BLE001 - a client is always answered
-                told = await response.fail(self._failure(error, wording)) and is_answer(error)
+                told = await response.fail(self._failure(error, wire_format)) and is_final_error(error)
             else:
-                await response.finish(b"%b%b%b" % (wording.before, value, wording.after))
+                await response.finish(b"%b%b%b" % (wire_format.before, value, wire_format.after))
             if sent is not None and told:
                 asked.answered(sent)
 
-        outcome = await self._attendance.attend(work(), receive, response.pulse)
+        outcome = await self._response_tracker.attend(work(), receive, response.pulse)
         if outcome is Outcome.DRAINED:
-            await response.fail(wording.failure(DRAINED))
+            await response.fail(wire_format.failure(DRAINED))
         self._observer.count("front.answers", outcome=outcome.value)
 
     def _age(self, asked: Operations) -> Headers:
@@ -270,9 +290,9 @@ class Answers:
         self._observer.count("front.stale")
         return [STALE]
 
-    def _failure(self, error: Exception, wording: Wording) -> Failure:
+    def _failure(self, error: Exception, wire_format: ResponseFormat) -> Failure:
         self._observer.count("front.errors", kind=type(error).__name__)
-        return wording.failure(error)
+        return wire_format.failure(error)
 
 
 async def _retold(retold: Retold, batch: list[Frame]) -> list[Frame]:
@@ -280,6 +300,6 @@ async def _retold(retold: Retold, batch: list[Frame]) -> list[Frame]:
     return [each._replace(event=await retold(each.event)) for each in batch]
 
 
-async def _told(wording: Wording, value: bytes) -> bytes:
+async def _told(wire_format: ResponseFormat, value: bytes) -> bytes:
     """Converts a result to the client's A2A version."""
-    return value if wording.retold is None else await wording.retold(value)
+    return value if wire_format.retold is None else await wire_format.retold(value)

@@ -27,7 +27,7 @@ DECODED_MAX = 4
 _SLASH_IN_SEGMENT = re.compile("%2f|%5c", re.IGNORECASE)
 
 
-def plain(path: str) -> str | None:
+def normalise_path(path: str) -> str | None:
     """Removes a path's escapes, empty and dot segments, parameters and trailing slash. The root becomes "".
 
     Returns:
@@ -50,18 +50,18 @@ def plain(path: str) -> str | None:
     return "".join(f"/{each}" for each in kept)
 
 
-def spellings(path: str) -> Iterator[str]:
+def card_path_variants(path: str) -> Iterator[str]:
     """Yields the forms in which clients may send a card's path: unchanged, and then normalized."""
     yield path
-    if (found := plain(path)) is not None and found != path:
+    if (found := normalise_path(path)) is not None and found != path:
         yield found
 
 
-def readings(path: str, raw: str) -> Iterator[str | None]:
+def request_path_variants(path: str, raw: str) -> Iterator[str | None]:
     """Yields how servers may read a path: normalized, and also with escaped slashes as ordinary characters."""
-    yield plain(path)
+    yield normalise_path(path)
     if _SLASH_IN_SEGMENT.search(raw):
-        yield plain(_SLASH_IN_SEGMENT.sub("_", raw))
+        yield normalise_path(_SLASH_IN_SEGMENT.sub("_", raw))
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -71,7 +71,7 @@ def readings(path: str, raw: str) -> Iterator[str | None]:
 EARLIER_MAX = 64
 
 
-class Places:
+class A2APaths:
     """The A2A paths of the current card and of earlier cards, which clients may still use.
 
     Args:
@@ -90,9 +90,9 @@ class Places:
     def __init__(
         self,
         card: Json,
-        rewritten: rules.Rewritten,
+        rewritten: rules.RewrittenCard,
         prefix: str,
-        earlier: Places | None = None,
+        earlier: A2APaths | None = None,
         found_at: str = rules.WELL_KNOWN,
     ) -> None:
         bases = {"", prefix}
@@ -192,7 +192,8 @@ class Places:
         raw = (scope.get("raw_path") or b"").decode("latin-1")
         method, cards = scope["method"], () if scope["path"] in self.card else self.card
         return any(
-            each is None or each in cards or self.means(method, each) for each in readings(scope["path"], raw)
+            each is None or each in cards or self.means(method, each)
+            for each in request_path_variants(scope["path"], raw)
         )
 
     def at_agent(self, scope: Scope) -> Scope:
@@ -206,11 +207,11 @@ class Places:
 
 
 def _with_earlier(paths: Iterable[str], earlier: Iterable[str]) -> tuple[str, ...]:
-    found = dict.fromkeys((*(each for path in paths for each in spellings(path)), *earlier))
+    found = dict.fromkeys((*(each for path in paths for each in card_path_variants(path)), *earlier))
     return tuple(islice(found, EARLIER_MAX))
 
 
 def _paths_of(interface: Interface) -> Iterable[str]:
     path = urlsplit(interface.url).path
-    found = plain(path)
+    found = normalise_path(path)
     return (interface.url,) if found is None or found == path.rstrip("/") else (interface.url, found)

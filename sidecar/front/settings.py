@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from sidecar.config import Config
-from sidecar.front.signing import STRIPPED, Signatures
+from sidecar.front.signing import STRIPPED, SignaturePolicy
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +35,12 @@ class FrontSettings:
     grpc_host: str = "127.0.0.1"
     grpc_port: int = 0
     public_grpc: str = ""
-    signatures: Signatures = STRIPPED
+    signatures: SignaturePolicy = STRIPPED
     agent_url: str = ""
     follows_host: bool = False
 
     @classmethod
-    def of(cls, config: Config, signatures: Signatures, *, follows_host: bool = False) -> Self:
+    def of(cls, config: Config, signatures: SignaturePolicy, *, follows_host: bool = False) -> Self:
         """Builds the settings from the sidecar's configuration."""
         return cls(
             public_url=config.public_url,

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from bridge.a2a.card import Rewritten
+from bridge.a2a.card import RewrittenCard
 from bridge.canonical import canonical
 from sidecar.config import FrontOptions
 from sidecar.errors import ConfigError
@@ -43,7 +43,7 @@ Sign = Callable[[Json], list[Json]]
 
 
 @dataclass(frozen=True, slots=True)
-class Signatures:
+class SignaturePolicy:
     """The operator's policy for card signatures.
 
     Attributes:
@@ -54,7 +54,7 @@ class Signatures:
     leave: bool = False
     sign: Sign | None = None
 
-    def on(self, own: Json, rewritten: Rewritten) -> Json:
+    def on(self, own: Json, rewritten: RewrittenCard) -> Json:
         """Returns the card to serve, with the signatures that the policy calls for.
 
         Args:
@@ -66,7 +66,7 @@ class Signatures:
         signed = self.sign(served) if self.sign is not None else []
         return {**served, "signatures": [*kept, *signed]} if kept or signed else served
 
-    def tell(self, rewritten: Rewritten) -> None:
+    def tell(self, rewritten: RewrittenCard) -> None:
         """Logs a warning if a signed card is served without a valid signature."""
         if rewritten.signature_stripped and self.sign is None:
             told = "with signatures that no longer verify" if self.leave else "without signatures"
@@ -77,7 +77,7 @@ class Signatures:
             )
 
 
-STRIPPED = Signatures()
+STRIPPED = SignaturePolicy()
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -87,7 +87,7 @@ STRIPPED = Signatures()
 _MAKE_ONE = "make one with: openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out cards.pem"
 
 
-def signatures_of(options: FrontOptions) -> Signatures:
+def signatures_of(options: FrontOptions) -> SignaturePolicy:
     """Returns the configured treatment of card signatures.
 
     Raises:
@@ -103,7 +103,7 @@ def signatures_of(options: FrontOptions) -> Signatures:
         raise ConfigError(
             "front.card_signatures is resign and there is no key", f"give --front-card-key-file; {_MAKE_ONE}"
         )
-    return Signatures(leave=wanted == "leave", sign=CardSigner(Path(file)) if file else None)
+    return SignaturePolicy(leave=wanted == "leave", sign=CardSigner(Path(file)) if file else None)
 
 
 class CardSigner:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 
-from sidecar.front.asgi import Headers, Send, merged, respond
+from sidecar.front.asgi import Headers, Send, merge_headers, respond
 from sidecar.front.errors import Failure
 from sidecar.records import UNKEPT, Frame
 
@@ -124,7 +124,7 @@ class EventStream:
         if not self._started:
             self._started = True
             await self._send(
-                {"type": "http.response.start", "status": 200, "headers": merged(_HEADERS, self._headers)}
+                {"type": "http.response.start", "status": 200, "headers": merge_headers(_HEADERS, self._headers)}
             )
 
     async def _end(self, chunk: bytes) -> None:

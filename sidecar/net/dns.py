@@ -24,12 +24,12 @@ Asked = tuple[str, int, int]
 
 
 @dataclass(slots=True)
-class _Answer:
+class _CachedAddresses:
     found: list[ResolveResult]
     at: float
 
 
-class RememberingResolver(AbstractResolver):
+class FallbackResolver(AbstractResolver):
     """A resolver with a fallback cache, for one HTTP client session on one event loop.
 
     Args:
@@ -40,7 +40,7 @@ class RememberingResolver(AbstractResolver):
     def __init__(self, asks: AbstractResolver | None = None, patience_s: float = PATIENCE_S) -> None:
         self._asks = asks or ThreadedResolver()
         self._patience_s = patience_s
-        self._known: dict[Asked, _Answer] = {}
+        self._known: dict[Asked, _CachedAddresses] = {}
         self._asking: dict[Asked, asyncio.Task[list[ResolveResult]]] = {}
 
     async def resolve(
@@ -82,4 +82,4 @@ class RememberingResolver(AbstractResolver):
     def _answered(self, asked: Asked, done: asyncio.Future[Any]) -> None:
         self._asking.pop(asked, None)
         if not done.cancelled() and done.exception() is None:
-            self._known[asked] = _Answer(done.result(), time.monotonic())
+            self._known[asked] = _CachedAddresses(done.result(), time.monotonic())

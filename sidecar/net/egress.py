@@ -19,7 +19,7 @@ Address = IPv4Address | IPv6Address
 
 
 @dataclass(frozen=True, slots=True)
-class Allowed:
+class AllowList:
     """The operator's allow list, in addition to the public internet.
 
     Attributes:
@@ -31,7 +31,7 @@ class Allowed:
     networks: tuple[IPv4Network | IPv6Network, ...] = ()
 
     @classmethod
-    def of(cls, text: str) -> Allowed:
+    def of(cls, text: str) -> AllowList:
         """Parses a comma-separated list of host names, addresses and networks (``10.1.0.0/16``).
 
         Raises:

@@ -295,7 +295,7 @@ class Server(uvicorn.Server):
         yield
 
 
-def for_who_is_there(app: App) -> App:
+def ignore_disconnects(app: App) -> App:
     """Wraps an ASGI application so that a client's disconnect during a write does not raise an error."""
 
     async def served(
@@ -332,7 +332,7 @@ def server(app: App) -> Server:
     logging.getLogger("uvicorn.error").addFilter(_unforeseen)
     return Server(
         uvicorn.Config(
-            for_who_is_there(app),
+            ignore_disconnects(app),
             http=BoundedHttp,
             ws="none",
             lifespan="off",

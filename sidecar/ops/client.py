@@ -16,7 +16,7 @@ import orjson
 
 from sidecar.config import Config, cluster_secret
 from sidecar.errors import ConfigError
-from sidecar.ops.inspect import Screen
+from sidecar.ops.inspect import CommandOutput
 from sidecar.ops.orders import JSON, PROOF, proof
 from sidecar.ops.timeline import paint, visible
 
@@ -29,20 +29,20 @@ _WIDEST, _RED = 2000, "31"
 Report = dict[str, Any]
 
 
-def ordered(config: Config, path: str, order: Mapping[str, Any]) -> tuple[int, Report]:
+def send_order(config: Config, path: str, order: Mapping[str, Any]) -> tuple[int, Report]:
     """Sends an order in the current user's name and returns the HTTP status and the response object.
 
     Raises:
         ConfigError: no sidecar answers at the control port.
     """
-    body = orjson.dumps({**order, "by": whoever()})
+    body = orjson.dumps({**order, "by": current_operator()})
     secret = cluster_secret(config).encode()
     headers = {"content-type": JSON, **({PROOF: proof(secret, path, body)} if secret else {})}
-    _, status, said = asked(config.host, config.control_port, "POST", path, body, headers)
+    _, status, said = control_request(config.host, config.control_port, "POST", path, body, headers)
     return status, said
 
 
-def not_done(screen: Screen, status: int, said: Report) -> None:
+def report_failed_order(screen: CommandOutput, status: int, said: Report) -> None:
     """Prints that an order was refused or that its outcome is unknown, with the hint if there is one."""
     code, detail = said.get("code", status), visible(str(said.get("detail", "")), _WIDEST)
     word = "UNKNOWN" if said.get("changed", False) is None else "NOT CHANGED"
@@ -51,7 +51,7 @@ def not_done(screen: Screen, status: int, said: Report) -> None:
         screen.line(f"  {visible(str(said['hint']), _WIDEST)}")
 
 
-def asked(
+def control_request(
     host: str, port: int, method: str, path: str, body: bytes = b"", headers: Mapping[str, str] | None = None
 ) -> tuple[str, int, Report]:
     """Sends a request to a control port and returns the URL, the HTTP status and the response object.
@@ -92,7 +92,7 @@ def _os_error(error: BaseException | None) -> OSError | None:
     return error
 
 
-def whoever() -> str:
+def current_operator() -> str:
     """Returns the current user and host, which are recorded as the author of an order."""
     try:
         user = getpass.getuser()

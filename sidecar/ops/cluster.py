@@ -11,8 +11,8 @@ from http import HTTPStatus
 
 from sidecar.config import Config
 from sidecar.errors import ConfigError
-from sidecar.ops.client import WHERE, Report, asked, not_done, ordered
-from sidecar.ops.inspect import OK, WRONG, Screen
+from sidecar.ops.client import WHERE, Report, control_request, report_failed_order, send_order
+from sidecar.ops.inspect import OK, WRONG, CommandOutput
 from sidecar.ops.orders import CLUSTER, MEMBERS
 from sidecar.ops.timeline import paint, visible
 
@@ -29,7 +29,7 @@ def fetch(host: str, port: int) -> Report:
     Raises:
         ConfigError: no sidecar answers, or it has no peers.
     """
-    where, status, report = asked(host, port, "GET", CLUSTER)
+    where, status, report = control_request(host, port, "GET", CLUSTER)
     if "detail" in report:
         raise ConfigError(f"{where} answers with {status}: {report['detail']}", WHERE)
     if status != HTTPStatus.OK or "members" not in report:
@@ -37,7 +37,7 @@ def fetch(host: str, port: int) -> Report:
     return report
 
 
-def change(screen: Screen, config: Config, action: str, what: str) -> int:
+def change(screen: CommandOutput, config: Config, action: str, what: str) -> int:
     """Asks the sidecar to add or remove a member and prints the result.
 
     Returns:
@@ -52,11 +52,11 @@ def change(screen: Screen, config: Config, action: str, what: str) -> int:
     elif status == HTTPStatus.OK:
         _done(screen, said)
     else:
-        not_done(screen, status, said)
+        report_failed_order(screen, status, said)
     return OK if status == HTTPStatus.OK else WRONG
 
 
-def force(screen: Screen, config: Config, lost: str, *, sure: bool) -> int:
+def force(screen: CommandOutput, config: Config, lost: str, *, sure: bool) -> int:
     """Forces the cluster to continue without permanently lost members, or prints what that would lose.
 
     Args:
@@ -75,7 +75,7 @@ def force(screen: Screen, config: Config, lost: str, *, sure: bool) -> int:
     if screen.json:
         screen.object(said)
     elif status != HTTPStatus.OK:
-        not_done(screen, status, said)
+        report_failed_order(screen, status, said)
     else:
         for line in _given_up(said):
             screen.line(visible(line, 10 * _WIDEST))
@@ -102,17 +102,17 @@ def _ordered(config: Config, action: str, what: str) -> tuple[int, Report]:
     host, port = config.host, config.control_port
     seen = fetch(host, port)
     order = {"action": action, "what": what, "cluster": seen["cluster"], "list": seen["list"]}
-    return ordered(config, MEMBERS, order)
+    return send_order(config, MEMBERS, order)
 
 
-def _done(screen: Screen, said: Report) -> None:
+def _done(screen: CommandOutput, said: Report) -> None:
     now = ", ".join(each[:_ID_SHOWN] for each in said["members"])
     screen.line(f"done: version {said['list']} of the member list names {now}")
     if not said["settled"]:
         screen.line("some members may not have the new list yet: dhp-sidecar cluster show lists them")
 
 
-def show(screen: Screen, report: Report, *, everything: bool = False) -> int:
+def show(screen: CommandOutput, report: Report, *, everything: bool = False) -> int:
     """Prints a cluster report.
 
     Args:
@@ -215,7 +215,7 @@ def _owner(each: Report) -> tuple[Row, str]:
     return row, _YELLOW if each["at_work"] and not each["lives"] else ""
 
 
-def _table(screen: Screen, heads: Row, rows: Iterable[tuple[Row, str]]) -> None:
+def _table(screen: CommandOutput, heads: Row, rows: Iterable[tuple[Row, str]]) -> None:
     """Prints a table with fitted columns. Cells are escaped, so that names cannot inject terminal codes."""
     lines = [([visible(cell, _WIDEST) for cell in row], colour) for row, colour in rows]
     widths = [max(len(row[at]) for row in [heads, *(row for row, _ in lines)]) for at in range(len(heads))]

@@ -25,18 +25,28 @@ import sidecar
 from sidecar.config.options import is_loopback
 from sidecar.errors import SidecarError
 from sidecar.ops import task_orders as at_desk
-from sidecar.ops.orders import CLUSTER, JSON, MEMBERS, PROOF, Answer, Asked, ordered, problem, proof
-from sidecar.ops.task_orders import TASKS, Desk
+from sidecar.ops.orders import (
+    CLUSTER,
+    JSON,
+    MEMBERS,
+    PROOF,
+    Answer,
+    ClusterEndpointDeps,
+    handle_member_order,
+    problem,
+    proof,
+)
+from sidecar.ops.task_orders import TASKS, TaskEndpointDeps
 from sidecar.telemetry.metrics import CONTENT_TYPE
 
-__all__ = ["Asked", "control_app"]
+__all__ = ["ClusterEndpointDeps", "control_app"]
 
 BODY_MAX = 16 << 10
 NO_PEERS = "this sidecar has no peers: it was started without --peers"
 PATHS = ("/healthz", "/readyz", "/metrics", CLUSTER, MEMBERS, TASKS)
 
 
-class Health(Protocol):
+class HealthSource(Protocol):
     """The source of the ``/readyz`` response."""
 
     def reasons_not_ready(self) -> list[str]:
@@ -48,7 +58,7 @@ class Health(Protocol):
         ...
 
 
-class Page(Protocol):
+class MetricsSource(Protocol):
     """The source of the ``/metrics`` response."""
 
     def page(self) -> bytes:
@@ -56,7 +66,12 @@ class Page(Protocol):
         ...
 
 
-def control_app(health: Health, metrics: Page, desk: Desk, cluster: Asked | None = None) -> Starlette:
+def control_app(
+    health: HealthSource,
+    metrics: MetricsSource,
+    desk: TaskEndpointDeps,
+    cluster: ClusterEndpointDeps | None = None,
+) -> Starlette:
     """Returns the ASGI application of the control port.
 
     Args:
@@ -81,10 +96,10 @@ def control_app(health: Health, metrics: Page, desk: Desk, cluster: Asked | None
     async def members(request: Request) -> Response:
         if cluster is None:
             return _response(problem(HTTPStatus.NOT_FOUND, NO_PEERS, "no_peers"))
-        return _response(await _execute(request, cluster.secret, partial(ordered, asked=cluster)))
+        return _response(await _execute(request, cluster.secret, partial(handle_member_order, asked=cluster)))
 
     async def tasks(request: Request) -> Response:
-        return _response(await _execute(request, desk.secret, partial(at_desk.ordered, desk=desk)))
+        return _response(await _execute(request, desk.secret, partial(at_desk.handle_task_order, desk=desk)))
 
     app = Starlette(
         routes=[
@@ -109,7 +124,7 @@ class _ExactRoute(Route):
         return super().matches(scope) if scope["path"] == self.path else (Match.NONE, {})
 
 
-def _readiness(health: Health) -> Answer:
+def _readiness(health: HealthSource) -> Answer:
     reasons = health.reasons_not_ready()
     if reasons:
         return Answer(503, JSON, orjson.dumps({"status": "not ready", "reasons": reasons}))
@@ -117,7 +132,7 @@ def _readiness(health: Health) -> Answer:
     return Answer(200, JSON, orjson.dumps({"status": "ready"} | ({"warnings": warnings} if warnings else {})))
 
 
-async def _cluster(asked: Asked | None) -> Answer:
+async def _cluster(asked: ClusterEndpointDeps | None) -> Answer:
     if asked is None:
         return problem(HTTPStatus.NOT_FOUND, NO_PEERS)
     try:

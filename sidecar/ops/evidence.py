@@ -14,16 +14,16 @@ from bridge.errors import BridgeError
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.review import settled
-from bridge.work import of_a_worker
-from sidecar.ops.inspect import OK, WRONG, Screen, Shelf, resolve, verdict_of
+from bridge.work import is_worker_journal
+from sidecar.ops.inspect import OK, WRONG, CommandOutput, JournalReader, resolve, verdict_of
 from sidecar.ops.timeline import row
-from sidecar.ops.verify import Verdict, told
+from sidecar.ops.verify import Verdict, fold_valid_prefix
 
 Json = dict[str, Any]
 _TOLD = (Kind.REVIEW, Kind.RESOLVED, Kind.CANCEL)
 
 
-def evidence(shelf: Shelf, screen: Screen, prefix: str) -> int:
+def evidence(shelf: JournalReader, screen: CommandOutput, prefix: str) -> int:
     """Prints one task as a JSON document: its owners, receipts, result and the journal's verification."""
     verdict, entries = _checked(shelf, prefix)
     screen.raw.write(write(document(verdict, entries)) + b"\n")
@@ -31,10 +31,10 @@ def evidence(shelf: Shelf, screen: Screen, prefix: str) -> int:
     return WRONG if verdict.wrong else OK
 
 
-def replay(shelf: Shelf, screen: Screen, prefix: str) -> int:
+def replay(shelf: JournalReader, screen: CommandOutput, prefix: str) -> int:
     """Prints the events that the task's clients saw, or all of a worker's entries, as JSON Lines."""
     verdict, entries = _checked(shelf, prefix)
-    for event in shown(entries):
+    for event in journal_events(entries):
         screen.raw.write(write(event) + b"\n")
     screen.raw.flush()
     return WRONG if verdict.wrong else OK
@@ -48,7 +48,7 @@ def document(verdict: Verdict, entries: Sequence[Entry]) -> Json:
         entries: the journal. The first invalid entry and all later ones are ignored.
     """
     sound = entries[: verdict.entries]
-    handoff, _ = told(verdict.task, sound)
+    handoff, _ = fold_valid_prefix(verdict.task, sound)
     said = handoff.dispatched
     key = said.get("key") or {}
     return {
@@ -79,9 +79,9 @@ def receipts(entries: Sequence[Entry]) -> list[Any]:
     return found
 
 
-def shown(entries: Sequence[Entry]) -> Iterator[Json]:
+def journal_events(entries: Sequence[Entry]) -> Iterator[Json]:
     """Yields a journal's events with position, fence and time. For a worker's journal, yields every entry."""
-    if of_a_worker(entries):
+    if is_worker_journal(entries):
         for entry in entries:
             yield {**_place(entry), "kind": str(entry.kind), "body": _body(entry)}
         return
@@ -99,12 +99,12 @@ def _place(entry: Entry) -> Json:
 
 
 def _result(entries: Sequence[Entry]) -> Any:
-    if of_a_worker(entries):
+    if is_worker_journal(entries):
         return next((_body(entry).get("result") for entry in entries if entry.kind is Kind.COMPLETED), None)
     return refold(entries).task()
 
 
-def _checked(shelf: Shelf, prefix: str) -> tuple[Verdict, Sequence[Entry]]:
+def _checked(shelf: JournalReader, prefix: str) -> tuple[Verdict, Sequence[Entry]]:
     task = resolve(shelf, prefix)
     verdict = verdict_of(shelf, task)
     try:

@@ -1,6 +1,6 @@
 """The read-only commands ``tasks``, ``show``, ``verify`` and ``export``.
 
-They read from a ``Shelf`` and write to the given streams, so tests need neither a process nor a terminal.
+They read from a ``JournalReader`` and write to the given streams, so tests need neither a process nor a terminal.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from bridge.states import FINAL, State
 from bridge.work import task_of_work
 from sidecar.errors import ConfigError, SidecarError
 from sidecar.ops.timeline import day, paint, rows, timeline, visible
-from sidecar.ops.verify import Stored, Verdict, read_export, told, verify
+from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.records import TaskView
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -38,7 +38,7 @@ _MOVED_TRIES = 20
 _LISTS = "`dhp-sidecar tasks` lists them"
 
 
-class Shelf(Protocol):
+class JournalReader(Protocol):
     """Read-only access to a set of journals."""
 
     def views(self) -> Iterable[TaskView]:
@@ -83,7 +83,7 @@ class Unreadable(SidecarError):
 
 
 @dataclass(frozen=True, slots=True)
-class Screen:
+class CommandOutput:
     """A command's output streams and format.
 
     Attributes:
@@ -107,7 +107,7 @@ class Screen:
         self.out.write(write(value).decode() + "\n")
 
 
-def resolve(shelf: Shelf, prefix: str) -> str:
+def resolve(shelf: JournalReader, prefix: str) -> str:
     """Returns the one task id that starts with ``prefix``. A worker's full handoff id is accepted too.
 
     Raises:
@@ -128,7 +128,9 @@ def resolve(shelf: Shelf, prefix: str) -> str:
     return found[0]
 
 
-def tasks(shelf: Shelf, screen: Screen, *, limit: int, state: str = "", idle_before: int | None = None) -> int:
+def tasks(
+    shelf: JournalReader, screen: CommandOutput, *, limit: int, state: str = "", idle_before: int | None = None
+) -> int:
     """Lists tasks, newest first. With ``idle_before``, only those waiting for their client since before then.
 
     Raises:
@@ -181,11 +183,11 @@ def _idles(view: TaskView) -> bool:
     return view.state == State.SUSPENDED or (view.state, view.task_state) == (State.RUNNING, AUTH_REQUIRED)
 
 
-def show(shelf: Shelf, screen: Screen, prefix: str, *, everything: bool = False) -> int:
+def show(shelf: JournalReader, screen: CommandOutput, prefix: str, *, everything: bool = False) -> int:
     """Prints one journal as a timeline."""
     task = resolve(shelf, prefix)
     entries = _read(shelf, task)
-    handoff, wrong = told(task, entries)
+    handoff, wrong = fold_valid_prefix(task, entries)
     if screen.json:
         screen.object(
             {
@@ -218,7 +220,7 @@ def show(shelf: Shelf, screen: Screen, prefix: str, *, everything: bool = False)
     return WRONG if wrong else OK
 
 
-def export(shelf: Shelf, screen: Screen, prefix: str) -> int:
+def export(shelf: JournalReader, screen: CommandOutput, prefix: str) -> int:
     """Writes one journal as JSON Lines, which ``verify --file`` can check without the store."""
     task = resolve(shelf, prefix)
     for entry in _read(shelf, task):
@@ -227,7 +229,7 @@ def export(shelf: Shelf, screen: Screen, prefix: str) -> int:
     return OK
 
 
-def verify_store(shelf: Shelf, screen: Screen, prefix: str = "") -> int:
+def verify_store(shelf: JournalReader, screen: CommandOutput, prefix: str = "") -> int:
     """Verifies one journal of a store, or all of them, including their task views."""
     chosen = [resolve(shelf, prefix)] if prefix else shelf.find("")
     if not chosen and not screen.json:
@@ -235,7 +237,7 @@ def verify_store(shelf: Shelf, screen: Screen, prefix: str = "") -> int:
     return _report(screen, (verdict_of(shelf, task) for task in chosen), [], "chain, transitions and views hold")
 
 
-def verify_export(screen: Screen, lines: Iterable[bytes]) -> int:
+def verify_export(screen: CommandOutput, lines: Iterable[bytes]) -> int:
     """Verifies every journal in an export file."""
     export = read_export(lines)
     wrong = export.wrong or ([] if export.journals else ["the file holds no journal"])
@@ -244,14 +246,14 @@ def verify_export(screen: Screen, lines: Iterable[bytes]) -> int:
     return _report(screen, verdicts, wrong, "chain and transitions hold")
 
 
-def _read(shelf: Shelf, task: str) -> Sequence[Entry]:
+def _read(shelf: JournalReader, task: str) -> Sequence[Entry]:
     try:
         return shelf.entries(task)
     except BridgeError as error:
         raise Unreadable(f"task {task}: {error}", "`dhp-sidecar verify` checks the others") from error
 
 
-def verdict_of(shelf: Shelf, task: str) -> Verdict:
+def verdict_of(shelf: JournalReader, task: str) -> Verdict:
     """Verifies one journal of a store against the rows stored with it."""
     # A running task may advance between reads. The view and the journal match only if the tip did not move.
     entries: Sequence[Entry] = ()
@@ -266,7 +268,7 @@ def verdict_of(shelf: Shelf, task: str) -> Verdict:
     return replace(verify(task, entries), note="the task is being written, so its rows were not compared")
 
 
-def _report(screen: Screen, verdicts: Iterable[Verdict], wrong: Sequence[str], praise: str) -> int:
+def _report(screen: CommandOutput, verdicts: Iterable[Verdict], wrong: Sequence[str], praise: str) -> int:
     journals = entries = bad = 0
     for verdict in verdicts:
         journals, entries, bad = journals + 1, entries + verdict.entries, bad + bool(verdict.wrong)
@@ -309,7 +311,7 @@ def _count(number: int, one: str, many: str) -> str:
 # task's journal keeps only the last failure reason.
 
 
-class PushShelf(Protocol):
+class PushJournalReader(Protocol):
     """Read-only access to the journals of tasks with push notification receivers."""
 
     def told(self) -> Iterable[str]:
@@ -325,7 +327,7 @@ class PushShelf(Protocol):
         ...
 
 
-def untold(shelf: PushShelf, screen: Screen) -> int:
+def list_undelivered(shelf: PushJournalReader, screen: CommandOutput) -> int:
     """Lists every receiver that has undelivered events, with the reason."""
     found = 0
     for task in shelf.told():
@@ -343,7 +345,7 @@ def untold(shelf: PushShelf, screen: Screen) -> int:
     return OK
 
 
-def _write(screen: Screen, task: str, receiver: Receiver, outbox: Outbox) -> None:
+def _write(screen: CommandOutput, task: str, receiver: Receiver, outbox: Outbox) -> None:
     waits = receiver in outbox.owed
     if screen.json:
         screen.object(

@@ -18,9 +18,9 @@ import orjson
 
 from sidecar.errors import OrderRefused, SidecarError
 from sidecar.ops.timeline import visible
-from sidecar.records import Order
+from sidecar.records import MemberOrder
 
-Change = Callable[[Order], Awaitable[Mapping[str, Any]]]
+Change = Callable[[MemberOrder], Awaitable[Mapping[str, Any]]]
 
 CLUSTER = "/cluster"
 MEMBERS = "/cluster/members"
@@ -35,7 +35,7 @@ _STATUS = {
 }  # fmt: skip
 
 
-class Asked(NamedTuple):
+class ClusterEndpointDeps(NamedTuple):
     """The dependencies of the cluster endpoints.
 
     Attributes:
@@ -68,7 +68,7 @@ def problem(status: HTTPStatus, detail: str, code: str = "", **fields: Any) -> A
     return Answer(status.value, PROBLEM, orjson.dumps(body | ({"code": code} if code else {})))
 
 
-async def ordered(body: bytes, asked: Asked) -> Answer:
+async def handle_member_order(body: bytes, asked: ClusterEndpointDeps) -> Answer:
     """Parses and executes an authorised order about the member list."""
     order = _order(body)
     if order is None:
@@ -76,10 +76,10 @@ async def ordered(body: bytes, asked: Asked) -> Answer:
             f"an order must be a JSON object with the fields action ({', '.join(ACTIONS)}), what, cluster and list"
         )
         return problem(HTTPStatus.BAD_REQUEST, text, "malformed", changed=False)
-    return await answered(asked.change(order))
+    return await order_response(asked.change(order))
 
 
-async def answered(work: Awaitable[Mapping[str, Any]]) -> Answer:
+async def order_response(work: Awaitable[Mapping[str, Any]]) -> Answer:
     """Awaits an order and returns its response: success, a refusal that changed nothing, or an unknown outcome."""
     try:
         return Answer(200, JSON, orjson.dumps(await work))
@@ -90,7 +90,7 @@ async def answered(work: Awaitable[Mapping[str, Any]]) -> Answer:
         return problem(HTTPStatus.GATEWAY_TIMEOUT, error.message, "outcome_unknown", changed=None, hint=error.hint)
 
 
-def said_in(body: bytes) -> dict[str, Any]:
+def parse_json_object(body: bytes) -> dict[str, Any]:
     """Parses a request body as a JSON object. Returns {} for anything else."""
     try:
         said = orjson.loads(body)
@@ -99,11 +99,11 @@ def said_in(body: bytes) -> dict[str, Any]:
     return said if isinstance(said, dict) else {}
 
 
-def _order(body: bytes) -> Order | None:
-    said = said_in(body)
+def _order(body: bytes) -> MemberOrder | None:
+    said = parse_json_object(body)
     action, what, cluster, version = (said.get(name) for name in ("action", "what", "cluster", "list"))
     by = said.get("by", "")
     fits = action in ACTIONS and isinstance(what, str) and what and isinstance(cluster, str)
     if not fits or type(version) is not int or not isinstance(by, str):
         return None
-    return Order(str(action), str(what), str(cluster), version, visible(by, BY_MAX) or "an operator")
+    return MemberOrder(str(action), str(what), str(cluster), version, visible(by, BY_MAX) or "an operator")

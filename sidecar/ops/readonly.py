@@ -18,13 +18,13 @@ from sidecar.config import Config
 from sidecar.errors import ConfigError, StoreCorrupt
 from sidecar.ops import inspect
 from sidecar.ops.evidence import evidence, replay
-from sidecar.ops.inspect import Screen, untold
+from sidecar.ops.inspect import CommandOutput, list_undelivered
 from sidecar.ports import StoreInspector
 from sidecar.records import Caller, ListQuery, TaskView
 from sidecar.store.backends import backend_for
 
 # -----------------------------------------------------------------------------------------------------------------
-# A ``Shelf`` backed by a store: blocking wrappers around its asynchronous reads, for the command line.
+# A ``JournalReader`` backed by a store: blocking wrappers around its asynchronous reads, for the command line.
 #
 # The store is opened read-only, so a command never creates, migrates or locks it.
 
@@ -32,7 +32,7 @@ from sidecar.store.backends import backend_for
 _PAGE = 1000
 
 
-class StoreShelf:
+class StoreJournalReader:
     """The journals of one store.
 
     Args:
@@ -124,7 +124,7 @@ class StoreShelf:
 
 
 @contextmanager
-def open_shelf(url: str | Path) -> Iterator[StoreShelf]:
+def open_journals(url: str | Path) -> Iterator[StoreJournalReader]:
     """Opens a store read-only for the duration of the block.
 
     Raises:
@@ -133,7 +133,7 @@ def open_shelf(url: str | Path) -> Iterator[StoreShelf]:
     with asyncio.Runner() as runner:
         reads = backend_for(url).open_inspector(url)
         try:
-            yield StoreShelf(reads, runner)
+            yield StoreJournalReader(reads, runner)
         finally:
             runner.run(reads.close())
 
@@ -145,7 +145,7 @@ def open_shelf(url: str | Path) -> Iterator[StoreShelf]:
 _ABOUT_ONE = {"export": inspect.export, "evidence": evidence, "replay": replay}
 
 
-def read(screen: Screen, config: Config, given: argparse.Namespace) -> int:
+def read(screen: CommandOutput, config: Config, given: argparse.Namespace) -> int:
     """Runs a read-only command and returns its exit status."""
     if given.command == "verify" and given.file:
         if given.task:
@@ -154,11 +154,11 @@ def read(screen: Screen, config: Config, given: argparse.Namespace) -> int:
             return inspect.verify_export(screen, sys.stdin.buffer)
         with _opened(given.file) as lines:
             return inspect.verify_export(screen, lines)
-    with open_shelf(config.store.url) as shelf:
+    with open_journals(config.store.url) as shelf:
         if given.command in _ABOUT_ONE:
             return _ABOUT_ONE[given.command](shelf, screen, given.task)
         if given.command == "tasks" and given.untold:
-            return untold(shelf, screen)
+            return list_undelivered(shelf, screen)
         if given.command == "tasks":
             before = int((time.time() - config.front.idle_limit_s) * 1000) if given.idle else None
             return inspect.tasks(shelf, screen, limit=given.limit, state=given.state, idle_before=before)

@@ -10,7 +10,7 @@ from http import HTTPStatus
 from typing import Any, NamedTuple
 
 from sidecar.console import REASON_MAX
-from sidecar.ops.orders import BY_MAX, Answer, answered, problem, said_in
+from sidecar.ops.orders import BY_MAX, Answer, order_response, parse_json_object, problem
 from sidecar.ops.timeline import visible
 from sidecar.records import TaskOrder
 
@@ -18,7 +18,7 @@ TASKS = "/tasks"
 ACTIONS = ("resolve", "retry", "discard", "cancel", "fail", "release", "move", "erase")
 
 
-class Desk(NamedTuple):
+class TaskEndpointDeps(NamedTuple):
     """The dependencies of the ``/tasks`` endpoint.
 
     Attributes:
@@ -30,7 +30,7 @@ class Desk(NamedTuple):
     secret: bytes
 
 
-async def ordered(body: bytes, desk: Desk) -> Answer:
+async def handle_task_order(body: bytes, desk: TaskEndpointDeps) -> Answer:
     """Parses and executes an authorised order about a task."""
     order = _order(body)
     if order is None:
@@ -38,11 +38,11 @@ async def ordered(body: bytes, desk: Desk) -> Answer:
             f"an order must be a JSON object with task, action ({', '.join(ACTIONS)}) and the action's arguments"
         )
         return problem(HTTPStatus.BAD_REQUEST, text, "malformed", changed=False)
-    return await answered(desk.carry_out(order))
+    return await order_response(desk.carry_out(order))
 
 
 def _order(body: bytes) -> TaskOrder | None:
-    said = said_in(body)
+    said = parse_json_object(body)
     action, task, by, why, to = (said.get(name, "") for name in ("action", "task", "by", "why", "to"))
     done, not_done, force = said.get("done", {}), said.get("not_done", []), said.get("force", False)
     texts = all(isinstance(each, str) for each in (action, task, by, why, to)) and len(why) <= REASON_MAX

@@ -17,19 +17,19 @@ from typing import Any
 import orjson
 
 from bridge import approval
-from bridge.deadletter import given_up, settled_by
+from bridge.deadletter import dead_letter_info, settled_by
 from bridge.erasure import erased
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.states import FINAL, State
-from bridge.work import PRINCIPAL, of_a_worker
+from bridge.work import PRINCIPAL, is_worker_journal
 from sidecar.config import Config
 from sidecar.errors import ConfigError, OrderRefused, StoreCorrupt
 from sidecar.ops import inspect
-from sidecar.ops.client import not_done, ordered, whoever
-from sidecar.ops.inspect import OK, WRONG, Screen, Shelf
-from sidecar.ops.readonly import open_shelf
+from sidecar.ops.client import current_operator, report_failed_order, send_order
+from sidecar.ops.inspect import OK, WRONG, CommandOutput, JournalReader
+from sidecar.ops.readonly import open_journals
 from sidecar.ops.task_orders import TASKS
 from sidecar.ops.timeline import day, paint, visible
 from sidecar.records import TaskOrder, TaskView
@@ -43,7 +43,7 @@ _WIDEST = 500
 _GREEN, _RED = "32", "31"
 
 
-def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct: Direct) -> int:
+def run_task_command(screen: CommandOutput, config: Config, given: argparse.Namespace, direct: Direct) -> int:
     """Runs one of the commands defined in ``arguments`` and returns its exit status.
 
     Args:
@@ -53,15 +53,15 @@ def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct:
         direct: executes an order about a worker's handoff.
     """
     action = getattr(given, "action", given.command)
-    with open_shelf(config.store.url) as shelf:
+    with open_journals(config.store.url) as shelf:
         if action == "list":
-            return reviews(shelf, screen) if given.command == "review" else letters(shelf, screen)
+            return list_reviews(shelf, screen) if given.command == "review" else list_dead_letters(shelf, screen)
         if action == "show":
             return inspect.show(shelf, screen, given.task)
         task = inspect.resolve(shelf, given.task)
         try:
             entries = shelf.entries(task)
-            workers, review = of_a_worker(entries), _in_review(entries) or {}
+            workers, review = is_worker_journal(entries), _in_review(entries) or {}
         except BridgeError as error:
             raise StoreCorrupt(f"task {task}: {error}", "restore the store from a backup") from error
     if action == "erase" and not given.yes:
@@ -73,7 +73,7 @@ def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct:
         said["done"] = results(done, [each["step"] for each in review.get("effects") or ()])
     if workers:
         return _directly(
-            screen, TaskOrder(action, task, whoever(), **said), _of_erased if erased(entries) else direct
+            screen, TaskOrder(action, task, current_operator(), **said), _of_erased if erased(entries) else direct
         )
     if "deadline" in said:
         raise ConfigError(
@@ -82,7 +82,7 @@ def carry_out(screen: Screen, config: Config, given: argparse.Namespace, direct:
     return order(screen, config, action, task, said)
 
 
-def purge(screen: Screen, config: Config, days: float, delete: Callable[[int], tuple[int, int]]) -> int:
+def purge(screen: CommandOutput, config: Config, days: float, delete: Callable[[int], tuple[int, int]]) -> int:
     """Deletes the worker handoffs that ended more than ``days`` ago and prints the counts.
 
     Args:
@@ -92,7 +92,7 @@ def purge(screen: Screen, config: Config, days: float, delete: Callable[[int], t
         delete: deletes the handoffs that ended before a time (ms). Returns the number deleted and the number of
             dead letters kept.
     """
-    with open_shelf(config.store.url):
+    with open_journals(config.store.url):
         pass  # fail if the store does not exist, instead of creating it
     gone, waiting = delete(int((time.time() - days * _DAY_S) * 1000))
     if screen.json:
@@ -104,17 +104,17 @@ def purge(screen: Screen, config: Config, days: float, delete: Callable[[int], t
     return OK
 
 
-def reviews(shelf: Shelf, screen: Screen) -> int:
+def list_reviews(shelf: JournalReader, screen: CommandOutput) -> int:
     """Lists the tasks in review with their open questions, and open worker handoffs that fail verification."""
     return _list(shelf, screen, {State.REVIEW}, _in_review, "no task waits for a review")
 
 
-def letters(shelf: Shelf, screen: Screen) -> int:
+def list_dead_letters(shelf: JournalReader, screen: CommandOutput) -> int:
     """Lists the dead letters that have been neither retried nor discarded."""
     return _list(shelf, screen, {State.FAILED, State.EXPIRED}, _dead_letter, "no unresolved dead letters")
 
 
-def order(screen: Screen, config: Config, action: str, task: str, said: Mapping[str, Any]) -> int:
+def order(screen: CommandOutput, config: Config, action: str, task: str, said: Mapping[str, Any]) -> int:
     """Sends an order about a task to a running sidecar and prints the result.
 
     Returns:
@@ -123,11 +123,11 @@ def order(screen: Screen, config: Config, action: str, task: str, said: Mapping[
     Raises:
         ConfigError: no sidecar answers at the control port.
     """
-    status, answer = ordered(config, TASKS, {"action": action, "task": task, **said})
+    status, answer = send_order(config, TASKS, {"action": action, "task": task, **said})
     return _answer(screen, task, status, answer)
 
 
-def _directly(screen: Screen, given: TaskOrder, direct: Direct) -> int:
+def _directly(screen: CommandOutput, given: TaskOrder, direct: Direct) -> int:
     try:
         return _answer(screen, given.task, http.client.OK, direct(given))
     except OrderRefused as why:
@@ -143,11 +143,11 @@ def _of_erased(given: TaskOrder) -> Json:
     return {"task": given.task, "state": "erased"}
 
 
-def _answer(screen: Screen, task: str, status: int, answer: Json) -> int:
+def _answer(screen: CommandOutput, task: str, status: int, answer: Json) -> int:
     if screen.json:
         screen.object(answer)
     elif status != http.client.OK:
-        not_done(screen, status, answer)
+        report_failed_order(screen, status, answer)
     else:
         again = f", sent again as task {answer['retried']}" if answer.get("retried") else ""
         done = paint("done", _GREEN, on=screen.colour)
@@ -183,7 +183,11 @@ def results(given: Sequence[str], asked: Iterable[str]) -> Json:
 
 
 def _list(
-    shelf: Shelf, screen: Screen, states: set[State], of: Callable[[Sequence[Entry]], Json | None], none: str
+    shelf: JournalReader,
+    screen: CommandOutput,
+    states: set[State],
+    of: Callable[[Sequence[Entry]], Json | None],
+    none: str,
 ) -> int:
     found = 0
     for view in shelf.views():
@@ -208,14 +212,14 @@ def _list(
     return OK
 
 
-def _said(shelf: Shelf, view: TaskView, of: Callable[[Sequence[Entry]], Json | None]) -> Json | None:
+def _said(shelf: JournalReader, view: TaskView, of: Callable[[Sequence[Entry]], Json | None]) -> Json | None:
     try:
         return of(shelf.entries(view.task_id))
     except BridgeError as error:
         return {"reason": "unreadable", "detail": f"see dhp-sidecar verify {view.task_id[:_SHORT]}: {error}"}
 
 
-def _bad_evidence(shelf: Shelf, view: TaskView) -> Json | None:
+def _bad_evidence(shelf: JournalReader, view: TaskView) -> Json | None:
     """Returns a review item if a worker's journal fails verification.
 
     The journal cannot record this itself, because no entry may follow a broken one.
@@ -235,7 +239,7 @@ def _in_review(entries: Sequence[Entry]) -> Json | None:
 
 
 def _dead_letter(entries: Sequence[Entry]) -> Json | None:
-    return None if settled_by(entries) is not None else given_up(entries)
+    return None if settled_by(entries) is not None else dead_letter_info(entries)
 
 
 def _questions(said: Json) -> Iterator[str]:

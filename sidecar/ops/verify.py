@@ -21,7 +21,7 @@ from bridge.journal import Entry, Kind, Tip, from_line, genesis
 from bridge.jsontext import parse, parse_stored
 from bridge.placement import MEMBERS
 from bridge.states import State
-from bridge.work import Work, of_a_worker
+from bridge.work import Work, is_worker_journal
 from sidecar.ops.timeline import day, visible
 from sidecar.records import Caller, TaskView
 from sidecar.runtime.views import row_of
@@ -120,7 +120,7 @@ def verify(task: str, entries: Sequence[Entry], stored: Stored | None = None, *,
     return found if found.wrong or found.note else replace(found, note=_given_up(entries))
 
 
-def told(task: str, entries: Sequence[Entry]) -> tuple[Handoff, str]:
+def fold_valid_prefix(task: str, entries: Sequence[Entry]) -> tuple[Handoff, str]:
     """Folds a journal, erased or not, up to its first invalid entry. Returns the handoff and the error, or ""."""
     handoff = Handoff.absent(task)
     try:
@@ -134,7 +134,7 @@ def told(task: str, entries: Sequence[Entry]) -> tuple[Handoff, str]:
 
 
 def _erased(task: str, entries: Sequence[Entry], stored: Stored | None) -> Verdict:
-    handoff, wrong = told(task, entries)
+    handoff, wrong = fold_valid_prefix(task, entries)
     if wrong:
         return _found(handoff, wrong)
     by = erased_by(entries)
@@ -193,7 +193,7 @@ def _checked(task: str, entries: Sequence[Entry], stored: Stored | None, unreada
 
 def _check_contents(handoff: Handoff, entries: Sequence[Entry]) -> None:
     verify_envelope(handoff.dispatched)
-    if of_a_worker(entries):
+    if is_worker_journal(entries):
         Work.fold(handoff.task_id, entries)  # raises for a journal that a worker would refuse to claim
 
 

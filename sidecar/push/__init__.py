@@ -1,12 +1,12 @@
 """Delivery of push notifications to clients' webhooks.
 
-``HttpCourier`` posts a task's events. ``Vault`` encrypts webhook configurations and client credentials before they
-are journalled.
+``HttpPushSender`` posts a task's events. ``Vault`` encrypts webhook configurations and client credentials before
+they are journalled.
 """
 
 from __future__ import annotations
 
-from sidecar.push.courier import HttpCourier
+from sidecar.push.courier import HttpPushSender
 from sidecar.push.vault import Vault
 
-__all__ = ["HttpCourier", "Vault"]
+__all__ = ["HttpPushSender", "Vault"]

@@ -22,8 +22,8 @@ from bridge.a2a.receiver import headers, wants_tasks
 from bridge.destination import destination
 from sidecar import legacy
 from sidecar.errors import SidecarError
-from sidecar.net.egress import Allowed
-from sidecar.ports import Notice, Posted
+from sidecar.net.egress import AllowList
+from sidecar.ports import DeliveryResult, Notification
 from sidecar.push.vault import Vault
 from sidecar.records import Json
 
@@ -37,8 +37,8 @@ GONE = 410
 _FAULTS = (aiohttp.ClientError, OSError, TimeoutError, ValueError)
 
 
-class HttpCourier:
-    """A ``ports.Courier`` that posts over HTTP. Use it from one event loop.
+class HttpPushSender:
+    """A ``ports.PushSender`` that posts over HTTP. Use it from one event loop.
 
     Args:
         vault: encrypts and decrypts webhook configurations.
@@ -46,7 +46,7 @@ class HttpCourier:
         timeout_s: the timeout for one post.
     """
 
-    def __init__(self, vault: Vault, allowed: Allowed, timeout_s: float) -> None:
+    def __init__(self, vault: Vault, allowed: AllowList, timeout_s: float) -> None:
         self.seal, self.unseal = vault.seal, vault.unseal
         self._allowed, self._timeout_s = allowed, timeout_s
         self._sessions: dict[bool, aiohttp.ClientSession] = {}
@@ -54,7 +54,7 @@ class HttpCourier:
         self._all = asyncio.Semaphore(AT_ONCE)
 
     async def examine(self, url: str) -> str:
-        """See ``ports.Courier``. A name that does not resolve now is accepted, and checked on connecting."""
+        """See ``ports.PushSender``. A name that does not resolve now is accepted, and checked on connecting."""
         parts = destination(url)
         if parts is None or parts.hostname is None:
             return "the URL is not a valid push destination"
@@ -72,16 +72,16 @@ class HttpCourier:
         refused = [each for each in sorted(found) if not self._allowed.address(each)]
         return f"{parts.hostname} resolves to {refused[0]}, which is not public" if refused else ""
 
-    async def post(self, sealed: str, notice: Notice) -> Posted:
-        """See ``ports.Courier``."""
+    async def post(self, sealed: str, notice: Notification) -> DeliveryResult:
+        """See ``ports.PushSender``."""
         try:
             config = self.unseal(sealed)
         except SidecarError as error:
-            return Posted(str(error))
+            return DeliveryResult(str(error))
         try:
             told = await _older(await notice.task()) if wants_tasks(config) else notice.event
         except ValueError as fault:
-            return Posted(f"the task cannot be converted to A2A 0.3: {fault}")
+            return DeliveryResult(f"the task cannot be converted to A2A 0.3: {fault}")
         host = urlsplit(config["url"]).netloc.lower()
         turn = self._turns.get(host)
         if turn is None:
@@ -91,9 +91,9 @@ class HttpCourier:
                 async with asyncio.timeout(self._timeout_s):
                     return await self._post(config, notice, told)
             except TimeoutError:
-                return Posted(f"no answer within {self._timeout_s:g} s")
+                return DeliveryResult(f"no answer within {self._timeout_s:g} s")
             except _FAULTS as fault:
-                return Posted(_told(fault))
+                return DeliveryResult(_told(fault))
 
     async def close(self) -> None:
         """Closes all connections."""
@@ -101,7 +101,7 @@ class HttpCourier:
             await session.close()
         self._sessions.clear()
 
-    async def _post(self, config: Json, notice: Notice, told: bytes) -> Posted:
+    async def _post(self, config: Json, notice: Notification, told: bytes) -> DeliveryResult:
         named = urlsplit(config["url"]).hostname in self._allowed.hosts
         said = {"Content-Type": "application/json", EVENT_ID: notice.id, **headers(config)}
         url = URL(config["url"], encoded=True)
@@ -110,8 +110,8 @@ class HttpCourier:
             await response.content.read(ANSWER_BYTES)
         response.release()
         if 200 <= response.status < 300:
-            return Posted()
-        return Posted(f"HTTP status {response.status}", final=response.status == GONE)
+            return DeliveryResult()
+        return DeliveryResult(f"HTTP status {response.status}", final=response.status == GONE)
 
     def _session(self, *, named: bool) -> aiohttp.ClientSession:
         """Returns the session for hosts that the operator allowed by name, or the one that checks each address."""

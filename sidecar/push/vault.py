@@ -45,11 +45,11 @@ class Vault:
         self._keys: MultiFernet | None = None
 
     def seal(self, config: Json) -> str:
-        """See ``ports.Courier``."""
+        """See ``ports.PushSender``."""
         return self._opened().encrypt(write(config)).decode()
 
     def unseal(self, sealed: str) -> Json:
-        """See ``ports.Courier``."""
+        """See ``ports.PushSender``."""
         from cryptography.fernet import InvalidToken  # noqa: PLC0415 - loaded lazily, to save 8 MB
 
         try:

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from uuid import uuid4
 
 from bridge.deadletter import settled_by
-from bridge.erasure import word
+from bridge.erasure import erasure_body
 from bridge.errors import Unsettled
 from bridge.handoff import Handoff
 from bridge.journal import TERMINAL, Entry, Kind, tip_of
@@ -19,13 +19,13 @@ from bridge.review import resolution
 from bridge.states import FINAL, State
 from bridge.tombstone import Tombstone
 from sidecar.errors import OrderRefused, StoreUnavailable
-from sidecar.ports import Tasks
+from sidecar.ports import TaskService
 from sidecar.records import Json, SendCall, TaskOrder
-from sidecar.runtime.execution.calls import KeptHeaders
+from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.node import Node
-from sidecar.runtime.ownership.inbox import obey
-from sidecar.runtime.ownership.registry import Ownership
-from sidecar.runtime.views import whose
+from sidecar.runtime.ownership.inbox import apply_order
+from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.views import task_identity
 
 WAIT_S = 10.0
 LOOK_S = 0.1
@@ -36,7 +36,7 @@ _SEEN: dict[str, Collection[Kind]] = {
 _HELD = (State.CLAIMED, State.RUNNING, State.SUSPENDED)
 
 
-class Orders:
+class OrderExecutor:
     """Carries out operators' orders.
 
     Args:
@@ -48,7 +48,7 @@ class Orders:
     """
 
     def __init__(
-        self, node: Node, ownership: Ownership, tasks: Tasks, look: Callable[[], None],
+        self, node: Node, ownership: OwnerRegistry, tasks: TaskService, look: Callable[[], None],
         erase: Callable[[Tombstone], Awaitable[Sequence[str]]],
     ) -> None:  # fmt: skip
         self._node, self._ownership, self._tasks, self._look = node, ownership, tasks, look
@@ -80,7 +80,7 @@ class Orders:
                 hint = f"end it first: dhp-sidecar cancel {task[:8]}"
                 raise OrderRefused("not_ended", f"task {task} has not ended (state: {handoff.state})", hint)
             # Record the operator's name in the journal before anything is erased.
-            await self._done(handoff, {"action": "settle", "by": order.by, "resolution": word(order.by)})
+            await self._done(handoff, {"action": "settle", "by": order.by, "resolution": erasure_body(order.by)})
             tip = tip_of(task, (await self._ownership.journal(task))[-1:])
         elif row is not None and row.voter.purged:
             tip = row.voter.tip  # erase again, for hosts that were down
@@ -133,7 +133,7 @@ class Orders:
 
     async def _retry(self, handoff: Handoff, entries: Sequence[Entry]) -> str:
         """Sends the first message again as a new task in the same context, and returns that task's id."""
-        caller, context, _ = whose(handoff, entries)
+        caller, context, _ = task_identity(handoff, entries)
         said, params = handoff.dispatched, handoff.dispatched["intent"]["inputs"]
         message = params.get("message")
         if not message:
@@ -142,7 +142,7 @@ class Orders:
         again = {**message, "messageId": str(uuid4()), "referenceTaskIds": references}
         if context:
             again["contextId"] = context
-        protocol, said_of_client = said.get("protocol") or "1.0", KeptHeaders(self._node, handoff).headers()
+        protocol, said_of_client = said.get("protocol") or "1.0", StoredHeaders(self._node, handoff).headers()
         extensions = tuple(said.get("extensions") or ())
         sent = await self._tasks.send(
             SendCall({**params, "message": again}, caller, extensions, said_of_client, protocol=protocol)
@@ -155,7 +155,7 @@ class Orders:
         task, wanted = handoff.task_id, _SEEN[word["action"]]
         owner = await self._ownership.own(task, "" if word["action"] == "release" else "order")
         if owner is not None:
-            await obey(owner, word)
+            await apply_order(owner, word)
             self._look()
         else:
             await self._ownership.leave(task, "order", word)

@@ -16,12 +16,12 @@ from sidecar.runtime.node import Node
 log = logging.getLogger(__name__)
 
 
-def of_group(group: str) -> str:
+def group_card_key(group: str) -> str:
     """Returns the store key of a group's card."""
     return f"group {group}"
 
 
-class Cards:
+class CardStore:
     """Saves and loads the local agent's card.
 
     Args:
@@ -58,7 +58,7 @@ class Cards:
         card = write(node.link.card).decode()
         try:
             await node.store.keep(f"card {node.link.endpoint}", card)
-            await node.store.keep(of_group(node.group), card)
+            await node.store.keep(group_card_key(node.group), card)
         except StoreError as error:
             log.warning("could not store the agent's card: %s", error)
 

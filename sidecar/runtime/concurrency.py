@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 
-class Asides:
+class BackgroundTasks:
     """Holds references to background tasks until they finish."""
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class Asides:
 # alongside the second, giving one handoff two owners in one process.
 
 
-class OneAtATime:
+class KeyedLock:
     """A set of locks by key, each kept only while in use."""
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class OneAtATime:
 # pending write, so the operation is carried out once.
 
 
-class InTime:
+class ClientWrites:
     """The client operations that are waiting for one journal.
 
     Attributes:

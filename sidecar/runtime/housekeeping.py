@@ -9,7 +9,7 @@ from collections.abc import Collection
 from sidecar.errors import StoreError
 from sidecar.ports import Gauge
 from sidecar.runtime.node import Node
-from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.ownership.registry import OwnerRegistry
 
 log = logging.getLogger(__name__)
 
@@ -68,7 +68,7 @@ IDLE_INTERVAL_S, IDLE_INTERVAL_MIN_S = 60.0, 0.5
 IDLE_BATCH = 100
 
 
-class Idle:
+class IdleTaskMonitor:
     """Counts and logs idle tasks.
 
     Args:
@@ -76,7 +76,7 @@ class Idle:
         ownership: supplies fence numbers for the log.
     """
 
-    def __init__(self, node: Node, ownership: Ownership) -> None:
+    def __init__(self, node: Node, ownership: OwnerRegistry) -> None:
         self._node, self._ownership = node, ownership
         self._limit_s = node.config.front.idle_limit_s
         self._count = 0

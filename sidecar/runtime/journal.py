@@ -23,10 +23,10 @@ from sidecar import failpoints
 from sidecar.errors import StoreError, StoreUnavailable
 from sidecar.ports import Voter
 from sidecar.records import KeyRow, TaskView
-from sidecar.runtime.concurrency import InTime
+from sidecar.runtime.concurrency import ClientWrites
 from sidecar.runtime.node import Node
-from sidecar.runtime.notices import tell_end
-from sidecar.runtime.streams import notes_of
+from sidecar.runtime.notices import log_task_end
+from sidecar.runtime.streams import stream_items
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +69,7 @@ class OwnedJournal:
         self.handoff = handoff
         self.fence = fence
         self.lost = asyncio.Event()
-        self.in_time = InTime()
+        self.in_time = ClientWrites()
         self.on_lost: Callable[[], None] | None = None
         self.on_commit: Callable[[OwnedJournal], None] | None = None
         self.claim, self.bound_ahead = "", False
@@ -215,14 +215,14 @@ class OwnedJournal:
         self.committed = batch.entries[-1].seq
         self._observer.observe("append", self._clock.monotonic() - batch.offered)
         _pass(batch.entries, "after_commit")
-        self._hub.publish(self.task_id, notes_of(batch.entries), self.committed)
+        self._hub.publish(self.task_id, stream_items(batch.entries), self.committed)
         self._wake()
         _pass(batch.entries, "after_publish")
         if self.handoff.push is not None and self.on_commit is not None:
             self.on_commit(self)
         if self.handoff.terminal is not None:
             # Delay the log line, so that waiting clients are answered first.
-            asyncio.get_running_loop().call_later(TOLD_AFTER_S, tell_end, self.handoff, batch.entries)
+            asyncio.get_running_loop().call_later(TOLD_AFTER_S, log_task_end, self.handoff, batch.entries)
 
     def _refused(self, answer: Refused) -> None:
         log.warning(

@@ -12,8 +12,8 @@ from bridge.lease import Lease, may_write
 from sidecar.errors import StoreError
 from sidecar.records import RenewalResult, Session
 from sidecar.runtime.node import Node
-from sidecar.runtime.ownership.registry import Ownership
-from sidecar.telemetry.context import Trouble
+from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.telemetry.context import LogThrottle
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +30,7 @@ STILL_S = 1.0
 """A timer that fires this late is logged as a process stall."""
 
 
-class Membership:
+class LeaseRenewer:
     """Keeps the session alive.
 
     Args:
@@ -42,14 +42,14 @@ class Membership:
         problem: why the last renewal failed, or "" if it succeeded.
     """
 
-    def __init__(self, node: Node, session: Session, ownership: Ownership) -> None:
+    def __init__(self, node: Node, session: Session, ownership: OwnerRegistry) -> None:
         self._node, self._session, self._ownership = node, session, ownership
         lease = node.config.lease
         self._lease = Lease(session.session, self._now_ms(), lease.ttl_ms, lease.margin_ms)
         self.problem = ""
         self._due = asyncio.Event()
         self._doubt_until_ms = 0
-        self._trouble = Trouble(after_s=lease.ttl_ms / 2000)
+        self._trouble = LogThrottle(after_s=lease.ttl_ms / 2000)
         self._told_lapse = self._lapse_counted = False
         self._tick: asyncio.TimerHandle | None = None
 
@@ -186,7 +186,9 @@ LOOK_S = 0.05
 LAST_WORDS_S = 1.0
 
 
-async def drain(node: Node, ownership: Ownership, membership: Membership, responses: Callable[[], int]) -> None:
+async def drain(
+    node: Node, ownership: OwnerRegistry, lease_renewer: LeaseRenewer, responses: Callable[[], int]
+) -> None:
     """Hands running tasks over as soon as a standby is ready, and keeps serving open responses meanwhile.
 
     Without a standby, tasks keep running here until they end or ``drain_s`` expires. The next sidecar to start
@@ -195,11 +197,11 @@ async def drain(node: Node, ownership: Ownership, membership: Membership, respon
     Args:
         node: the sidecar's shared state.
         ownership: the handoffs to hand over.
-        membership: announces the drain to the other sidecars.
+        lease_renewer: announces the drain to the other sidecars.
         responses: returns the number of open responses.
     """
     node.draining = True
-    membership.renew_now()
+    lease_renewer.renew_now()
     with suppress(TimeoutError):
         async with asyncio.timeout(node.config.drain_s):
             while await _goes_on(node, ownership, responses):  # noqa: ASYNC110 - also polls the store
@@ -211,7 +213,7 @@ async def drain(node: Node, ownership: Ownership, membership: Membership, respon
         log.warning("the drain has ended: cutting off %d open responses", responses())
 
 
-async def _goes_on(node: Node, ownership: Ownership, responses: Callable[[], int]) -> bool:
+async def _goes_on(node: Node, ownership: OwnerRegistry, responses: Callable[[], int]) -> bool:
     """Hands over tasks if a standby is ready. Returns whether anything is left to wait for."""
     try:
         if not node.superseded:
@@ -226,7 +228,7 @@ async def _goes_on(node: Node, ownership: Ownership, responses: Callable[[], int
     return responses() > 0
 
 
-async def unless(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
+async def run_until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
     """Runs ``work`` until it finishes or the event is set."""
     working, waiting = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
     await asyncio.wait((working, waiting), return_when=asyncio.FIRST_COMPLETED)

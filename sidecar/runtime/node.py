@@ -22,9 +22,9 @@ from bridge.journal import Kind
 from bridge.jsontext import parse_stored
 from sidecar.config import Config
 from sidecar.config.options import is_loopback
-from sidecar.ports import AgentLink, Clock, Courier, Observer, Store
+from sidecar.ports import AgentLink, Clock, Observer, PushSender, Store
 from sidecar.records import Json, SessionRow
-from sidecar.runtime.streams import Hub
+from sidecar.runtime.streams import StreamHub
 
 # -----------------------------------------------------------------------------------------------------------------
 # Agent addresses that are unique across hosts.
@@ -33,7 +33,7 @@ from sidecar.runtime.streams import Hub
 # agent for another host's run.
 
 
-def reached_as(endpoint: str, boot: str) -> str:
+def qualified_agent_address(endpoint: str, boot: str) -> str:
     """Returns the endpoint, with the boot id and network namespace appended if it is a loopback address.
 
     Args:
@@ -84,7 +84,7 @@ class Binding(NamedTuple):
     forgotten: str = ""
 
 
-class Bindings:
+class BindingCache:
     """Cache of the bindings of finished tasks."""
 
     def __init__(self) -> None:
@@ -160,7 +160,7 @@ class Node:
         hub: distributes committed events to followers.
         clock: wall time and monotonic time.
         observer: records metrics.
-        courier: posts events to webhooks and encrypts secrets.
+        push_sender: posts events to webhooks and encrypts secrets.
         group: the name shared by agents that can continue each other's tasks.
         draining: the sidecar is shutting down and starts no new work.
         superseded: a newer sidecar of this name has started; this one owns nothing and only serves reads.
@@ -176,16 +176,16 @@ class Node:
     session: str
     store: Store
     link: AgentLink
-    hub: Hub
+    hub: StreamHub
     clock: Clock
     observer: Observer
-    courier: Courier
+    push_sender: PushSender
     group: str = ""
     draining: bool = False
     superseded: bool = False
     judges_from: float = 0.0
     kick: asyncio.Event = field(default_factory=asyncio.Event)
-    bindings: Bindings = field(default_factory=Bindings)
+    bindings: BindingCache = field(default_factory=BindingCache)
     sessions: Sequence[SessionRow] = ()
     task_reads: ReadPolicy = field(default_factory=ReadPolicy)
 
@@ -196,7 +196,7 @@ class Node:
         Without peers, all sidecars of the store are on one host, so the address needs no host qualifier.
         """
         endpoint = self.link.endpoint
-        return reached_as(endpoint, self.clock.boot) if self.config.peer_urls else endpoint
+        return qualified_agent_address(endpoint, self.clock.boot) if self.config.peer_urls else endpoint
 
     @property
     def observes(self) -> bool:

@@ -63,17 +63,17 @@ NOT_BEGUN = {
 """Error texts for a message that reached no agent, keyed by the reason from ``bridge.recovery``."""
 
 
-def runs(count: int) -> str:
+def format_runs(count: int) -> str:
     """Formats a number of runs."""
     return f"{count} run" if count == 1 else f"{count} runs"
 
 
-def orphaned(reason: str) -> str:
+def orphaned_message(reason: str) -> str:
     """Returns the log text for an orphaned handoff: the reason and the next step."""
     return f"{_NEXT.get(reason, _RETRY)} ({reason})"
 
 
-def losses(entries: Iterable[Entry]) -> list[str]:
+def loss_reasons(entries: Iterable[Entry]) -> list[str]:
     """Returns the reason why each run was orphaned, with "" where no entry records one."""
     found: list[str] = []
     for entry in entries:
@@ -90,22 +90,22 @@ def losses(entries: Iterable[Entry]) -> list[str]:
     return found
 
 
-def given_up(count: int, lost: Sequence[str]) -> str:
+def dead_letter_message(count: int, lost: Sequence[str]) -> str:
     """Returns the status text of a dead letter.
 
     Args:
         count: the number of runs started.
-        lost: the result of ``losses``.
+        lost: the result of ``loss_reasons``.
     """
     how = Counter(_HOW.get(each, "the run was lost") for each in lost)
     if len(how) == 1:
         why = f"{next(iter(how))} in {'it' if count == 1 else 'each of them'}"
     else:
         why = ", ".join(f"{words} in {times} of them" for words, times in how.items())
-    return f"Given up after {runs(count)}{': ' if why else ''}{why}. The full journal is kept."
+    return f"Given up after {format_runs(count)}{': ' if why else ''}{why}. The full journal is kept."
 
 
-def tell_end(handoff: Handoff, entries: Iterable[Entry]) -> None:
+def log_task_end(handoff: Handoff, entries: Iterable[Entry]) -> None:
     """Logs how the task ended, if its terminal entry is among ``entries``."""
     for entry in entries:
         if entry.kind is handoff.terminal:
@@ -115,7 +115,7 @@ def tell_end(handoff: Handoff, entries: Iterable[Entry]) -> None:
 
 
 def _end(handoff: Handoff, entry: Entry) -> tuple[int, str]:
-    kind, body, after = entry.kind, entry.body or b"{}", f"after {runs(handoff.attempts)}"
+    kind, body, after = entry.kind, entry.body or b"{}", f"after {format_runs(handoff.attempts)}"
     if kind is Kind.EXPIRED or (kind is Kind.REPLY and body.startswith(_ERROR)):
         said = parse_stored(body).get("error") or {}
         message = (handoff.dispatched.get("key") or {}).get("messageId")

@@ -1,4 +1,4 @@
-"""The runtime's interface for the fronts: the implementation of ``ports.Tasks``.
+"""The runtime's interface for the fronts: the implementation of ``ports.TaskService``.
 
 Each client operation is one method, which delegates to the responsible part of the runtime.
 """
@@ -13,30 +13,30 @@ from bridge.a2a.faults import A2AFault
 from bridge.a2a.holder import Holder
 from sidecar.errors import StoreError
 from sidecar.failpoints import reach
-from sidecar.records import Caller, Frame, Json, ListPage, ListQuery, SendCall, Sent
-from sidecar.runtime.execution.calls import kept
-from sidecar.runtime.execution.endings import has_ended
-from sidecar.runtime.lease import Membership
+from sidecar.records import AcceptedMessage, Caller, Frame, Json, ListPage, ListQuery, SendCall
+from sidecar.runtime.execution.calls import headers_to_store
+from sidecar.runtime.execution.endings import task_ended_error
+from sidecar.runtime.lease import LeaseRenewer
 from sidecar.runtime.node import Node
-from sidecar.runtime.ownership.registry import Ownership
-from sidecar.runtime.requests.adoption import Adoption
-from sidecar.runtime.requests.bypass import Bypass, Unjournalled
+from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.requests.adoption import TaskAdopter
+from sidecar.runtime.requests.bypass import Bypass, UnjournalledTaskService
 from sidecar.runtime.requests.intake import Intake
-from sidecar.runtime.requests.push_configs import TaskReceivers
-from sidecar.runtime.requests.reads import Reading
+from sidecar.runtime.requests.push_configs import TaskPushConfigs
+from sidecar.runtime.requests.reads import TaskQueries
 
 CANCEL_ELSEWHERE_S = 5.0
 MOMENT_S = 0.02
 REMEMBERED_S = 1.0
 
 
-class RuntimeTasks:
+class RuntimeTaskService:
     """The task operations that a front calls.
 
     Args:
         node: the sidecar's shared state.
         ownership: claims and drives handoffs.
-        membership: reports whether the session has lapsed.
+        lease_renewer: reports whether the session has lapsed.
         bypass: decides which requests bypass the journal.
 
     Attributes:
@@ -44,18 +44,18 @@ class RuntimeTasks:
         past: the same operations for requests that bypass the journal.
     """
 
-    def __init__(self, node: Node, ownership: Ownership, membership: Membership, bypass: Bypass) -> None:
-        self._node, self._ownership, self._membership, self._bypass = node, ownership, membership, bypass
-        self._reading = Reading(node, ownership)
-        self.receivers = TaskReceivers(node, ownership, self._reading)
+    def __init__(self, node: Node, ownership: OwnerRegistry, lease_renewer: LeaseRenewer, bypass: Bypass) -> None:
+        self._node, self._ownership, self._lease_renewer, self._bypass = node, ownership, lease_renewer, bypass
+        self._reading = TaskQueries(node, ownership)
+        self.receivers = TaskPushConfigs(node, ownership, self._reading)
         self._intake = Intake(node, ownership, self._reading, self.receivers)
-        self._adoption = Adoption(node, ownership)
-        self.past = Unjournalled(node.link, self.receivers)
+        self._adoption = TaskAdopter(node, ownership)
+        self.past = UnjournalledTaskService(node.link, self.receivers)
 
     @property
     def stale(self) -> bool:
         """Whether reads may be stale because the session has lapsed."""
-        return self._membership.lapsed
+        return self._lease_renewer.lapsed
 
     @property
     def unjournalled(self) -> bool:
@@ -66,7 +66,7 @@ class RuntimeTasks:
         """See ``Bypass.passes``."""
         return await self._bypass.passes(task_id)
 
-    async def send(self, call: SendCall) -> Sent:
+    async def send(self, call: SendCall) -> AcceptedMessage:
         """Journals a message and starts its work. During a drain, another sidecar runs it."""
         if self._node.draining and not await self._node.others_ready():
             raise A2AFault("Internal", "This sidecar is shutting down: send the message again to another sidecar.")
@@ -88,7 +88,7 @@ class RuntimeTasks:
         """Yields committed events after a position."""
         return self._node.hub.tail(task_id, after, since=since, past_questions=past_questions)
 
-    async def answered(self, sent: Sent) -> None:
+    async def answered(self, sent: AcceptedMessage) -> None:
         """Records that the response to a message was sent.
 
         No client waits for these records, so they are batched into one commit every ``MOMENT_S``. Until then the
@@ -114,7 +114,7 @@ class RuntimeTasks:
         """
         seq, text, state = await self._reading.snapshot(task_id, caller)
         if state in TERMINAL_STATES:
-            raise has_ended(task_id, state)
+            raise task_ended_error(task_id, state)
         return seq, text
 
     async def holder(self, task_id: str) -> Holder:
@@ -131,7 +131,11 @@ class RuntimeTasks:
         if view.task_state in TERMINAL_STATES:
             raise A2AFault("TaskNotCancelable", f"Task {task_id} is {view.task_state}", {"taskId": task_id})
         await self._in_reach(task_id)
-        body = {"by": caller.principal, "metadata": params.get("metadata") or {}, **kept(self._node, headers)}
+        body = {
+            "by": caller.principal,
+            "metadata": params.get("metadata") or {},
+            **headers_to_store(self._node, headers),
+        }
         if not await self._ownership.cancel(task_id, body):
             await self._ended_elsewhere(task_id, caller)
         _, task, state = await self._reading.snapshot(task_id, caller)
@@ -140,7 +144,7 @@ class RuntimeTasks:
         return task
 
     async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
-        """Adopts a task that only the agent knows; see ``Adoption.adopt``."""
+        """Adopts a task that only the agent knows; see ``TaskAdopter.adopt``."""
         return await self._node.store.once_started(lambda: self._adoption.adopt(task_id, caller, headers))
 
     async def _in_reach(self, task_id: str) -> None:

@@ -33,7 +33,7 @@ _EVENT_MARK = b'"event":'
 _UNKNOWN_OUTCOME: Json = {"code": -32603, "message": "The task ended without an answer from its agent."}
 
 
-class Note(NamedTuple):
+class StreamItem(NamedTuple):
     """One entry as a follower sees it.
 
     Attributes:
@@ -69,7 +69,7 @@ def event_text(body: bytes) -> bytes | None:
     return None if mark < 0 else body[mark + len(_EVENT_MARK) : -1]
 
 
-def behind(notes: Sequence[Note], message_id: str) -> tuple[Sequence[Note], int]:
+def behind(notes: Sequence[StreamItem], message_id: str) -> tuple[Sequence[StreamItem], int]:
     """Returns the notes after a later message and its position; if it is absent, only terminal notes and 0."""
     for index, note in enumerate(notes):
         if note.input == message_id:
@@ -77,33 +77,35 @@ def behind(notes: Sequence[Note], message_id: str) -> tuple[Sequence[Note], int]
     return [note for note in notes if note.ends], 0
 
 
-def notes_of(entries: Iterable[Entry]) -> list[Note]:
+def stream_items(entries: Iterable[Entry]) -> list[StreamItem]:
     """Returns the notes for these entries, in order."""
-    notes: list[Note] = []
+    notes: list[StreamItem] = []
     for entry in entries:
         kind, body = entry.kind, entry.body or b"{}"
         if kind is Kind.EVENT:
-            notes.append(Note(entry.seq, event_text(body), fence=entry.fence.n))
+            notes.append(StreamItem(entry.seq, event_text(body), fence=entry.fence.n))
         elif kind is Kind.INPUT:
-            notes.append(Note(entry.seq, None, input=parse(body).get("id", "")))
+            notes.append(StreamItem(entry.seq, None, input=parse(body).get("id", "")))
         elif kind is Kind.SUSPENDED:
             # Credentials may arrive out of band, so streams stay open during auth-required (A2A §7.6).
-            notes.append(Note(entry.seq, None, pauses=parse(body).get("state") != AUTH_REQUIRED))
+            notes.append(StreamItem(entry.seq, None, pauses=parse(body).get("state") != AUTH_REQUIRED))
         elif kind in (Kind.COMPLETED, Kind.FAILED, Kind.CANCELED, Kind.REJECTED):
-            notes.append(Note(entry.seq, event_text(body), ends=True, fence=entry.fence.n))
+            notes.append(StreamItem(entry.seq, event_text(body), ends=True, fence=entry.fence.n))
         elif kind in (Kind.REPLY, Kind.EXPIRED):
             event = None if body.startswith(_ERROR_FIRST) else event_text(body)
             said = {} if event else parse(body)
             elsewhere = said.get("elsewhere")
             error = None if event or elsewhere or said.get("streamed") else said.get("error") or _UNKNOWN_OUTCOME
-            notes.append(Note(entry.seq, event, True, error=error, elsewhere=elsewhere, fence=entry.fence.n))
+            notes.append(StreamItem(entry.seq, event, True, error=error, elsewhere=elsewhere, fence=entry.fence.n))
         elif kind is Kind.ANSWERED:
             said = parse(body)
             error, response = said.get("error") or None, said.get("response")
             if said.get("paused"):
-                notes.append(Note(entry.seq, None, pauses=True))
+                notes.append(StreamItem(entry.seq, None, pauses=True))
             elif error or response:
-                notes.append(Note(entry.seq, None, error=error, answers=said.get("input", 0), response=response))
+                notes.append(
+                    StreamItem(entry.seq, None, error=error, answers=said.get("input", 0), response=response)
+                )
     return notes
 
 
@@ -120,7 +122,7 @@ Unseal = Callable[[Json], AgentResponse]
 Watch = Callable[[str, int], AbstractContextManager[None]]
 
 
-class Channel:
+class TaskChannel:
     """The buffer and wake-up signal for the followers of one task.
 
     Attributes:
@@ -139,11 +141,11 @@ class Channel:
         self.version = 0
         self.followers = 0
         self.failure: SidecarError | None = None
-        self.notes: deque[Note] = deque()
+        self.notes: deque[StreamItem] = deque()
         self._size = 0
         self._changed: asyncio.Future[None] | None = None
 
-    def publish(self, notes: Sequence[Note], head: int) -> None:
+    def publish(self, notes: Sequence[StreamItem], head: int) -> None:
         """Adds committed notes and wakes the followers."""
         for note in notes:
             self.notes.append(note)
@@ -163,7 +165,7 @@ class Channel:
         self.live = True
         self.wake()
 
-    def since(self, after: int) -> list[Note] | None:
+    def since(self, after: int) -> list[StreamItem] | None:
         """Returns the notes after a position, or None if the buffer does not reach back that far."""
         if not self.live or after < self.base:
             return None
@@ -188,14 +190,14 @@ class Channel:
         await asyncio.shield(self._changed)
 
 
-def _newer(notes: deque[Note], after: int) -> Iterable[Note]:
+def _newer(notes: deque[StreamItem], after: int) -> Iterable[StreamItem]:
     for note in reversed(notes):
         if note.seq <= after:
             return
         yield note
 
 
-class Hub:
+class StreamHub:
     """The channels of all tasks that this process owns or follows.
 
     Args:
@@ -206,13 +208,13 @@ class Hub:
 
     def __init__(self, read: Read, watch: Watch, unseal: Unseal = AgentResponse.from_json) -> None:
         self._read, self._watch, self._unseal = read, watch, unseal
-        self._channels: dict[str, Channel] = {}
+        self._channels: dict[str, TaskChannel] = {}
 
-    def channel(self, task_id: str) -> Channel:
+    def channel(self, task_id: str) -> TaskChannel:
         """Returns a task's channel, creating it if needed."""
         channel = self._channels.get(task_id)
         if channel is None:
-            channel = self._channels[task_id] = Channel()
+            channel = self._channels[task_id] = TaskChannel()
         return channel
 
     def release(self, task_id: str) -> None:
@@ -224,7 +226,7 @@ class Hub:
             channel.wake()
             self._forget(task_id, channel)
 
-    def publish(self, task_id: str, notes: Sequence[Note], head: int) -> None:
+    def publish(self, task_id: str, notes: Sequence[StreamItem], head: int) -> None:
         """Passes entries committed by this process to the task's local followers."""
         channel = self._channels.get(task_id)
         if channel is None:
@@ -250,7 +252,7 @@ class Hub:
             channel.wake()
 
     @contextmanager
-    def _following(self, task_id: str) -> Iterator[Channel]:
+    def _following(self, task_id: str) -> Iterator[TaskChannel]:
         channel = self.channel(task_id)
         channel.followers += 1
         try:
@@ -259,7 +261,7 @@ class Hub:
             channel.followers -= 1
             self._forget(task_id, channel)
 
-    def _forget(self, task_id: str, channel: Channel) -> None:
+    def _forget(self, task_id: str, channel: TaskChannel) -> None:
         if not channel.followers and not channel.live:
             self._channels.pop(task_id, None)
 
@@ -271,24 +273,24 @@ class Hub:
             head = channel.head
         else:
             entries = await self._read(task_id, after, READ_LIMIT, READ_BYTES)
-            notes, head = notes_of(entries), entries[-1].seq if entries else after
+            notes, head = stream_items(entries), entries[-1].seq if entries else after
         return [_frame(note, note.event) for note in notes if note.event is not None], head
 
     async def tail(  # noqa: C901 - one loop, on the hot path
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
     ) -> AsyncGenerator[list[Frame], None]:
-        """Yields committed events after a position; see ``ports.Tasks.tail``."""
+        """Yields committed events after a position; see ``ports.TaskService.tail``."""
         elsewhere: Json | None = None
         with self._following(task_id) as channel:
             cursor = after
             failures_before = channel.failure
             while True:
                 seen = channel.version
-                notes: Sequence[Note] | None = channel.since(cursor)
+                notes: Sequence[StreamItem] | None = channel.since(cursor)
                 head = channel.head
                 if notes is None:
                     entries = await self._read(task_id, cursor, READ_LIMIT, READ_BYTES)
-                    notes = notes_of(entries)
+                    notes = stream_items(entries)
                     head = entries[-1].seq if entries else cursor
                 if since:
                     notes, stands = behind(notes, since)
@@ -319,7 +321,7 @@ class Hub:
                 async for frames in batches:
                     yield frames
 
-    def _response(self, notes: Sequence[Note], position: int) -> list[Frame]:
+    def _response(self, notes: Sequence[StreamItem], position: int) -> list[Frame]:
         """Returns a frame with the headers of the agent's newest response to the message at a position, if any."""
         for note in reversed(notes):
             if note.response and note.answers == position and (headers := self._unseal(note.response).headers):
@@ -331,12 +333,12 @@ class Hub:
         return told.with_response(self._unseal(error["http"]) if "http" in error else None)
 
 
-def _frame(note: Note, event: bytes) -> Frame:
+def _frame(note: StreamItem, event: bytes) -> Frame:
     return Frame(note.seq, event, note.ends, note.fence)
 
 
 def _frames(
-    notes: Sequence[Note], started_after: int, *, past_questions: bool
+    notes: Sequence[StreamItem], started_after: int, *, past_questions: bool
 ) -> tuple[list[Frame], bool, Json | None]:
     frames: list[Frame] = []
     for index, note in enumerate(notes):

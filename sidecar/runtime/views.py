@@ -68,7 +68,7 @@ def _moment(status: Json, otherwise: int) -> int:
         return otherwise
 
 
-def whose(handoff: Handoff, entries: Sequence[Entry]) -> tuple[Caller, str, TaskFold]:
+def task_identity(handoff: Handoff, entries: Sequence[Entry]) -> tuple[Caller, str, TaskFold]:
     """Returns a journal's caller, its public context id, and the Task as clients see it."""
     key = handoff.dispatched["key"]
     fold = refold(entries)
@@ -76,12 +76,12 @@ def whose(handoff: Handoff, entries: Sequence[Entry]) -> tuple[Caller, str, Task
     return Caller(key["tenant"], key["principal"]), context or handoff.dispatched.get("context") or "", fold
 
 
-def told_at(entries: Sequence[Entry]) -> int:
+def last_activity_ms(entries: Sequence[Entry]) -> int:
     """Returns the time of the task's last activity in ms since 1970 UTC. Ownership changes do not count."""
     return next(each.at for each in reversed(entries) if each.kind in _NEWS)
 
 
-class Viewer:
+class ViewBuilder:
     """Tracks one task's view row and builds a new one when it changes.
 
     Args:

@@ -17,7 +17,7 @@ from bridge.journal import Entry
 # They notify other processes that share the store, and local subscribers of tasks whose entries came from a peer.
 
 
-class Done(NamedTuple):
+class JournalChange(NamedTuple):
     """One change to a journal (``bridge.quorum.AppendPlan``) and the committed position after it."""
 
     cut_from: int | None
@@ -40,7 +40,7 @@ class Changes:
 
     tasks: list[str] = field(default_factory=list)
     moved: list[str] = field(default_factory=list)
-    done: list[tuple[str, Done]] = field(default_factory=list)
+    done: list[tuple[str, JournalChange]] = field(default_factory=list)
     foreign: bool = False
     urgent: bool = False
 
@@ -66,7 +66,7 @@ class _Journal:
         self.entries: deque[Entry] = deque()
         self.committed = self.size = 0
 
-    def take(self, done: Done) -> int:
+    def take(self, done: JournalChange) -> int:
         """Applies one of the writer's changes and returns the change in size."""
         before, entries = self.size, self.entries
         while entries and done.cut_from is not None and entries[-1].seq >= done.cut_from:
@@ -91,7 +91,7 @@ class _Journal:
         return list(islice(entries, after + 1 - first, min(self.committed, after + limit) + 1 - first))
 
 
-class Recent:
+class TailCache:
     """The cached tails of subscribed journals. Use it only from the store's event loop."""
 
     def __init__(self) -> None:

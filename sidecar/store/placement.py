@@ -22,7 +22,7 @@ class SingleVoterPlacement:
         """Returns whether this session can keep writing to a handoff it owned without a new claim; here always."""
         return True
 
-    def outdone(self, row: HandoffRow, fence: Fence) -> bool:
+    def is_outbid(self, row: HandoffRow, fence: Fence) -> bool:
         """Returns whether the ownership under ``fence`` has ended because a higher fence was promised."""
         return row.voter.promised > fence
 

@@ -53,7 +53,7 @@ exit codes: 0 the time is up or the supervisor was stopped; 2 usage error; 3 the
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs the supervisor and returns the process's exit code."""
-    return ended(NAME, lambda: carry_out(build().parse_args(argv)))
+    return ended(NAME, lambda: supervise(build().parse_args(argv)))
 
 
 def build() -> Parser:
@@ -81,15 +81,15 @@ def build() -> Parser:
     return parser
 
 
-def carry_out(given: argparse.Namespace) -> int:
+def supervise(given: argparse.Namespace) -> int:
     """Monitors the store until the time limit is reached or SIGTERM or SIGINT arrives.
 
     Raises:
         ConfigError, StoreError: the supervisor cannot start.
     """
     from sidecar.store.backends import backend_for  # noqa: PLC0415 - not needed for --help
-    from sidecar.supervisor.starter import Starter  # noqa: PLC0415
-    from sidecar.supervisor.watch import LOOK_S, Watch  # noqa: PLC0415
+    from sidecar.supervisor.starter import WorkerLauncher  # noqa: PLC0415
+    from sidecar.supervisor.watch import LOOK_S, OrphanMonitor  # noqa: PLC0415
     from sidecar.worker import Store  # noqa: PLC0415
     from sidecar.worker.store import file_of  # noqa: PLC0415
     from sidecar.worker.validation import name  # noqa: PLC0415
@@ -104,14 +104,16 @@ def carry_out(given: argparse.Namespace) -> int:
         store = Store(given.root)
     except BadInput as error:
         raise ConfigError(error.message, error.hint) from None
-    lookout = backend_for(where).open_monitor(where, called)
-    watch = Watch(store, lookout, Starter(given.start or [], given.at_once if given.start else 0), called)
-    say({"event": "watches", "store": lookout.location})
+    store_monitor = backend_for(where).open_monitor(where, called)
+    watch = OrphanMonitor(
+        store, store_monitor, WorkerLauncher(given.start or [], given.at_once if given.start else 0), called
+    )
+    say({"event": "watches", "store": store_monitor.location})
     trouble = ""
     while not stopped.is_set() and time.monotonic() < until:
         trouble = _look(watch.look, say, trouble)
         stopped.wait(min(LOOK_S, max(0.0, until - time.monotonic())))
-    lookout.close()
+    store_monitor.close()
     store.close()
     return 0
 

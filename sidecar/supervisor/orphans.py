@@ -49,7 +49,7 @@ class Finding(NamedTuple):
     deadline: str | None
 
 
-def settle(store: Store, task: str, by: str) -> Finding | None:
+def settle_orphan(store: Store, task: str, by: str) -> Finding | None:
     """Records a handoff without a live owner as an orphan, or ends it if its deadline or budget is exhausted.
 
     Args:

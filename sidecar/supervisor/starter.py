@@ -19,12 +19,12 @@ HANDOFF: Final = "{}"
 """The placeholder for the handoff id in the command."""
 
 
-class _Tries(NamedTuple):
+class _LaunchAttempts(NamedTuple):
     times: int
     next_at: float
 
 
-class Starter:
+class WorkerLauncher:
     """Starts a command for handoffs.
 
     Args:
@@ -36,7 +36,7 @@ class Starter:
         self._command = [*command] if any(HANDOFF in word for word in command) else [*command, HANDOFF]
         self._most = most
         self._running: dict[str, subprocess.Popen[bytes]] = {}
-        self._tries: dict[str, _Tries] = {}
+        self._tries: dict[str, _LaunchAttempts] = {}
 
     def start(self, handoff: str) -> Json | None:
         """Starts the command for a handoff.
@@ -44,10 +44,12 @@ class Starter:
         Returns:
             The event to report, or None if it is already running or must wait for a free slot or its back-off.
         """
-        now, tries = time.monotonic(), self._tries.get(handoff, _Tries(0, 0.0))
+        now, tries = time.monotonic(), self._tries.get(handoff, _LaunchAttempts(0, 0.0))
         if handoff in self._running or len(self._running) >= self._most or now < tries.next_at:
             return None
-        self._tries[handoff] = _Tries(tries.times + 1, now + min(WAIT_MAX_S, WAIT_S * 2 ** min(tries.times, 32)))
+        self._tries[handoff] = _LaunchAttempts(
+            tries.times + 1, now + min(WAIT_MAX_S, WAIT_S * 2 ** min(tries.times, 32))
+        )
         words = [word.replace(HANDOFF, handoff) for word in self._command]
         try:
             # A new session keeps Ctrl-C away from the child. Standard output is reserved for the supervisor's

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 from bridge.attempts import PLANNED
 from sidecar.errors import SidecarError
 from sidecar.ports import StoreMonitor
-from sidecar.supervisor.orphans import ORPHANED, Finding, settle
-from sidecar.supervisor.starter import Starter
+from sidecar.supervisor.orphans import ORPHANED, Finding, settle_orphan
+from sidecar.supervisor.starter import WorkerLauncher
 from sidecar.worker import Store
 from sidecar.worker.validation import now_ms
 
@@ -26,28 +26,28 @@ ACTS, STANDS_BY, UNREADABLE = "acts", "stands_by", "unreadable"
 LOOK_S: Final = 0.5
 
 
-class Told(NamedTuple):
+class ReportedOrphan(NamedTuple):
     """An orphan that was reported at journal position ``seq``. Without a finding, no worker is started for it."""
 
     seq: int
     finding: Finding | None = None
 
 
-class Watch:
+class OrphanMonitor:
     """Monitors one store.
 
     Args:
         store: the store to write to.
-        lookout: the queries on the same store.
+        store_monitor: the queries on the same store.
         starter: starts workers for orphans.
         name: the supervisor's name.
     """
 
-    def __init__(self, store: Store, lookout: StoreMonitor, starter: Starter, name: str) -> None:
-        self._store, self._lookout, self._starter, self._name = store, lookout, starter, name
+    def __init__(self, store: Store, store_monitor: StoreMonitor, starter: WorkerLauncher, name: str) -> None:
+        self._store, self._store_monitor, self._starter, self._name = store, store_monitor, starter, name
         self._acts: bool | None = None
         self._left: dict[str, int] = {}
-        self._told: dict[str, Told] = {}
+        self._told: dict[str, ReportedOrphan] = {}
         self._due: list[tuple[float, str]] = []
         self._requests: dict[str, int] = {}
 
@@ -58,7 +58,7 @@ class Watch:
             StoreError: the store is unavailable. The next poll catches up.
         """
         yield from self._starter.ended()
-        acts = self._lookout.first()
+        acts = self._store_monitor.first()
         if acts is not self._acts:
             self._acts = acts
             yield {"event": ACTS if acts else STANDS_BY}
@@ -68,13 +68,13 @@ class Watch:
             yield from self._orphans()
 
     def _unanswered(self) -> Iterator[Json]:
-        self._requests |= self._lookout.requests()
+        self._requests |= self._store_monitor.requests()
         for task in [task for task, expires_ms in self._requests.items() if expires_ms <= now_ms()]:
             yield from self._settled(task)
             del self._requests[task]
 
     def _overdue(self) -> Iterator[Json]:
-        for due in self._lookout.deadlines():
+        for due in self._store_monitor.deadlines():
             self._remember(due.task, due.deadline)
         while self._due and self._due[0][0] < time():
             _, task = self._due[0]
@@ -82,7 +82,7 @@ class Watch:
             heappop(self._due)
 
     def _orphans(self) -> Iterator[Json]:
-        left = dict(self._lookout.left())
+        left = dict(self._store_monitor.left())
         self._told = {task: told for task, told in self._told.items() if left.get(task) == told.seq}
         for task, seq in left.items():
             if self._left.get(task) != seq:
@@ -98,17 +98,17 @@ class Watch:
 
     def _settled(self, task: str, seq: int = 0) -> Iterator[Json]:
         try:
-            finding = settle(self._store, task, self._name)
+            finding = settle_orphan(self._store, task, self._name)
         except SidecarError as error:
             if error.retryable:
                 raise
-            self._told[task] = Told(seq)
+            self._told[task] = ReportedOrphan(seq)
             yield {"event": UNREADABLE, "task": task, "reason": error.code, "detail": error.message}
             return
         if finding is None:
             return
         if finding.event == ORPHANED:
-            self._told[task] = Told(finding.seq, finding)
+            self._told[task] = ReportedOrphan(finding.seq, finding)
             self._remember(task, finding.deadline)
             if finding.reason in PLANNED:
                 self._starter.forget(finding.handoff)

@@ -17,7 +17,7 @@ _SUBJECT: ContextVar[Mapping[str, str | int]] = ContextVar("dhp_log_subject", de
 
 
 @contextmanager
-def about(**fields: str | int) -> Iterator[None]:
+def log_context(**fields: str | int) -> Iterator[None]:
     """Adds fields (``task``, ``fence``, ``session``, …) to every line logged inside the block."""
     mark = _SUBJECT.set({**_SUBJECT.get(), **fields})
     try:
@@ -26,12 +26,12 @@ def about(**fields: str | int) -> Iterator[None]:
         _SUBJECT.reset(mark)
 
 
-def note(**fields: str | int) -> None:
+def add_log_fields(**fields: str | int) -> None:
     """Adds fields to every line that this coroutine, or one that it starts, logs from now on."""
     _SUBJECT.set({**_SUBJECT.get(), **fields})
 
 
-def subject() -> Mapping[str, str | int]:
+def log_fields() -> Mapping[str, str | int]:
     """Returns the current logging fields."""
     return _SUBJECT.get()
 
@@ -47,7 +47,7 @@ CHANGES_S = 5.0
 """The shortest interval between two lines, however often the problem changes."""
 
 
-class Trouble:
+class LogThrottle:
     """Decides when to log one recurring problem. The caller passes times in seconds, from any single clock.
 
     Args:

@@ -18,7 +18,7 @@ from typing import Any, TextIO
 import orjson
 
 from sidecar.config import LogOptions
-from sidecar.telemetry.context import subject
+from sidecar.telemetry.context import log_fields
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName", "color_message"}
 _SECRET_NAME = re.compile(
@@ -99,12 +99,12 @@ class JsonLines(logging.Formatter):
             "at": _when(record).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": hide(_message(record)),
+            "message": redact(_message(record)),
             **self._always,
             **fields_of(record),
         }
         if record.exc_info and record.exc_info[0] is not None:
-            line["error"] = hide(self.formatException(record.exc_info))
+            line["error"] = redact(self.formatException(record.exc_info))
         return _dumped(line).decode()
 
 
@@ -123,21 +123,21 @@ class TextLines(logging.Formatter):
         if self._colour:
             level = f"\x1b[{_COLOURS.get(record.levelname, '0')}m{level}\x1b[0m"
             clock, fields = f"\x1b[2m{clock}\x1b[0m", f"\x1b[2m{fields}\x1b[0m" if fields else ""
-        line = f"{clock} {level} {_escaped(hide(_message(record)))}" + (f"  {fields}" if fields else "")
+        line = f"{clock} {level} {_escaped(redact(_message(record)))}" + (f"  {fields}" if fields else "")
         if record.exc_info and record.exc_info[0] is not None:
-            line += "\n" + hide(self.formatException(record.exc_info))
+            line += "\n" + redact(self.formatException(record.exc_info))
         return line
 
 
 def fields_of(record: logging.LogRecord) -> dict[str, Any]:
     """Returns a record's redacted fields, task, fence and session first. ``extra=`` overrides the context."""
-    found = dict(subject())
+    found = dict(log_fields())
     found.update((key, value) for key, value in vars(record).items() if key not in _STANDARD)
     leading = {key: found.pop(key) for key in _FIRST if key in found}
     return {key: _hidden(key, value) for key, value in {**leading, **found}.items()}
 
 
-def hide(text: str) -> str:
+def redact(text: str) -> str:
     """Returns the text with anything that looks like a credential redacted."""
     if _SUSPECT.search(text) is None:
         return text
@@ -150,7 +150,7 @@ def _hidden(key: str, value: Any) -> Any:
     if _SECRET_NAME.search(key):
         return "[hidden]"
     if isinstance(value, str):
-        return hide(value)
+        return redact(value)
     if isinstance(value, Mapping):
         return {str(inner): _hidden(str(inner), item) for inner, item in value.items()}
     if isinstance(value, list | tuple):

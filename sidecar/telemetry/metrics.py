@@ -101,7 +101,7 @@ TIMES: tuple[Metric, ...] = (
 )
 
 
-def shown(name: str) -> str:
+def prometheus_name(name: str) -> str:
     """Returns a name in the form that Prometheus allows."""
     return name.replace(".", "_")
 
@@ -120,12 +120,16 @@ class Metrics:
         self._told: set[str] = set()
         self._seen: dict[tuple[object, ...], Counter] = {}  # a label lookup costs more than the increment
         self._counters = {
-            name: Counter(f"{PREFIX}{shown(name)}_total", text, labels, registry=self.registry)
+            name: Counter(f"{PREFIX}{prometheus_name(name)}_total", text, labels, registry=self.registry)
             for name, text, labels in COUNTERS
         }
         self._times = {
             name: Histogram(
-                f"{PREFIX}{shown(name)}_seconds", text, labels, buckets=_BUCKETS_S, registry=self.registry
+                f"{PREFIX}{prometheus_name(name)}_seconds",
+                text,
+                labels,
+                buckets=_BUCKETS_S,
+                registry=self.registry,
             )
             for name, text, labels in TIMES
         }

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 
-class Forked:
+class ForkedProcess:
     """A forked process, with the part of the ``subprocess.Popen`` API that ``sidecar.testing.processes`` uses."""
 
     def __init__(self, pid: int) -> None:
@@ -52,7 +52,7 @@ class Forked:
         return self.returncode
 
 
-class Nursery:
+class ForkServer:
     """A running fork server; its ``popen`` replaces ``subprocess.Popen``.
 
     Args:
@@ -71,7 +71,7 @@ class Nursery:
         )  # fmt: skip
         self._asking = threading.Lock()
 
-    def popen(self, command: list[str], *, env: dict[str, str], stdout: Any, **_: Any) -> Forked:
+    def popen(self, command: list[str], *, env: dict[str, str], stdout: Any, **_: Any) -> ForkedProcess:
         """Starts ``[python, "-m", MODULE, …]`` and appends its output to ``stdout``, an open log file."""
         assert command[1] == "-m"
         assert self._process.stdin is not None
@@ -81,7 +81,7 @@ class Nursery:
             line = json.dumps({"argv": command[2:], "env": env, "log": stdout.name, "namespace": namespace})
             self._process.stdin.write(line + "\n")
             self._process.stdin.flush()
-            return Forked(int(self._process.stdout.readline()))
+            return ForkedProcess(int(self._process.stdout.readline()))
 
     def close(self) -> None:
         """Stops the server and kills every process that it started."""

@@ -34,7 +34,7 @@ from a2a.client import Client, create_client
 
 from bridge.journal import Entry
 from sidecar.ops import inspect
-from sidecar.ops.readonly import open_shelf
+from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH, AgentProcess, Process, SidecarProcess, free_port, wait_for
 from sidecar.testing.recording import Json, Recording, from_raw, from_sdk
 
@@ -237,16 +237,16 @@ def _rpc_path(card: Json) -> str:
 
 
 def _journal(store: Path, task_id: str) -> list[Entry]:
-    with open_shelf(store) as shelf:
+    with open_journals(store) as shelf:
         return list(shelf.entries(task_id))
 
 
 def _task_ids(store: Path) -> list[str]:
-    with open_shelf(store) as shelf:
+    with open_journals(store) as shelf:
         return list(shelf.find(""))
 
 
 def _verify(store: Path) -> tuple[int, str]:
-    with open_shelf(store) as shelf:
-        status = inspect.verify_store(shelf, inspect.Screen(out := StringIO(), BytesIO()), "")
+    with open_journals(store) as shelf:
+        status = inspect.verify_store(shelf, inspect.CommandOutput(out := StringIO(), BytesIO()), "")
     return status, out.getvalue()

@@ -23,8 +23,8 @@ from bridge.a2a.interfaces import interfaces
 from bridge.a2a.labels import GRPC
 from bridge.a2a.source import default_group
 from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.agent.address import Address, UnusableCard, target_of, without_queries
-from sidecar.agent.endpoint import Endpoint, Grade, Survey
+from sidecar.agent.address import AgentAddress, UnusableCard, request_target, without_queries
+from sidecar.agent.endpoint import Endpoint, ProbeGrade, Survey
 from sidecar.config import Config
 from sidecar.config.options import is_loopback
 from sidecar.errors import AgentError, AgentRefuses, ConfigError
@@ -117,7 +117,7 @@ async def examine(config: Config, message: str | None, wait_s: float) -> Report:
 class _Doctor:
     def __init__(self, config: Config, link: HttpAgentLink) -> None:
         self._config, self._link = config, link
-        self._address = Address.parse(config.agent.url, config.agent.endpoint)
+        self._address = AgentAddress.parse(config.agent.url, config.agent.endpoint)
         self._headers = link.own_headers()
         authorization = self._headers.get("authorization", "")
         self._report = Report([authorization, authorization.partition(" ")[2]])
@@ -225,7 +225,7 @@ class _Doctor:
         report, view, agent = self._report, chosen.view, self._config.agent
         declared, written = interfaces(chosen.declared), interfaces(chosen.found.card)
         overridden = agent.endpoint or agent.binding != "auto" or agent.protocol_version != "auto"
-        moved = view.interface.binding != GRPC and view.path != target_of(view.interface.url)
+        moved = view.interface.binding != GRPC and view.path != request_target(view.interface.url)
         if not overridden and (view.interface not in written or moved):
             said = ", ".join(f"{each.binding} {each.version} at {each.url!r}" for each in written) or "nothing"
             wrong = view.interface not in declared or not moved
@@ -233,7 +233,7 @@ class _Doctor:
                 f"the card says {report.clean(said)}; the agent answers {_way(chosen)} at {view.path}",
                 "none needed, the sidecar adapts" + ("; correct the card for other clients" if wrong else ""),
             )
-        if survey is not None and survey.best.grade is Grade.JSON_RPC:
+        if survey is not None and survey.best.grade is ProbeGrade.JSON_RPC:
             report.warning(
                 "the agent has no GetTask, so its version is not confirmed and its runs cannot be polled",
                 "implement GetTask (tasks/get); --send TEXT shows whether messages work",

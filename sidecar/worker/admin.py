@@ -11,9 +11,9 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from bridge.approval import question_of
-from bridge.deadletter import given_up, settled_by
+from bridge.deadletter import dead_letter_info, settled_by
 from bridge.envelope import Intent
-from bridge.erasure import word
+from bridge.erasure import erasure_body
 from bridge.errors import Unsettled
 from bridge.journal import Draft, Entry, Fence, Kind, chain
 from bridge.jsontext import write
@@ -129,7 +129,9 @@ def _erase(store: Store, work: Work, order: TaskOrder) -> Json:
         raise _refused(
             "no_erasure", work, "its store does not support erasure", "a custom store needs an erase method"
         )
-    _write(store, work, Kind.RESOLVED, {**word(order.by), "group": GROUP})  # the group must survive erasure
+    _write(
+        store, work, Kind.RESOLVED, {**erasure_body(order.by), "group": GROUP}
+    )  # the group must survive erasure
     erase(Tombstone(order.task, work.handoff.tip))
     return {"state": "erased"}
 
@@ -149,7 +151,7 @@ def _not_over(work: Work) -> None:
 
 def _dead_letter(store: Store, work: Work) -> None:
     entries = store.voter.read(work.handoff.task_id)
-    if given_up(entries) is None:
+    if dead_letter_info(entries) is None:
         raise _refused(
             "no_dead_letter", work, "it is not a dead letter", "dhp-sidecar dlq list shows the dead letters"
         )

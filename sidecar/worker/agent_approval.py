@@ -14,7 +14,7 @@ from a2a.server.agent_execution import RequestContext
 from a2a.types import Part, TaskState
 
 from bridge.a2a.extension import EFFECT
-from bridge.approval import NOBODY, REQUEST_DIGITS, Question, key_of, needs_a_word
+from bridge.approval import NOBODY, REQUEST_DIGITS, Question, key_of, needs_approval
 from bridge.errors import NotCanonical
 from sidecar.errors import ApprovalDenied, BadInput
 from sidecar.worker import validation
@@ -83,7 +83,7 @@ class Approvals:
             request = key_of(action, details)[:REQUEST_DIGITS]
         except NotCanonical as error:
             raise BadInput(f"details: {error}") from None
-        if not needs_a_word(self._classes, action_class):
+        if not needs_approval(self._classes, action_class):
             return True
         text = f'Approval needed: {shown}. Answer "approve {request}" or "deny {request}".'
         if _ASKED + request not in self._known:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
-from bridge.approval import NOBODY, REASON, REQUEST_DIGITS, Objection, key_of, needs_a_word, question_of
+from bridge.approval import NOBODY, REASON, REQUEST_DIGITS, Objection, key_of, needs_approval, question_of
 from bridge.errors import NotCanonical
 from bridge.journal import Draft, Fence, Kind, chain
 from bridge.jsontext import write
@@ -17,7 +17,7 @@ from bridge.quorum import Append, Claim, Refused
 from bridge.work import Work, task_of_work
 from sidecar.errors import ApprovalDenied, BadInput, Held, NotNow
 from sidecar.worker import validation
-from sidecar.worker.journal import Hold, row_after
+from sidecar.worker.journal import OwnedHandoff, row_after
 from sidecar.worker.ledger import DONE, REVOKED
 from sidecar.worker.queries import unknown
 from sidecar.worker.store import Store, check_store
@@ -35,7 +35,7 @@ def needed(work: Work, action_class: str | None) -> bool:
     listed = work.intent["contract"].get("approvals")
     if action_class is not None:
         validation.name("action_class", action_class)
-    return needs_a_word(listed, action_class)
+    return needs_approval(listed, action_class)
 
 
 class Request:
@@ -71,7 +71,7 @@ class Request:
             )
         return True
 
-    def put(self, hold: Hold, wait_s: float) -> None:
+    def put(self, hold: OwnedHandoff, wait_s: float) -> None:
         """Puts the handoff in review until the request is answered or ``wait_s`` has passed."""
         asked = [{"step": f"{REASON} {self._key[:REQUEST_DIGITS]}: {self.action}", "key": self._key}]
         detail = f"{hold.work.handoff.owner} asks: {self.action}"

@@ -21,7 +21,7 @@ from sidecar.failpoints import reach
 from sidecar.worker import validation
 from sidecar.worker.approval import awaited, expire
 from sidecar.worker.context import TaskContext
-from sidecar.worker.journal import DEADLINE, Hold, ended, row_after, used_up
+from sidecar.worker.journal import DEADLINE, OwnedHandoff, ended, row_after, used_up
 from sidecar.worker.queries import unknown
 from sidecar.worker.store import Store, check_store
 from sidecar.worker.threads import pause
@@ -63,7 +63,7 @@ def claimed(
     task = task_of_work(validation.identity(handoff))
     validation.claimant(worker_id, stall_s)
     with store.claiming(task):
-        hold = Hold(store.voter, _claimed(store, handoff, worker_id, resuming=resuming), stall_s)
+        hold = OwnedHandoff(store.voter, _claimed(store, handoff, worker_id, resuming=resuming), stall_s)
         context = TaskContext(store, hold, partial(_again, store, handoff, worker_id, stall_s))
         store.keep(hold)
         hold.worked_on(context)

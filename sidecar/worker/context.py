@@ -19,7 +19,7 @@ from sidecar.worker import validation
 from sidecar.worker.approval import Request, needed, wait
 from sidecar.worker.contract import problem
 from sidecar.worker.effects import Effect, check, check_settled
-from sidecar.worker.journal import Hold
+from sidecar.worker.journal import OwnedHandoff
 from sidecar.worker.ledger import NOT_DONE
 from sidecar.worker.store import Store
 
@@ -34,10 +34,10 @@ class TaskContext:
         handoff: the handoff's id, 64 hex digits.
         worker_id: the name given to the claim.
         fence: the number of this ownership; writes under an earlier one are refused.
-        hold: the underlying ``Hold``, exposed for ``AsyncTaskContext``.
+        hold: the underlying ``OwnedHandoff``, exposed for ``AsyncTaskContext``.
     """
 
-    def __init__(self, store: Store, hold: Hold, again: Callable[[], TaskContext]) -> None:
+    def __init__(self, store: Store, hold: OwnedHandoff, again: Callable[[], TaskContext]) -> None:
         self._store, self._voter, self.hold, self._again = store, store.voter, hold, again
         folded, self._inherited = hold.work.handoff, len(hold.work.marks)
         self.handoff, self.worker_id, self.fence = folded.handoff_id, folded.owner, hold.fence.n

@@ -15,7 +15,7 @@ from bridge.journal import Kind
 from bridge.jsontext import parse, write
 from sidecar.errors import BadInput, NotNow
 from sidecar.worker import validation
-from sidecar.worker.journal import Hold
+from sidecar.worker.journal import OwnedHandoff
 from sidecar.worker.ledger import DONE, INTENDED, NOT_DONE, REVOKED, NoReceipt, Receipts, UnknownOutcome
 
 State = Callable[[Any], Any]
@@ -44,7 +44,7 @@ def check(call: object, reconcile: object, state: object, *, awaited: bool = Fal
         validation.function("checkpoint", state)
 
 
-def check_settled(hold: Hold, inherited: int) -> None:
+def check_settled(hold: OwnedHandoff, inherited: int) -> None:
     """Refuses completion while an effect's outcome is unknown. The caller holds the lock.
 
     Args:
@@ -79,7 +79,7 @@ class Effect:
         open: whether the effect has an intent but no receipt.
     """
 
-    def __init__(self, hold: Hold, step: str, key: str | None) -> None:
+    def __init__(self, hold: OwnedHandoff, step: str, key: str | None) -> None:
         self._hold, self._step = hold, validation.name("step", step)
         chosen = f"{hold.work.handoff.handoff_id}/{step}" if key is None else validation.name("key", key)
         with hold.lock:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from bridge.budget import CAPS
-from bridge.gist import TELLING, Gist, folded
+from bridge.gist import TELLING, HandoffSummary, folded
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Entry, Fence, Kind, chain
 from bridge.jsontext import parse_stored, write
@@ -43,7 +43,7 @@ RECEIPT_WAIT_S: Final = 60.0
 DEADLINE: Final = "deadline"
 
 
-class Meter:
+class WorkTimer:
     """The working-time clock of one ownership, started at the claim.
 
     Args:
@@ -111,7 +111,7 @@ def row_after(handoff: Handoff, entries: Sequence[Entry]) -> TaskView | None:
     kinds = [entry.kind for entry in entries if entry.kind in TELLING]
     if not kinds:
         return None
-    before = Gist(handoff.state, bool(handoff.due), handoff.cancel is not None)
+    before = HandoffSummary(handoff.state, bool(handoff.due), handoff.cancel is not None)
     state = folded(before, kinds).word
     return TaskView(handoff.task_id, "", PRINCIPAL, "", state.value, "", entries[-1].at, listed=False)
 
@@ -124,7 +124,7 @@ _LEFT: Final = frozenset({Kind.ORPHANED, Kind.SUSPENDED, Kind.REVIEW})
 """Entry kinds that end an ownership without ending the handoff."""
 
 
-class _Unsure(NamedTuple):
+class _UnacknowledgedAppend(NamedTuple):
     """An append that was sent to the store and has not been acknowledged."""
 
     drafts: list[Draft]
@@ -133,7 +133,7 @@ class _Unsure(NamedTuple):
     view: TaskView | None
 
 
-class Hold:
+class OwnedHandoff:
     """A handoff owned under this process's fence. Thread-safe.
 
     Args:
@@ -157,8 +157,8 @@ class Hold:
         self._handle: weakref.ref[Any] | None = None
         self._voter, self.work, self._stall_s = voter, work, stall_s
         self._fence = work.handoff.fence
-        self._active_at, self._meter = time.monotonic(), Meter(work)
-        self._unsure: _Unsure | None = None
+        self._active_at, self._meter = time.monotonic(), WorkTimer(work)
+        self._unsure: _UnacknowledgedAppend | None = None
 
     @property
     def fence(self) -> Fence:
@@ -331,7 +331,9 @@ class Hold:
         handoff, now_ms = self.work.handoff, time.time_ns() // 1_000_000
         entries = chain(handoff.tip, self._fence, now_ms, drafts)
         append = Append(handoff.task_id, self._fence, handoff.tip.seq, handoff.tip.hash, entries, handoff.tip.seq)
-        self._unsure = _Unsure([*drafts], bodies or [None] * len(drafts), append, row_after(handoff, entries))
+        self._unsure = _UnacknowledgedAppend(
+            [*drafts], bodies or [None] * len(drafts), append, row_after(handoff, entries)
+        )
         self._settle()
 
     def end(self, kind: Kind, body: Json) -> None:

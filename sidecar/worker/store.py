@@ -22,7 +22,7 @@ from bridge.journal import Kind
 from bridge.work import Work
 from sidecar.errors import BadInput, ConfigError, Held, SidecarError, StoreCorrupt
 from sidecar.store.backends import backend_for
-from sidecar.worker.journal import Hold
+from sidecar.worker.journal import OwnedHandoff
 from sidecar.worker.validation import shown
 from sidecar.worker.voter import Voter
 
@@ -49,8 +49,8 @@ class Store:
 
     def __init__(self, where: str | Path | Voter) -> None:
         self.voter: Voter = _opened(where)
-        self._holds: dict[str, Hold | None] = {}
-        self._timed: dict[str, Hold] = {}
+        self._holds: dict[str, OwnedHandoff | None] = {}
+        self._timed: dict[str, OwnedHandoff] = {}
         self._to_see: deque[str] = deque()
         self._known: OrderedDict[str, Work] = OrderedDict()
         self._lock = threading.Lock()
@@ -94,7 +94,7 @@ class Store:
                 if self._holds.get(task) is None:
                     del self._holds[task]
 
-    def keep(self, hold: Hold) -> None:
+    def keep(self, hold: OwnedHandoff) -> None:
         """Registers an owned handoff, and starts the background thread if needed."""
         task = hold.work.handoff.task_id
         hold.tell = partial(self._to_see.append, task)
@@ -106,7 +106,7 @@ class Store:
                 self._keeper = threading.Thread(target=self._look_after, name="dhp-worker", daemon=True)
                 self._keeper.start()
 
-    def held(self, task: str) -> Hold | None:
+    def held(self, task: str) -> OwnedHandoff | None:
         """Returns this process's current or last hold on a task, refreshed from the store, or None."""
         hold = self._holds.get(task)
         if hold is not None:
@@ -165,7 +165,7 @@ class Store:
             for task in dict.fromkeys([*told, *self._timed]):
                 self._look_at(task, self._holds.get(task))
 
-    def _look_at(self, task: str, hold: Hold | None) -> None:
+    def _look_at(self, task: str, hold: OwnedHandoff | None) -> None:
         if hold is None:
             return
         try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from bridge.gossip.member import MOVES, News, State
+from bridge.gossip.member import MOVES, MemberEvent, State
 from bridge.proposer import TRANSITIONS, Stage
 from bridge.quorum import Refusal
 from tests.architecture import candidate_table, gossip_table, proof_map
@@ -46,7 +46,7 @@ def test_a_members_states_and_all_that_moves_them_are_drawn() -> None:
     moves = [f"{state} --> {after}: {news}" for state, row in MOVES.items() for news, after in row.items()]
     assert arrows[1:] == moves
     assert [*candidate_table.said_of(State)] == [state.name for state in State]
-    assert [*candidate_table.said_of(News)] == [news.name for news in News]
+    assert [*candidate_table.said_of(MemberEvent)] == [news.name for news in MemberEvent]
 
 
 def test_every_promise_and_every_broken_rule_is_on_the_map() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.testing.nursery import Nursery
+from sidecar.testing.nursery import ForkServer
 from tests.integration.processes import ROOT, Process
 from tests.integration.stage import Stage, staged
 
@@ -15,14 +15,14 @@ IMPORTED = ("sidecar.main", "tests.integration.agents", "uvicorn", "starlette.ap
 
 
 @pytest.fixture(scope="session")
-def nursery() -> Iterator[Nursery]:
-    nursery = Nursery(IMPORTED, cwd=ROOT)
+def nursery() -> Iterator[ForkServer]:
+    nursery = ForkServer(IMPORTED, cwd=ROOT)
     yield nursery
     nursery.close()
 
 
 @pytest.fixture
-def quick(nursery: Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
+def quick(nursery: ForkServer, monkeypatch: pytest.MonkeyPatch) -> None:
     """Processes of a stage start within a tenth of a second."""
     monkeypatch.setattr(Process, "popen", staticmethod(nursery.popen))
 

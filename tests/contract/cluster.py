@@ -13,13 +13,13 @@ from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis, tip_o
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.session import Renewal
 from bridge.voterset import Voters
-from sidecar.cluster.replication.election import Circle
+from sidecar.cluster.replication.election import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.records import NO_RIDERS, Riders, SessionCard
+from sidecar.records import NO_RIDERS, AppendMetadata, SessionCard
 from sidecar.store.sqlite.connection import now_ms
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.store.sqlite.voter import Heard as Hearing
+from sidecar.store.sqlite.voter import LeaseView as Hearing
 from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import BODY, view_of
 from tests.contract.peering import Said
@@ -47,7 +47,7 @@ class Wire:
         self.dead = self.deaf = False
         self.delay_s = (0.0, 0.0)
         self.loss = 0
-        self.appends: list[tuple[Append, Riders]] = []
+        self.appends: list[tuple[Append, AppendMetadata]] = []
         self.asked: dict[str, int] = {}
         self._open = asyncio.Event()
         self._open.set()
@@ -73,12 +73,16 @@ class Wire:
     async def read_prefix(self, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
         return await self._over("read_prefix", lambda: self._behind.read_prefix(task, tip, after))
 
-    def append_soon(self, append: Append, riders: Riders = NO_RIDERS) -> asyncio.Future[Appended | Refused]:
-        self.appends.append((append, riders))
+    def append_soon(
+        self, append: Append, append_metadata: AppendMetadata = NO_RIDERS
+    ) -> asyncio.Future[Appended | Refused]:
+        self.appends.append((append, append_metadata))
         if self._plain:
-            return self._behind.append_soon(append, riders)
+            return self._behind.append_soon(append, append_metadata)
 
-        return asyncio.ensure_future(self._over("append", lambda: self._behind.append_soon(append, riders)))
+        return asyncio.ensure_future(
+            self._over("append", lambda: self._behind.append_soon(append, append_metadata))
+        )
 
     async def renew(self, renewal: Renewal, card: SessionCard) -> bool:
         return await self._over("renew", lambda: self._behind.renew(renewal, card))
@@ -109,7 +113,7 @@ class Wire:
 
 
 class Alive:
-    """Implements ``Life`` of a session that every voter stands by."""
+    """Implements ``SessionLease`` of a session that every voter stands by."""
 
     def may_write(self, sets: Sequence[Voters]) -> bool:
         return True
@@ -172,12 +176,12 @@ class Cluster:
     def sidecar(self, session: str, host: int = 0, answer_s: float = 0.3) -> Candidate:
         """One sidecar, beside the voter of a host."""
         wires = self.wires()
-        circle = Circle(
+        replication = ReplicationContext(
             session, self.names[host], {each.voter: each for each in wires}, Alive(), now_ms, 0.5, answer_s
         )
-        quorum = QuorumVoter(circle, self, self.stores[host].entries)
+        quorum = QuorumVoter(replication, self, self.stores[host].entries)
         self.quorums.append(quorum)
-        return Candidate(session, quorum, wires, circle)
+        return Candidate(session, quorum, wires, replication)
 
     async def journal(self, host: int, task: str = TASK) -> list[Entry]:
         """What a host knows to be committed."""
@@ -201,13 +205,15 @@ class Candidate:
     Attributes:
         quorum: its voter.
         wires: to each host, in order.
-        circle: what its candidacies have in common.
+        replication: what its candidacies have in common.
         log: what it has chained, from the beginning of the journal.
         fence: that it claims or owns under.
     """
 
-    def __init__(self, session: str, quorum: QuorumVoter, wires: list[Wire], circle: Circle) -> None:
-        self.session, self.quorum, self.wires, self.circle = session, quorum, wires, circle
+    def __init__(
+        self, session: str, quorum: QuorumVoter, wires: list[Wire], replication: ReplicationContext
+    ) -> None:
+        self.session, self.quorum, self.wires, self.replication = session, quorum, wires, replication
         self.log: list[Entry] = []
         self.fence = Fence(0, session)
 

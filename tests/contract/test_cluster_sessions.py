@@ -11,8 +11,8 @@ import pytest
 from bridge.journal import Kind
 from bridge.lease import Evidence
 from bridge.quorum import Appended, Refusal, Refused
-from sidecar.cluster.leases import INCARNATION, ClusterSessions, Heard
-from sidecar.cluster.replication.election import Circle
+from sidecar.cluster.leases import INCARNATION, ClusterSessions, LeaseTable
+from sidecar.cluster.replication.election import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.errors import PeerUnavailable
 from sidecar.records import RenewalResult, Session, SessionCard
@@ -38,7 +38,7 @@ class Host:
         self.wires: list[Wire] = cluster.wires()
         self.voters = {wire.voter: wire for wire in self.wires}
         heard = cluster.heard[place]
-        assert isinstance(heard, Heard)
+        assert isinstance(heard, LeaseTable)
         self.heard, self.cluster, self.place = heard, cluster, place
         self.sessions = ClusterSessions(
             heard,
@@ -59,11 +59,13 @@ class Host:
     def candidate(self) -> Candidate:
         """What this sidecar wants and owns, with its real session."""
         own = self.cluster.names[self.place]
-        circle = Circle(self.session.session, own, self.voters, self.sessions, self.heard.now_ms, 0.5, 0.3)
-        quorum = QuorumVoter(circle, self.cluster, self.cluster.stores[self.place].entries)
+        replication = ReplicationContext(
+            self.session.session, own, self.voters, self.sessions, self.heard.now_ms, 0.5, 0.3
+        )
+        quorum = QuorumVoter(replication, self.cluster, self.cluster.stores[self.place].entries)
         self.cluster.quorums.append(quorum)
         self.sessions.on_contact(quorum.contact)
-        return Candidate(self.session.session, quorum, self.wires, circle)
+        return Candidate(self.session.session, quorum, self.wires, replication)
 
 
 @pytest.fixture
@@ -73,7 +75,7 @@ def clock() -> Clock:
 
 @pytest.fixture
 async def cluster(tmp_path: Path, clock: Clock) -> AsyncIterator[Cluster]:
-    cluster = await Cluster.open(tmp_path, heard=lambda: Heard(clock, TTL, MARGIN))
+    cluster = await Cluster.open(tmp_path, heard=lambda: LeaseTable(clock, TTL, MARGIN))
     yield cluster
     await cluster.close()
 
@@ -190,7 +192,7 @@ async def test_a_release_lets_others_claim_at_once(hosts: list[Host], clock: Clo
 
 
 async def test_a_voter_that_has_just_booted_lets_nobody_past_whom_it_may_have_forgotten(clock: Clock) -> None:
-    heard = Heard(clock, TTL, MARGIN)
+    heard = LeaseTable(clock, TTL, MARGIN)
     assert heard.blocks("somebody", "another")
     clock.ms += TTL + MARGIN
     assert not heard.blocks("somebody", "another")
@@ -217,7 +219,7 @@ async def test_a_voter_that_becomes_known_hears_of_the_session_at_once(
 
 
 async def test_what_another_host_says_of_a_session_is_shown_and_not_vouched_for(clock: Clock) -> None:
-    heard = Heard(clock, TTL, MARGIN)
+    heard = LeaseTable(clock, TTL, MARGIN)
     clock.ms += TTL + MARGIN
     heard.told(SessionCard("far", "s1", 4, ready=True), 500)
     heard.told(SessionCard("far", "s1", 4, ready=False), 900)
@@ -229,7 +231,7 @@ async def test_what_another_host_says_of_a_session_is_shown_and_not_vouched_for(
 
 
 async def test_lives_that_are_long_gone_are_forgotten(clock: Clock) -> None:
-    heard = Heard(clock, TTL, MARGIN)
+    heard = LeaseTable(clock, TTL, MARGIN)
     for life in range(3_000):
         heard.told(SessionCard("restless", f"s{life}", life), 0)
     assert len(heard.rows()) <= 1_000
@@ -253,11 +255,11 @@ async def test_after_a_lapse_a_handoff_is_fresh_again_only_once_it_is_proven(
     clock.ms += 1
     for wire in owner.wires:
         wire.appends.clear()
-    owner.circle.voters = {}
+    owner.replication.voters = {}
     assert await hosts[0].renew() is RenewalResult.RENEWED
     assert owner.quorum.may_write(TASK)
     assert not owner.quorum.may_act(TASK), "in between it may have been granted to another"
-    owner.circle.voters = hosts[0].voters
+    owner.replication.voters = hosts[0].voters
     async with asyncio.timeout(5):
         while not owner.quorum.may_act(TASK):
             await asyncio.sleep(0.01)

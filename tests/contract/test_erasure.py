@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from bridge.erasure import erased_by, word
+from bridge.erasure import erased_by, erasure_body
 from bridge.journal import Draft, Fence, Kind, tip_of
 from bridge.jsontext import write
 from bridge.quorum import Claim, Refusal, Refused
 from bridge.tombstone import Tombstone
-from sidecar.store.sqlite.retention import left
+from sidecar.store.sqlite.retention import remaining_entries
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import at, beginning, following, view_of
 
@@ -51,7 +51,7 @@ async def test_what_is_erased_is_in_no_answer_and_in_no_file(store: SqliteStore,
         await ended(store, task, dice)
     assert found(store, secret("two"))
     tip = tip_of("two", await store.entries("two"))
-    (resolved,) = (said := at("two", tip, A, [Draft(Kind.RESOLVED, write(word("ada")))])).entries
+    (resolved,) = (said := at("two", tip, A, [Draft(Kind.RESOLVED, write(erasure_body("ada")))])).entries
     await store.voter.append(said)
     assert await store.erase(Tombstone("two", tip)) == ()
 
@@ -65,10 +65,10 @@ async def test_what_is_erased_is_in_no_answer_and_in_no_file(store: SqliteStore,
         assert found(store, secret(task))
         assert len(await store.entries(task)) == 34
 
-    entries = await left(store.reads, "two")
+    entries = await remaining_entries(store.reads, "two")
     assert [entry.body is None for entry in entries] == [True, False, *[True] * 32, False]
     assert erased_by(entries) == ("ada", resolved.at)
-    assert await left(store.reads, "one") == []
+    assert await remaining_entries(store.reads, "one") == []
     assert await store.reads.task_ids() == sorted(TASKS)
     assert await store.reads.task_ids(told=True) == []
 
@@ -80,7 +80,7 @@ async def test_what_is_left_goes_after_its_time(store: SqliteStore) -> None:
     assert sorted(await store.over(3, 10)) == sorted(TASKS)
     assert await store.over(1, 10) == []
     assert await store.purge("two")
-    assert await left(store.reads, "two") == []
+    assert await remaining_entries(store.reads, "two") == []
     assert "two" not in await store.over(3, 10)
 
 
@@ -92,6 +92,6 @@ async def test_a_file_that_missed_the_end_keeps_nothing(store: SqliteStore) -> N
     row = await store.handoff_row("one")
     assert row is not None
     assert (row.voter.purged, row.voter.tip) == (True, tip)
-    assert await left(store.reads, "one") == []
+    assert await remaining_entries(store.reads, "one") == []
     await store.erase(Tombstone("never heard of", tip))
     assert await store.handoff_row("never heard of") is None

@@ -6,18 +6,18 @@ import pytest
 
 from bridge.journal import Fence
 from sidecar.store.sqlite import batch
-from sidecar.store.sqlite.batch import EACH_MAX, HeldBack, Later
+from sidecar.store.sqlite.batch import EACH_MAX, DeferredWrite, DeferredWrites
 from tests.contract.journals import view_of
 
 A, B = Fence(1, "aa"), Fence(2, "bb")
 
 
-def later(seq: int, size: int = 0) -> Later:
-    return Later(seq, view_of("t", status_at=seq, finished=b"x" * size), (seq,))
+def later(seq: int, size: int = 0) -> DeferredWrite:
+    return DeferredWrite(seq, view_of("t", status_at=seq, finished=b"x" * size), (seq,))
 
 
 def test_what_is_due_stays_until_it_is_on_disk() -> None:
-    back = HeldBack()
+    back = DeferredWrites()
     for seq in (3, 5, 8):
         back.add("t", A, later(seq))
     assert back.due("t", 5) == back.due("t", 6) == [later(3), later(5)]
@@ -29,7 +29,7 @@ def test_what_is_due_stays_until_it_is_on_disk() -> None:
 
 
 def test_what_an_earlier_fence_left_is_gone_with_the_first_append_of_a_later_one() -> None:
-    back = HeldBack()
+    back = DeferredWrites()
     back.add("t", A, later(3))
     back.under("t", A)
     assert back.due("t", 3) == [later(3)]
@@ -41,7 +41,7 @@ def test_what_an_earlier_fence_left_is_gone_with_the_first_append_of_a_later_one
 
 
 def test_a_row_that_changes_faster_than_it_commits_keeps_the_next_and_the_newest_and_all_of_the_inbox() -> None:
-    back = HeldBack()
+    back = DeferredWrites()
     for seq in range(1, EACH_MAX + 4):
         back.add("t", A, later(seq))
     waiting = back.due("t", 99)
@@ -52,7 +52,7 @@ def test_a_row_that_changes_faster_than_it_commits_keeps_the_next_and_the_newest
 def test_it_is_bounded_by_tasks_and_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(batch, "TASKS_MAX", 3)
     monkeypatch.setattr(batch, "BYTES_MAX", 10_000)
-    back = HeldBack()
+    back = DeferredWrites()
     for task in ("a", "b", "c", "d"):
         back.add(task, A, later(1))
     assert [task for task in "abcd" if back.due(task, 1)] == ["b", "c", "d"]

@@ -13,8 +13,8 @@ import pytest
 from bridge.journal import Fence, Tip
 from bridge.placement import MEMBERS
 from bridge.quorum import VoterView
-from sidecar.cluster.leases import IDLE_AFTER_MS, Heard
-from sidecar.cluster.membership.nonvoter import LIST, TOPICS, WHO, WORK, Listeners
+from sidecar.cluster.leases import IDLE_AFTER_MS, LeaseTable
+from sidecar.cluster.membership.nonvoter import LIST, TOPICS, WHO, WORK, NotificationPublisher
 from sidecar.records import HandoffRow, RenewalResult, SessionCard
 from tests.contract.cluster import Cluster
 from tests.contract.test_cluster_sessions import MARGIN, TTL, Clock, Host
@@ -28,7 +28,7 @@ def clock() -> Clock:
 @pytest.fixture
 async def hosts(tmp_path: Path, clock: Clock) -> AsyncIterator[list[Host]]:
     """Three; the first one owns nothing and is the standby of each test."""
-    cluster = await Cluster.open(tmp_path, heard=lambda: Heard(clock, TTL, MARGIN))
+    cluster = await Cluster.open(tmp_path, heard=lambda: LeaseTable(clock, TTL, MARGIN))
     clock.ms += 10 * TTL
     hosts = [Host(cluster, place) for place in range(3)]
     hosts[0].sessions.owns = lambda: False
@@ -126,7 +126,7 @@ async def test_a_voter_that_comes_back_hears_of_it_anew(hosts: list[Host], clock
 
 
 def test_what_was_told_goes_on_to_be_so_while_news_would_come(clock: Clock) -> None:
-    heard = Heard(clock, TTL, MARGIN)
+    heard = LeaseTable(clock, TTL, MARGIN)
     heard.told(SessionCard("far", "s1", 4), 500)
     heard.stands(told=True)
     clock.ms += 100 * TTL
@@ -136,7 +136,7 @@ def test_what_was_told_goes_on_to_be_so_while_news_would_come(clock: Clock) -> N
 
 
 def test_who_is_said_to_be_gone_is_so_however_late_an_earlier_answer_came(clock: Clock) -> None:
-    heard, far = Heard(clock, TTL, MARGIN), SessionCard("far", "s1", 4)
+    heard, far = LeaseTable(clock, TTL, MARGIN), SessionCard("far", "s1", 4)
     clock.ms += 80  # on its way
     heard.told(far, 0)
     clock.ms += TTL + MARGIN - 80
@@ -150,7 +150,7 @@ def test_who_is_said_to_be_gone_is_so_however_late_an_earlier_answer_came(clock:
 # What is told.
 
 
-async def topics_of(at: Listeners, told: list[str]) -> None:
+async def topics_of(at: NotificationPublisher, told: list[str]) -> None:
     async with aclosing(cast("Any", at.news("s"))) as topics:
         async for topic in topics:
             told += [topic]
@@ -172,8 +172,8 @@ class Store:
 
 
 async def test_news_is_told_once_and_to_everybody(clock: Clock) -> None:
-    heard, store = Heard(clock, TTL, MARGIN), Store()
-    listeners, told = Listeners(heard, store), list[list[str]]([[], []])
+    heard, store = LeaseTable(clock, TTL, MARGIN), Store()
+    listeners, told = NotificationPublisher(heard, store), list[list[str]]([[], []])
     listening = [asyncio.create_task(topics_of(listeners, each)) for each in told]
 
     async def news() -> list[list[str]]:

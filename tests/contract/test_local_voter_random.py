@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 
 from bridge.catchup import holds
-from bridge.gist import Gist, folded
+from bridge.gist import HandoffSummary, folded
 from bridge.journal import TERMINAL, Draft, Entry, Fence, Kind, tip_of
-from bridge.push import Standing
+from bridge.push import DeliveryStatus
 from bridge.quorum import Append, Claim, Refused, VoterView, decide_append, decide_claim
 from bridge.states import TRANSITIONS
-from sidecar.records import NO_RIDERS, Riders
+from sidecar.records import NO_RIDERS, AppendMetadata
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import view_of
@@ -73,7 +73,7 @@ class World:
         self.chance = random.Random(seed)
         self.reference = Reference()
         self.owners: list[Owner] = []
-        self.sent: list[tuple[Append, Riders]] = []
+        self.sent: list[tuple[Append, AppendMetadata]] = []
         self.shown = 0
         self.seen: Counter[str] = Counter()
 
@@ -87,9 +87,9 @@ class World:
             owner = self.owners[-1] if self.chance.random() < 0.8 else self.chance.choice(self.owners)
             self._write(owner)
             append = self._next(owner)
-            riders = self._riders(owner) if self.chance.random() < 0.5 else NO_RIDERS
-            self.sent.append((append, riders))
-            await self._send(voter, append, riders)
+            append_metadata = self._append_metadata(owner) if self.chance.random() < 0.5 else NO_RIDERS
+            self.sent.append((append, append_metadata))
+            await self._send(voter, append, append_metadata)
 
     async def _claim(self, voter: LocalVoter) -> None:
         fence = Fence(self.reference.view.promised.n + self.chance.choice([0, 1, 1, 2]), f"s{len(self.owners)}")
@@ -106,11 +106,11 @@ class World:
         self.owners.append(Owner(fence, grown("t", log, fence, [Draft(Kind.CLAIMED, b"{}")])))
 
     def _write(self, owner: Owner) -> None:
-        state = folded(Gist(), [entry.kind for entry in owner.log]).state
+        state = folded(HandoffSummary(), [entry.kind for entry in owner.log]).state
         kinds = sorted(set(TRANSITIONS[state]) - {Kind.CLAIMED, Kind.VOTERS})
         kinds = [kind for kind in kinds if kind not in TERMINAL or self.chance.random() < 0.2]
         for kind in self.chance.choices(kinds, k=self.chance.randint(0, 2)) if kinds else []:
-            if kind in TRANSITIONS[folded(Gist(), [entry.kind for entry in owner.log]).state]:
+            if kind in TRANSITIONS[folded(HandoffSummary(), [entry.kind for entry in owner.log]).state]:
                 body = b'{"x":%d}' % self.chance.randint(0, 9)
                 owner.log = grown("t", owner.log, owner.fence, [Draft(kind, body)])
 
@@ -124,14 +124,14 @@ class World:
         until = self.chance.choice([len(owner.log), self.chance.randint(after, len(owner.log))])
         return part("t", owner.log, after, owner.fence, owner.committed, until)
 
-    def _riders(self, owner: Owner) -> Riders:
+    def _append_metadata(self, owner: Owner) -> AppendMetadata:
         seq = self.chance.randint(1, len(owner.log))
-        return Riders(view_of("t", status_at=seq, context_id=owner.log[seq - 1].hash), seq)
+        return AppendMetadata(view_of("t", status_at=seq, context_id=owner.log[seq - 1].hash), seq)
 
-    async def _send(self, voter: LocalVoter, append: Append, riders: Riders) -> None:
+    async def _send(self, voter: LocalVoter, append: Append, append_metadata: AppendMetadata) -> None:
         before, log = self.reference.view, [*self.reference.log]
         expected = self.reference.append(append)
-        answer = await voter.append_soon(append, riders, asked=voter.voter)
+        answer = await voter.append_soon(append, append_metadata, asked=voter.voter)
         assert answer == expected
         after = self.reference.view
         self.seen["refused" if isinstance(expected, Refused) else "taken"] += 1
@@ -142,8 +142,8 @@ class World:
     def _told_else(self, log: list[Entry]) -> bool:
         kept = sum(1 for old, new in zip(log, self.reference.log, strict=False) if old == new)
         added = [entry.kind for entry in self.reference.log[kept:]]
-        wrong = folded(folded(Gist(), [entry.kind for entry in log]), added)
-        return kept < len(log) and wrong != folded(Gist(), [entry.kind for entry in self.reference.log])
+        wrong = folded(folded(HandoffSummary(), [entry.kind for entry in log]), added)
+        return kept < len(log) and wrong != folded(HandoffSummary(), [entry.kind for entry in self.reference.log])
 
     async def check(self, store: SqliteStore, voter: LocalVoter) -> None:
         reference, view = self.reference, self.reference.view
@@ -156,12 +156,12 @@ class World:
         )
         assert await store.entries("t") == reference.log[: view.committed]
         await self._check_followers(store)
-        gist = folded(Gist(), [entry.kind for entry in reference.log])
+        gist = folded(HandoffSummary(), [entry.kind for entry in reference.log])
         assert (row.state, row.released) == (gist.word.value, gist.released)
         ended = next((entry.seq for entry in reference.log if entry.kind in TERMINAL), 0)
         assert row.terminal == (0 < ended <= view.committed)
         rests = view.committed == len(reference.log) and gist.rests
-        to_do = not row.terminal or gist.push is Standing.OWED
+        to_do = not row.terminal or gist.push is DeliveryStatus.OWED
         assert bool(await store.handoffs_at_work()) == bool(reference.log and to_do and not rests)
         await self._check_prefix(voter)
         shown = await store.view("t")

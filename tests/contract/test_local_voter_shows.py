@@ -9,7 +9,7 @@ import pytest
 from bridge.journal import Draft, Fence, Kind
 from bridge.quorum import Append, Appended
 from sidecar.errors import StoreError
-from sidecar.records import NO_RIDERS, KeyRow, Riders
+from sidecar.records import NO_RIDERS, AppendMetadata, KeyRow
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import events, view_of
@@ -52,10 +52,10 @@ async def test_a_row_for_reads_is_shown_once_what_it_was_made_of_is_committed(
 ) -> None:
     log, key = journal(6), KeyRow("k", 0, "t", "i", False)
     five, eight = view_of("t", status_at=5), view_of("t", status_at=8)
-    await local_voter.append_soon(part("t", log, 0, A, 0, 5), Riders(five, 5, (key,)))
+    await local_voter.append_soon(part("t", log, 0, A, 0, 5), AppendMetadata(five, 5, (key,)))
     assert await peer_store.view("t") is None
     assert await peer_store.keys("k") == [key]
-    await local_voter.append_soon(part("t", log, 5, A, 5), Riders(eight, 8))
+    await local_voter.append_soon(part("t", log, 5, A, 5), AppendMetadata(eight, 8))
     assert await peer_store.view("t") == five
     await local_voter.append_soon(part("t", log, 8, A, 8))
     assert await peer_store.view("t") == eight
@@ -65,9 +65,9 @@ async def test_a_row_that_comes_with_its_word_is_shown_at_once_and_an_older_one_
     peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     log = journal(4)
-    await local_voter.append_soon(part("t", log, 0, A, 6), Riders(view_of("t", status_at=6), 6))
+    await local_voter.append_soon(part("t", log, 0, A, 6), AppendMetadata(view_of("t", status_at=6), 6))
     assert await peer_store.view("t") == view_of("t", status_at=6)
-    await local_voter.append_soon(part("t", log, 0, A, 4, 4), Riders(view_of("t", status_at=4), 4))
+    await local_voter.append_soon(part("t", log, 0, A, 4, 4), AppendMetadata(view_of("t", status_at=4), 4))
     assert await peer_store.view("t") == view_of("t", status_at=6)
 
 
@@ -75,7 +75,7 @@ async def test_a_row_that_an_earlier_owner_left_is_not_shown_by_a_later_ones_wor
     peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     log = journal(3)
-    await local_voter.append_soon(part("t", log, 0, A, 2), Riders(view_of("t", status_at=5), 5))
+    await local_voter.append_soon(part("t", log, 0, A, 2), AppendMetadata(view_of("t", status_at=5), 5))
     other = grown("t", log[:3], B, [Draft(Kind.CLAIMED, b'{"owner":"b"}'), *events(3)])
     await local_voter.append_soon(part("t", other, 3, B, len(other)))
     assert await peer_store.entries("t") == other
@@ -88,7 +88,7 @@ async def test_the_inbox_keeps_a_message_until_the_entry_that_took_it_in_is_comm
     await peer_store.inbox_put("t", "input", b"{}")
     (row,) = await peer_store.inbox_take("t")
     log = grown("t", journal(0), A, [Draft(Kind.INPUT, b'{"id":"m"}')])
-    await local_voter.append_soon(part("t", log, 0, A, 2), Riders(inbox=(row.id,)))
+    await local_voter.append_soon(part("t", log, 0, A, 2), AppendMetadata(inbox=(row.id,)))
     assert await peer_store.inbox_take("t") == [row]
     await local_voter.append_soon(part("t", log, 3, A, 3))
     assert await peer_store.inbox_take("t") == []
@@ -98,7 +98,9 @@ async def test_a_peer_has_no_say_in_this_inbox(peer_store: SqliteStore, local_vo
     await peer_store.inbox_put("t", "input", b"{}")
     (row,) = await peer_store.inbox_take("t")
     log = journal(1)
-    taken = local_voter.append_soon(part("t", log, 0, A, 3), Riders(inbox=(row.id,)), asked=local_voter.voter)
+    taken = local_voter.append_soon(
+        part("t", log, 0, A, 3), AppendMetadata(inbox=(row.id,)), asked=local_voter.voter
+    )
     assert isinstance(await taken, Appended)
     assert await peer_store.inbox_take("t") == [row]
 
@@ -183,7 +185,7 @@ async def test_a_row_that_is_older_than_what_was_shown_is_not_shown_after_the_fi
     for seq in (6, 4):
         store = await SqliteStore.open(url, alone=False)
         voter = store.local_voter(said, listed=False)
-        await voter.append_soon(part("t", log, 0, A, seq, seq), Riders(view_of("t", status_at=seq), seq))
+        await voter.append_soon(part("t", log, 0, A, seq, seq), AppendMetadata(view_of("t", status_at=seq), seq))
         assert await store.view("t") == six
         await store.close()
 
@@ -195,7 +197,7 @@ async def test_what_waited_is_shown_although_the_write_that_should_have_shown_it
     (row,) = await peer_store.inbox_take("t")
     log, view = journal(3), view_of("t", status_at=5)
 
-    async def fails(append: Append, riders: Riders = NO_RIDERS) -> None:
+    async def fails(append: Append, append_metadata: AppendMetadata = NO_RIDERS) -> None:
         def reached(name: str) -> None:
             if name == "store.before_commit":
                 raise sqlite3.OperationalError("for a test")
@@ -203,10 +205,10 @@ async def test_what_waited_is_shown_although_the_write_that_should_have_shown_it
         with monkeypatch.context() as patched:
             patched.setattr("sidecar.store.sqlite.writer.reach", reached)
             with pytest.raises(StoreError):
-                await local_voter.append_soon(append, riders)
+                await local_voter.append_soon(append, append_metadata)
         assert await peer_store.view("t") is None
 
-    await fails(part("t", log, 0, A, 0), Riders(view, 5, inbox=(row.id,)))
+    await fails(part("t", log, 0, A, 0), AppendMetadata(view, 5, inbox=(row.id,)))
     await local_voter.append_soon(part("t", log, 0, A, 0))  # as it is sent again, without what came with it
     await fails(part("t", log, 5, A, 5))
     assert await peer_store.inbox_take("t") == [row]

@@ -13,7 +13,7 @@ import pytest
 
 from bridge.journal import Entry, Kind
 from sidecar.cluster.reads.subscriptions import VoterTails
-from sidecar.cluster.rpc.client import Calls
+from sidecar.cluster.rpc.client import PendingCalls
 from sidecar.errors import PeerUnavailable
 from tests.contract.cluster import TASK, Cluster
 from tests.contract.test_quorum_voter import until
@@ -29,9 +29,9 @@ def no_collector() -> Iterator[None]:
 async def test_a_journal_that_was_owned(cluster: Cluster) -> None:
     owner = cluster.sidecar("aa")
     await owner.dispatch()
-    hand = weakref.ref(owner.quorum.hands[TASK])
+    replicator = weakref.ref(owner.quorum.replicators[TASK])
     owner.quorum.let_go(TASK)
-    await until(lambda: hand() is None)
+    await until(lambda: replicator() is None)
 
 
 async def test_a_journal_that_is_lost_while_answers_are_under_way(cluster: Cluster) -> None:
@@ -39,9 +39,9 @@ async def test_a_journal_that_is_lost_while_answers_are_under_way(cluster: Clust
     asyncio.get_running_loop().set_exception_handler(lambda _, told: troubles.append(told))
     owner.wires[2].hanging = True
     await owner.dispatch()
-    hand = weakref.ref(owner.quorum.hands[TASK])
+    replicator = weakref.ref(owner.quorum.replicators[TASK])
     await owner.claim(2)
-    await until(lambda: hand() is None)
+    await until(lambda: replicator() is None)
     owner.wires[2].hanging = False
     await asyncio.sleep(0.05)
     await owner.write(Kind.CLAIMED)
@@ -63,7 +63,7 @@ async def test_the_tail_of_a_task_that_was_followed() -> None:
 
 
 async def test_a_subscription_whose_connection_broke() -> None:
-    calls = Calls(cast("Any", SimpleNamespace(send=lambda *_, **__: None)), "b", print)
+    calls = PendingCalls(cast("Any", SimpleNamespace(send=lambda *_, **__: None)), "b", print)
     kind: Any = SimpleNamespace(name="tail", urgent=False, asked=SimpleNamespace(pack=lambda _: b""))
 
     async def follow() -> str:

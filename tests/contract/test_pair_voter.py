@@ -88,7 +88,7 @@ async def test_a_sweep_passes_by_what_is_kept_elsewhere(url: str, said: Said) ->
     store = await SqliteStore.open(url, alone=False)
     await begun(store.local_voter(said, listed=False), named([OTHER]), 0)
     assert [row.task for row in await store.handoffs_at_work()] == ["t"]
-    await operations.mark(store.writer, ["t", "never heard of"])
+    await operations.mark_elsewhere(store.writer, ["t", "never heard of"])
     assert await store.handoffs_at_work() == []
     await store.close()
     store = await SqliteStore.open(url, alone=False)

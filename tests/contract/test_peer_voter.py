@@ -12,7 +12,7 @@ from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.handshake import Peer
 from sidecar.errors import PeerUnavailable
-from sidecar.records import KeyRow, Riders
+from sidecar.records import AppendMetadata, KeyRow
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.journals import events, view_of
@@ -36,9 +36,9 @@ class Served(Remembers):
         return await self.voter.read_prefix(task, tip, after, asked=to)
 
     def append_soon(
-        self, peer: Peer, to: str, append: Append, riders: Riders
+        self, peer: Peer, to: str, append: Append, append_metadata: AppendMetadata
     ) -> asyncio.Future[Appended | Refused]:
-        return self.voter.append_soon(append, riders, asked=to)
+        return self.voter.append_soon(append, append_metadata, asked=to)
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ async def test_a_journal_is_adopted_from_a_peer_and_continued_there(
     key = KeyRow("k", 0, "t", "i", False)
     end = len(longer)
     answer = await remote.append_soon(
-        part("t", longer, len(log), B, end), Riders(view_of("t", status_at=9), end, (key,), (1, 2))
+        part("t", longer, len(log), B, end), AppendMetadata(view_of("t", status_at=9), end, (key,), (1, 2))
     )
     assert isinstance(answer, Appended)
     assert (answer.seq, answer.committed) == (end, end)

@@ -31,7 +31,7 @@ async def test_what_it_takes_then_is_journalled_and_so_not_posted_again(
     monkeypatch.setattr(registry, "RESTING_KEPT_S", -1)
     pausing, paused = asyncio.Event(), asyncio.Event()
 
-    async def pause(self: outbox.Delivery) -> None:
+    async def pause(self: outbox.WebhookDelivery) -> None:
         self.pausing = True
         pausing.set()
         await paused.wait()
@@ -42,13 +42,13 @@ async def test_what_it_takes_then_is_journalled_and_so_not_posted_again(
     async def post(*_: object) -> Any:
         return SimpleNamespace(problem="" if paused.is_set() else "down", final=False)
 
-    monkeypatch.setattr(outbox.Delivery, "_pause", pause)
+    monkeypatch.setattr(outbox.WebhookDelivery, "_pause", pause)
     sidecar, store = cluster.sidecar("aa", answer_s=5), cluster.stores[0]
-    quorum, sidecar.circle.linger_s = sidecar.quorum, 0
+    quorum, sidecar.replication.linger_s = sidecar.quorum, 0
     node: Any = MagicMock(session="aa", endpoint="e", superseded=False)
     node.name, node.clock = "n", SimpleNamespace(wall_ms=lambda: 1, monotonic=time.monotonic)
     node.config.push = SimpleNamespace(receivers_max=5, end_patience_s=99, patience_s=99)
-    node.hub.shown, node.courier.post = shown, post
+    node.hub.shown, node.push_sender.post = shown, post
     node.store = SimpleNamespace(
         voter=quorum,
         handoff_row=store.handoff_row,
@@ -61,11 +61,11 @@ async def test_what_it_takes_then_is_journalled_and_so_not_posted_again(
     entries = chain(genesis(TASK), Fence(1, "aa"), 1, [*begun, Draft(Kind.COMPLETED, END)])
     await quorum.dispatch(Append(TASK, Fence(1, "aa"), 0, genesis(TASK).hash, entries, 0), view_of(TASK))
     await cluster.agree(END_AT)
-    owned = registry.Ownership(node)
+    owned = registry.OwnerRegistry(node)
     await owned.own(TASK, "released")
     await pausing.wait()
     owned.let_go()
-    await until(lambda: not quorum.hands)
+    await until(lambda: not quorum.replicators)
 
     paused.set()
     await until(lambda: not owned.outboxes.busy(TASK))

@@ -16,7 +16,7 @@ from tests.contract.test_quorum_voter import until
 async def rested(owner: Candidate, task: str = TASK) -> None:
     assert isinstance(await owner.dispatch(task=task), Appended)
     owner.quorum.let_go(task)
-    await until(lambda: not owner.quorum.hands)
+    await until(lambda: not owner.quorum.replicators)
 
 
 async def test_a_long_life_does_not_raise_the_first_fence_of_new_tasks(
@@ -50,7 +50,7 @@ async def test_a_fence_under_which_something_is_in_doubt_is_never_forgotten(
     owner.wires[1].dead = owner.wires[2].dead = True
     with pytest.raises(StoreError):
         await owner.write(Kind.CLAIMED)  # one voter has it
-    owner.quorum.hands[TASK].give_up(StoreUnavailable("nobody waits"))
+    owner.quorum.replicators[TASK].give_up(StoreUnavailable("nobody waits"))
     for wire in owner.wires:
         wire.dead = not wire.dead
     assert isinstance(await owner.claim(2), Refused), "the two others would grant it"
@@ -65,7 +65,7 @@ async def test_a_fence_that_one_voter_lacks_is_remembered_for_the_day_that_the_o
     owner = cluster.sidecar("aa")
     owner.wires[2].dead = True
     assert await owner.take() == 2
-    owner.circle.lost = lambda _: cluster.names[:2]
+    owner.replication.lost = lambda _: cluster.names[:2]
     assert owner.quorum.step_back() == [TASK]
     for wire in owner.wires:
         wire.dead = not wire.dead

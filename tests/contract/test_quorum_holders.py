@@ -32,16 +32,16 @@ async def test_a_fenced_owner_that_is_not_fresh_is_to_claim_anew_although_it_has
     owner = cluster.sidecar("aa")
     await owner.dispatch()
     await cluster.agree(2)
-    hand = owner.quorum.hands[TASK]
+    replicator = owner.quorum.replicators[TASK]
     assert isinstance(await owner.wires[2].claim(Claim(TASK, Fence(2, "bb"), "bb")), Granted)
     tip, start = tip_of(TASK, owner.log), now_ms()
-    hand.standing.answered(cluster.names[2], start, Refused(Refusal.FENCED, Fence(2, "bb"), tip, 2))
-    for fresh, lives, hopeless in ((True, True, False), (False, False, False), (False, True, True)):
+    replicator.progress.answered(cluster.names[2], start, Refused(Refusal.FENCED, Fence(2, "bb"), tip, 2))
+    for fresh, lives, needs_new_fence in ((True, True, False), (False, False, False), (False, True, True)):
         monkeypatch.setattr(Alive, "may_act", lambda *_, fresh=fresh: fresh)
         monkeypatch.setattr(Alive, "may_write", lambda *_, lives=lives: lives)
         start += FENCED_MS + 1
-        monkeypatch.setattr(hand._circle, "now_ms", lambda start=start: start)
-        assert hand.hopeless() == hopeless
+        monkeypatch.setattr(replicator._replication, "now_ms", lambda start=start: start)
+        assert replicator.needs_new_fence() == needs_new_fence
     assert owner.quorum.step_back() == [TASK]
     assert isinstance(await owner.claim(3), Granted), "above what was promised"
 
@@ -98,7 +98,7 @@ async def test_a_living_holder_keeps_nobody_from_learning_that_it_has_ended(clus
     assert isinstance(await last.write(Kind.COMPLETED), Appended)
     while any([len(await cluster.journal(host)) < 4 for host in (0, 1)]):
         await asyncio.sleep(0.01)
-    last.quorum.hands[TASK].give_up(StoreError("no majority answered a claim anew"))
+    last.quorum.replicators[TASK].give_up(StoreError("no majority answered a claim anew"))
     refused = await late.quorum.claim(Claim(TASK, Fence(4, "s2"), "s2", seen=Fence(2, "s1")))
     assert isinstance(refused, Refused)
     assert refused.reason is Refusal.HELD, "who knows of its owner leaves it to him"
@@ -113,7 +113,7 @@ async def test_a_living_holder_keeps_nobody_from_learning_that_it_has_ended(clus
 async def test_a_split_vote_waits_for_a_slow_voter_and_not_for_a_dead_one(cluster: Cluster, dead: bool) -> None:
     await cluster.locals[1].claim(Claim(TASK, Fence(5, "rival"), "rival"))
     candidate = cluster.sidecar("b")
-    candidate.circle.reached = lambda: cluster.names[:2] if dead else cluster.names
+    candidate.replication.reached = lambda: cluster.names[:2] if dead else cluster.names
     candidate.wires[2].dead, candidate.wires[2].delay_s = dead, (0.3, 0.3)
     answer = await candidate.claim(2)
     if dead:

@@ -15,16 +15,16 @@ GIVEN_UP = Draft(Kind.ORPHANED, b'{"reason":"no_agent_here"}')
 async def test_what_was_given_up_is_kept_only_until_it_is_let_go(cluster: Cluster) -> None:
     owner = cluster.sidecar("aa")
     await owner.dispatch(GIVEN_UP)
-    await until(lambda: owner.quorum.hands[TASK].complete)
+    await until(lambda: owner.quorum.replicators[TASK].complete)
     owner.quorum.let_go(TASK)
-    await until(lambda: not owner.quorum.hands)
+    await until(lambda: not owner.quorum.replicators)
 
 
 async def test_an_end_is_kept_a_while_longer_for_what_may_follow_it(cluster: Cluster) -> None:
     owner = cluster.sidecar("aa")
     await owner.dispatch()
     await owner.write(Kind.COMPLETED)
-    await until(lambda: owner.quorum.hands[TASK].complete)
+    await until(lambda: owner.quorum.replicators[TASK].complete)
     owner.quorum.let_go(TASK)
     await asyncio.sleep(0.05)
     assert isinstance(await owner.write(Kind.ANSWERED), Appended)
@@ -41,7 +41,7 @@ async def test_what_was_given_up_does_not_wait_for_a_voter_that_has_gone_over_to
     assert owner.quorum.owned(TASK) is not None, "a voter may still want to hear it"
     assert isinstance(await cluster.locals[2].claim(Claim(TASK, Fence(2, "bb"), "bb")), Granted)
     owner.wires[2].hanging = False
-    await until(lambda: not owner.quorum.hands)
+    await until(lambda: not owner.quorum.replicators)
 
 
 async def test_a_gap_that_is_told_before_an_older_answer_is_filled_all_the_same(cluster: Cluster) -> None:
@@ -54,4 +54,4 @@ async def test_a_gap_that_is_told_before_an_older_answer_is_filled_all_the_same(
     assert isinstance(await second.write(Kind.CLAIMED), Appended)
     second.quorum.let_go(TASK)
     await cluster.agree(3, within_s=2)
-    await until(lambda: not second.quorum.hands)
+    await until(lambda: not second.quorum.replicators)

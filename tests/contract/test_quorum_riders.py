@@ -40,9 +40,9 @@ async def test_a_row_is_shown_at_every_host_and_only_once_it_is_committed(cluste
     for wire in owner.wires:
         wire.hanging = False
     await waiting
-    hand = owner.quorum.owned(TASK)
-    assert hand is not None
-    assert hand.baggage.view == view_of(TASK, task_state="later")
+    replicator = owner.quorum.owned(TASK)
+    assert replicator is not None
+    assert replicator.pending_metadata.view == view_of(TASK, task_state="later")
     await until_shown(cluster, "later")
 
 
@@ -55,10 +55,18 @@ async def test_a_row_goes_to_a_voter_once_and_the_newest_only(cluster: Cluster) 
     await asyncio.gather(*answers)
     await until_shown(cluster, "state 199")
     for wire in owner.wires:
-        rows = [riders.view.task_state for _, riders in wire.appends if riders.view is not None]
+        rows = [
+            append_metadata.view.task_state
+            for _, append_metadata in wire.appends
+            if append_metadata.view is not None
+        ]
         assert len(rows) == len(set(rows))
         assert len(rows) < 100
-        assert all(riders.view_seq <= append.committed for append, riders in wire.appends if riders.view)
+        assert all(
+            append_metadata.view_seq <= append.committed
+            for append, append_metadata in wire.appends
+            if append_metadata.view
+        )
 
 
 async def test_a_row_whose_append_was_lost_goes_again(cluster: Cluster) -> None:
@@ -104,9 +112,9 @@ async def test_message_keys_are_known_wherever_their_entries_are(cluster: Cluste
     owner.quorum.contact(cluster.names[2])
     await cluster.agree(8)
     assert await cluster.stores[2].keys("h") == [KEY]
-    hand = owner.quorum.owned(TASK)
-    assert hand is not None
-    assert not hand.baggage.keys_left, "everybody has them"
+    replicator = owner.quorum.owned(TASK)
+    assert replicator is not None
+    assert not replicator.pending_metadata.keys_left, "everybody has them"
 
 
 async def test_what_an_inbox_held_leaves_it_once_its_entries_are_committed_and_at_its_own_host_only(
@@ -134,7 +142,7 @@ async def test_what_an_inbox_held_leaves_it_once_its_entries_are_committed_and_a
 async def test_an_inbox_of_a_host_that_is_no_voter_is_told_what_is_committed(cluster: Cluster) -> None:
     owner = cluster.sidecar("aa")
     told: list[int] = []
-    owner.circle.own, owner.circle.taken_in = "", told.extend
+    owner.replication.own, owner.replication.taken_in = "", told.extend
     await owner.dispatch()
     await owner.quorum.append(event(owner), None, (), [7, 8])
     await owner.quorum.append(event(owner), None, (), [9])

@@ -25,7 +25,7 @@ async def with_a_spare(cluster: Cluster) -> Candidate:
 
 async def quiet(owner: Candidate) -> None:
     async with asyncio.timeout(5):
-        while (hand := owner.quorum.owned("t")) is None or not hand.complete:
+        while (owned := owner.quorum.owned("t")) is None or not owned.complete:
             await asyncio.sleep(0.01)
     for wire in owner.wires:
         wire.appends.clear()

@@ -64,7 +64,7 @@ async def test_nobody_owns_what_one_of_three_would_grant(cluster: Cluster) -> No
         await owner.dispatch()
     with pytest.raises(StoreError):
         await owner.claim(2)
-    assert owner.quorum.hands == {}
+    assert owner.quorum.replicators == {}
 
 
 async def test_a_claim_adopts_what_a_majority_may_have_and_fences_the_one_before(cluster: Cluster) -> None:
@@ -96,11 +96,11 @@ async def test_nothing_is_read_as_committed_before_the_claim_is(cluster: Cluster
     granted = await second.claim(2)
     assert isinstance(granted, Granted)
     assert granted.tip.seq == 3
-    hand = second.quorum.hands[TASK]
-    assert (hand.committed, hand.owner, second.quorum.owned(TASK)) == (0, False, None)
+    replicator = second.quorum.replicators[TASK]
+    assert (replicator.committed, replicator.owner, second.quorum.owned(TASK)) == (0, False, None)
     await second.write(Kind.CLAIMED)
-    assert second.quorum.owned(TASK) is hand
-    assert hand.committed == 4
+    assert second.quorum.owned(TASK) is replicator
+    assert replicator.committed == 4
 
 
 async def test_a_repeated_dispatch_is_answered_again_and_anothers_is_refused(cluster: Cluster) -> None:
@@ -194,7 +194,7 @@ async def test_nobody_waits_for_a_voter_that_closes(cluster: Cluster) -> None:
 
 async def test_what_has_ended_is_forgotten_once_everybody_knows(cluster: Cluster) -> None:
     owner = cluster.sidecar("aa")
-    owner.circle.linger_s = 0.05
+    owner.replication.linger_s = 0.05
     await owner.dispatch()
     owner.wires[2].dead = True
     await owner.write(Kind.COMPLETED)
@@ -203,7 +203,7 @@ async def test_what_has_ended_is_forgotten_once_everybody_knows(cluster: Cluster
     owner.wires[2].dead = False
     owner.quorum.contact(cluster.names[2])
     assert isinstance(await owner.write(Kind.ANSWERED, body=b"{}"), Appended)
-    await until(lambda: not owner.quorum.hands)
+    await until(lambda: not owner.quorum.replicators)
     assert await cluster.agree(4) == owner.log
     refused = await owner.write(Kind.ANSWERED, body=b"{}")
     assert isinstance(refused, Refused)
@@ -216,7 +216,7 @@ async def test_what_rests_costs_nothing_and_is_claimed_anew_by_its_own_session(c
     writing = owner.write()
     owner.quorum.let_go(TASK)
     assert isinstance(await writing, Appended)
-    await until(lambda: not owner.quorum.hands)
+    await until(lambda: not owner.quorum.replicators)
     for said in cluster.said:
         said.living.add("aa")
     assert isinstance(await owner.claim(2), Granted)

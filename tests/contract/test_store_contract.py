@@ -144,7 +144,7 @@ async def test_a_fenced_append_changes_nothing(store: Store, open_store: Opener)
     assert (await store.keys("k"), await store.inbox_take("t")) == ([], [item])
     row = await store.handoff_row("t")
     assert row is not None
-    assert (store.outdone(row, A), store.outdone(row, B)) == (True, False)
+    assert (store.is_outbid(row, A), store.is_outbid(row, B)) == (True, False)
 
 
 async def test_message_keys_are_replaced_by_generation(store: Store) -> None:

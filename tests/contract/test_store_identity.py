@@ -12,7 +12,7 @@ import pytest
 
 from sidecar.errors import StoreUnavailable
 from sidecar.store.sqlite.connection import writing_engine
-from sidecar.store.sqlite.database import place_of_file, prepare
+from sidecar.store.sqlite.database import file_location, prepare
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, fence
 
@@ -88,11 +88,11 @@ def test_a_place_is_of_the_machine_the_file_system_and_the_inode(tmp_path: Path)
     machine.write_text("0123\n")
     other.touch()
     descriptor, second = os.open(path, os.O_RDWR | os.O_CREAT), os.open(other, os.O_RDWR)
-    place = place_of_file(descriptor, machine)
+    place = file_location(descriptor, machine)
     assert place.split(":")[:3] == ["0123", f"{os.statvfs(path).f_fsid:x}", str(path.stat().st_ino)]
-    assert place == place_of_file(descriptor, machine)
-    assert place != place_of_file(second, machine)
-    assert place_of_file(descriptor, tmp_path / "none").startswith(":")
+    assert place == file_location(descriptor, machine)
+    assert place != file_location(second, machine)
+    assert file_location(descriptor, tmp_path / "none").startswith(":")
     os.close(descriptor)
     os.close(second)
 

@@ -13,7 +13,7 @@ import pytest
 from bridge.journal import Fence
 from bridge.quorum import Append, Appended
 from sidecar.store.sqlite import connection
-from sidecar.store.sqlite.connection import LOG_BYTES, PART_BYTES, look, place_of
+from sidecar.store.sqlite.connection import LOG_BYTES, PART_BYTES, file_identity, stat_file
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, bodies, events, following
 
@@ -106,7 +106,7 @@ def test_a_look_finds_what_the_system_says(tmp_path: Path, monkeypatch: pytest.M
     told = file.stat()
     for call in (connection._statx, None, lambda *_: -1):  # another C library has none, an old sandbox refuses it
         monkeypatch.setattr(connection, "_statx", call)
-        assert look(file) == look(link) == (told.st_dev, told.st_ino, 5)
-        assert place_of(file) == (told.st_dev, told.st_ino)
+        assert stat_file(file) == stat_file(link) == (told.st_dev, told.st_ino, 5)
+        assert file_identity(file) == (told.st_dev, told.st_ino)
         with pytest.raises(FileNotFoundError, match="nobody"):
-            look(tmp_path / "nobody")
+            stat_file(tmp_path / "nobody")

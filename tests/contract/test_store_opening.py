@@ -14,7 +14,7 @@ import pytest
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
-from sidecar.config import kept_name
+from sidecar.config import persistent_name
 from sidecar.errors import (
     ConfigError,
     NetworkFilesystem,
@@ -87,7 +87,7 @@ def test_who_starts_while_a_stopped_process_holds_the_store_waits_for_it(tmp_pat
 
 async def test_nobody_else_reads_what_stands_beside_a_store(tmp_path: Path) -> None:
     path = tmp_path / "journal.db"
-    kept_name(path, 8470)
+    persistent_name(path, 8470)
     store = await SqliteStore.open(path)
     session = await store.sessions.register("a")
     await store.voter.append(beginning("t", fence(1, "aa")))

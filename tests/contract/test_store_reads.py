@@ -7,15 +7,15 @@ import sqlite3
 
 import pytest
 
-from bridge.gist import Gist
+from bridge.gist import HandoffSummary
 from bridge.journal import Draft, Fence, Kind, Tip
-from bridge.push import Standing
+from bridge.push import DeliveryStatus
 from bridge.quorum import Appended, Claim, Refused, VoterView
 from bridge.states import State
 from sidecar.errors import StoreCorrupt
 from sidecar.records import Caller, KeyRow, ListQuery
 from sidecar.store.sqlite import entries as pieces_module
-from sidecar.store.sqlite.batch import COLUMNS, OVER, Held, held_of, row_of
+from sidecar.store.sqlite.batch import COLUMNS, OVER, HandoffState, row_from_state, state_from_row
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import beginning, events, following, view_of
 
@@ -162,11 +162,11 @@ async def test_what_has_ended_is_looked_at_for_as_long_as_somebody_is_owed_news_
 
 def test_what_is_over_and_owes_news_again_waits_for_nobody() -> None:
     """One voter of several: the end is committed, what came after it is not known to be."""
-    held = Held(1, "t", VoterView(A, Tip(A, 5, "00" * 32), 4), 3, Gist(State.COMPLETED))
-    assert row_of(held, "boot")[COLUMNS.split(", ").index("waits")] == OVER
-    again = held_of(row_of(held, "boot"), "boot")
+    held = HandoffState(1, "t", VoterView(A, Tip(A, 5, "00" * 32), 4), 3, HandoffSummary(State.COMPLETED))
+    assert row_from_state(held, "boot")[COLUMNS.split(", ").index("waits")] == OVER
+    again = state_from_row(row_from_state(held, "boot"), "boot")
     assert (again.over, again.elsewhere) == (True, False)
-    again.gist = again.gist._replace(push=Standing.OWED)
+    again.gist = again.gist._replace(push=DeliveryStatus.OWED)
     assert (again.over, again.waits) == (False, False)
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from bridge.journal import Fence
-from sidecar.store.sqlite.notify import Mailbox
+from sidecar.store.sqlite.notify import NotifySocket
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.journals import after, at, beginning, events
 
@@ -145,7 +145,7 @@ async def test_processes_in_another_network_namespace_are_told_at_once(url: str,
 async def test_a_store_with_a_long_path_is_told_of_too(tmp_path: Path) -> None:
     deep = tmp_path / ("d" * 120) / ("e" * 120)
     deep.mkdir(parents=True)
-    a, b = Mailbox(deep / "wake"), Mailbox(deep / "wake")
+    a, b = NotifySocket(deep / "wake"), NotifySocket(deep / "wake")
     a.send(b.address, b"hello")
     assert b.take(100) == b"hello"
     assert b.take(100) is None
@@ -156,7 +156,7 @@ async def test_a_store_with_a_long_path_is_told_of_too(tmp_path: Path) -> None:
 
 def test_where_no_socket_can_stand_an_abstract_one_serves(tmp_path: Path) -> None:
     (tmp_path / "wake").write_text("in the way")
-    a, b = Mailbox(tmp_path / "wake"), Mailbox(tmp_path / "elsewhere")
+    a, b = NotifySocket(tmp_path / "wake"), NotifySocket(tmp_path / "elsewhere")
     a.send(b.address, b"lost")
     b.send(a.address, b"hello")
     assert a.take(100) == b"hello"
@@ -167,13 +167,13 @@ def test_where_no_socket_can_stand_an_abstract_one_serves(tmp_path: Path) -> Non
 
 def test_sockets_of_killed_processes_do_not_pile_up(tmp_path: Path) -> None:
     box = tmp_path / "wake"
-    living = Mailbox(box)
-    program = "import os, sys; from pathlib import Path; from sidecar.store.sqlite.notify import Mailbox; "
-    program += "Mailbox(Path(sys.argv[1])); os.kill(os.getpid(), 9)"
+    living = NotifySocket(box)
+    program = "import os, sys; from pathlib import Path; from sidecar.store.sqlite.notify import NotifySocket; "
+    program += "NotifySocket(Path(sys.argv[1])); os.kill(os.getpid(), 9)"
     for _ in range(3):
         subprocess.run([sys.executable, "-c", program, str(box)], cwd=ROOT, check=False)
         assert len(list(box.iterdir())) == 2
-    late = Mailbox(box)
+    late = NotifySocket(box)
     late.send(living.address, b"still here")
     assert living.take(100) == b"still here"
     living.close()
@@ -182,7 +182,7 @@ def test_sockets_of_killed_processes_do_not_pile_up(tmp_path: Path) -> None:
 
 
 def test_an_address_never_leads_out_of_the_directory(tmp_path: Path) -> None:
-    outside, box = Mailbox(tmp_path / "outside"), Mailbox(tmp_path / "wake")
+    outside, box = NotifySocket(tmp_path / "outside"), NotifySocket(tmp_path / "wake")
     name = outside.address.removeprefix("beside:")
     box.send(f"beside:../outside/{name}", b"hello")
     assert outside.take(100) is None

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.store.sqlite.locks import PATIENCE_S, Turns
+from sidecar.store.sqlite.locks import PATIENCE_S, TicketLock
 
 HOLDER = """
-import sys; from pathlib import Path; from sidecar.store.sqlite.locks import Turns
-turns = Turns(Path(sys.argv[1])); turns.take(); print("held", flush=True); sys.stdin.readline(); turns.give()
+import sys; from pathlib import Path; from sidecar.store.sqlite.locks import TicketLock
+turns = TicketLock(Path(sys.argv[1])); turns.take(); print("held", flush=True); sys.stdin.readline(); turns.give()
 print("given", flush=True); sys.stdin.readline()
 """
 
@@ -35,7 +35,7 @@ def holder(path: Path) -> subprocess.Popen[str]:
 
 
 def test_alone_a_turn_costs_almost_nothing(path: Path) -> None:
-    turns = Turns(path)
+    turns = TicketLock(path)
     began = time.process_time()
     for _ in range(1000):
         turns.take()
@@ -46,7 +46,7 @@ def test_alone_a_turn_costs_almost_nothing(path: Path) -> None:
 
 
 def test_turns_come_in_the_order_of_asking(path: Path) -> None:
-    queues = [Turns(path) for _ in range(5)]
+    queues = [TicketLock(path) for _ in range(5)]
     order: list[int] = []
     queues[0].take()
 
@@ -72,7 +72,7 @@ def test_turns_come_in_the_order_of_asking(path: Path) -> None:
 def test_the_turn_of_a_killed_process_is_free(path: Path) -> None:
     process = holder(path)
     threading.Timer(0.1, process.kill).start()
-    turns = Turns(path)
+    turns = TicketLock(path)
     turns.take()
     assert turns.waited_s < PATIENCE_S
     assert turns.passed == 0
@@ -83,7 +83,7 @@ def test_the_turn_of_a_killed_process_is_free(path: Path) -> None:
 def test_a_stopped_process_delays_others_once(path: Path) -> None:
     process = holder(path)
     process.send_signal(signal.SIGSTOP)
-    turns = Turns(path)
+    turns = TicketLock(path)
     turns.take()
     assert PATIENCE_S <= turns.waited_s < PATIENCE_S + 1
     turns.give()

@@ -18,19 +18,19 @@ import uvloop
 from bridge.journal import NO_FENCE, Draft, Entry, Fence, Kind, Tip, chain, genesis
 from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
 from bridge.session import Renewal
-from sidecar.cluster.rpc.messages import Begun, Page, Stand, TaskCount, Told
-from sidecar.cluster.rpc.server import PeerPort
+from sidecar.cluster.rpc.messages import Begun, Page, ReportedSession, Stand, TaskCount
+from sidecar.cluster.rpc.server import PeerServer
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.channel import Identity
-from sidecar.cluster.transport.handshake import Peer, Side
+from sidecar.cluster.transport.handshake import HandshakeConfig, Peer
 from sidecar.net.server import bind
-from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
+from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
 from sidecar.telemetry.metrics import Metrics
 
 SECRET = b"the secret of this cluster"
 TASK = "0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11"
 FENCE = Fence(3, "a" * 32)
-WHO = Told(SessionCard("a", "s", 7, role="standby", ready=True), 250, released=True, refused=True)
+WHO = ReportedSession(SessionCard("a", "s", 7, role="standby", ready=True), 250, released=True, refused=True)
 AT_WORK = HandoffRow("t", VoterView.empty("t"), "s", True, False, "running", "TASK_STATE_WORKING", 5)
 
 
@@ -38,8 +38,8 @@ def identity(name: str, cluster: str = "", life: int = 1) -> Identity:
     return Identity(name, f"{name}{life}".ljust(32, "0"), life, "voter", f"v-{name}", cluster)
 
 
-def side(name: str, secret: bytes = SECRET, **other: Any) -> Side:
-    return Side(identity(name), secret, **other)
+def side(name: str, secret: bytes = SECRET, **other: Any) -> HandshakeConfig:
+    return HandshakeConfig(identity(name), secret, **other)
 
 
 def entries(count: int, size: int = 200, task: str = TASK, after: Tip | None = None) -> list[Entry]:
@@ -72,7 +72,7 @@ class Remembers:
         self.asked: list[tuple[str, object]] = []
         self.peers: list[Peer] = []
         self.appends: list[Append] = []
-        self.riders: list[Riders] = []
+        self.append_metadata: list[AppendMetadata] = []
         self.turns: dict[int, int] = defaultdict(int)
         self.answers = True
         self.journal: list[Entry] = []
@@ -119,7 +119,7 @@ class Remembers:
         return tuple(self.journal[after : tip.seq]) if self.journal else None
 
     def append_soon(
-        self, peer: Peer, to: str, append: Append, riders: Riders
+        self, peer: Peer, to: str, append: Append, append_metadata: AppendMetadata
     ) -> asyncio.Future[Appended | Refused]:
         loop = asyncio.get_running_loop()
         if not self.turns[self._turn]:
@@ -127,7 +127,7 @@ class Remembers:
         self.turns[self._turn] += 1
         self.asked.append(("append", append.after_seq))
         self.appends.append(append)
-        self.riders.append(riders)
+        self.append_metadata.append(append_metadata)
         if self.fault is not None:
             raise self.fault
         answered: asyncio.Future[Appended | Refused] = loop.create_future()
@@ -190,7 +190,7 @@ class Remembers:
         await self._began(peer, "begun", after)
         return [(after + 1, "t1", 5)]
 
-    async def sessions(self, peer: Peer) -> Sequence[Told]:
+    async def sessions(self, peer: Peer) -> Sequence[ReportedSession]:
         await self._began(peer, "sessions", None)
         return [WHO]
 
@@ -231,18 +231,18 @@ class Remembers:
 class End:
     """One sidecar's end: port, handler, metrics."""
 
-    def __init__(self, name: str, mine: Side, listener: socket.socket) -> None:
+    def __init__(self, name: str, mine: HandshakeConfig, listener: socket.socket) -> None:
         self.name, self.side, self.listener = name, mine, listener
         self.handler, self.metrics = Remembers(), Metrics(strict=True)
         self.url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        self.port = PeerPort(self.handler, lambda: self.side, self.metrics)
+        self.port = PeerServer(self.handler, lambda: self.side, self.metrics)
 
     def refused(self, code: str) -> float:
         return self.metrics.value("dhp_sidecar_peers_refused_total", side="dialled", code=code)
 
 
 @asynccontextmanager
-async def port(name: str = "south", mine: Side | None = None, at: int = 0) -> AsyncIterator[End]:
+async def port(name: str = "south", mine: HandshakeConfig | None = None, at: int = 0) -> AsyncIterator[End]:
     end = End(name, mine or side(name), bind("127.0.0.1", at, "the peer port"))
     serving = asyncio.create_task(end.port.run_forever(end.listener))
     try:
@@ -256,7 +256,7 @@ async def port(name: str = "south", mine: Side | None = None, at: int = 0) -> As
 
 @asynccontextmanager
 async def link(
-    url: str, mine: Side | None = None, *, up: bool = True, timeout_s: float = 60
+    url: str, mine: HandshakeConfig | None = None, *, up: bool = True, timeout_s: float = 60
 ) -> AsyncIterator[PeerLink]:
     made = PeerLink(url, lambda: mine or side("north"), Metrics(strict=True), timeout_s=timeout_s)
     dialling = asyncio.create_task(made.run_forever())
@@ -284,7 +284,7 @@ async def process(secret: bytes = SECRET) -> AsyncIterator[tuple[asyncio.subproc
 
 
 async def _alone(name: str, secret: str) -> None:
-    async with port(name, Side(identity(name), secret.encode())) as end:
+    async with port(name, HandshakeConfig(identity(name), secret.encode())) as end:
         end.handler.journal = entries(20_000)
         sys.stdout.write(end.url + "\n")
         sys.stdout.flush()

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
-from sidecar.cluster.transport.handshake import Side
+from sidecar.cluster.transport.handshake import HandshakeConfig
 from tests.hosts.peer_side import identity, port
 from tests.hosts.peers import BRIEF, cluster, verify
 from tests.hosts.test_cluster_show import ALL_WELL, gauges, report
@@ -63,7 +63,7 @@ async def test_a_member_that_comes_back_with_another_secret(stage: Stage) -> Non
 
 async def test_a_peer_that_speaks_another_version_of_the_protocol(stage: Stage) -> None:
     secret = SECRET.encode()
-    async with port("south", Side(identity("south"), secret, (2, 3))) as other:
+    async with port("south", HandshakeConfig(identity("south"), secret, (2, 3))) as other:
         mine = free_port()
         a = stage.sidecar(
             stage.agent("long"), "a", store=f"sqlite:///{stage.directory / 'a.db'}", peer_port=mine,

@@ -22,7 +22,7 @@ from bridge.envelope import MessageKey, task_id
 from bridge.jsontext import write
 from bridge.placement import chosen
 from sidecar.cluster.transport.channel import Identity
-from sidecar.cluster.transport.handshake import Side
+from sidecar.cluster.transport.handshake import HandshakeConfig
 from tests.hosts.peer_side import link
 from tests.hosts.peers import BRIEF, completed, verify
 from tests.integration.agents import free_port
@@ -204,7 +204,7 @@ async def test_whoever_lies_costs_time_and_nothing_else(five: Five) -> None:
     """A member that knows the secret tells everybody that all are gone and who owns what: none of it is true."""
     stage = five.stage
     report = (await stage.web.get(f"{five.a.control}/cluster")).json()
-    liar = Side(Identity("liar", "f" * 32, 1, "gateway", "", report["cluster"]), b"")
+    liar = HandshakeConfig(Identity("liar", "f" * 32, 1, "gateway", "", report["cluster"]), b"")
     first = stage.send(five.c, "questions=2", messageId=five.kept_by("abd", "abe", "ade", "bde"))
     await asked(first, 1, 2)
     running = stage.send(five.d, "steps=20 pace=0.1")

@@ -12,7 +12,7 @@ from types import MappingProxyType
 import pytest
 
 from sidecar.cluster.cards import GroupCards
-from sidecar.cluster.connections import Guests
+from sidecar.cluster.connections import GuestLinks
 from sidecar.cluster.rpc import server
 from sidecar.cluster.rpc.methods import CARD_BYTES_MAX
 from sidecar.cluster.rpc.stub import PeerLink
@@ -68,8 +68,10 @@ def session(name: str, group: str = "census", *, ready: bool = True, role: str =
     )
 
 
-def lines(*to: PeerLink, rows: Iterable[SessionRow] = ()) -> Guests:
-    return Guests([*to], lambda: rows, "", lambda url: PeerLink(url, lambda: side("north"), Metrics(strict=True)))
+def lines(*to: PeerLink, rows: Iterable[SessionRow] = ()) -> GuestLinks:
+    return GuestLinks(
+        [*to], lambda: rows, "", lambda url: PeerLink(url, lambda: side("north"), Metrics(strict=True))
+    )
 
 
 def has(end: End, **cards: bytes) -> HasCard:

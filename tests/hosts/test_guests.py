@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from sidecar.cluster import connections as module
-from sidecar.cluster.connections import Guests
+from sidecar.cluster.connections import GuestLinks
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.records import SessionRow
 from sidecar.telemetry.metrics import Metrics
@@ -32,7 +32,7 @@ async def test_who_tells_an_address_is_dialled_and_left_when_it_is_gone() -> Non
             _row("south", voter.url.replace("127.0.0.1", "localhost")),
         )
         rows = [itself, south, _row("east", guest.url), _row("mute", "")]
-        guests = Guests([to], lambda: rows, itself.session, _dial)
+        guests = GuestLinks([to], lambda: rows, itself.session, _dial)
         links = guests.links
         running = asyncio.create_task(guests.run_forever())
         try:
@@ -61,7 +61,7 @@ async def test_to_whom_no_line_is_kept_one_is_made_at_need_and_left_when_it_is_i
         nobody = "http://127.0.0.1:9"
         rows = [_row("north", nobody), _row("east", guest.url), _row("west", nobody), _row("mute", "")]
         own, east, west, mute = (row.session for row in rows)
-        guests = Guests([], lambda: rows, own, _dial)
+        guests = GuestLinks([], lambda: rows, own, _dial)
         guests.keeps = lambda _: False
         running = asyncio.create_task(guests.run_forever())
         try:

@@ -7,7 +7,7 @@ import pytest
 from bridge.a2a.refold import refold
 from bridge.journal import Draft, Kind, chain, genesis
 from bridge.quorum import Appended
-from sidecar.records import Caller, Riders
+from sidecar.records import AppendMetadata, Caller
 from sidecar.runtime.views import row_of
 from tests.chaos.written import CONTEXT, Journal
 from tests.hosts.peer_side import FENCE, TASK, append, entries, link, port
@@ -27,7 +27,7 @@ async def test_what_is_said_of_a_task_of_any_size_reaches_its_voters() -> None:
     written = journal.entries()
     view = row_of(journal.handoff(), refold(written), Caller(), CONTEXT, 0)
     async with port() as end, link(end.url) as to:
-        assert isinstance(await to.append_soon(append(entries(1)), Riders(view, 1)), Appended)
+        assert isinstance(await to.append_soon(append(entries(1)), AppendMetadata(view, 1)), Appended)
     assert (view.state, view.task_state) == ("completed", COMPLETED)
 
 

@@ -15,7 +15,7 @@ from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import Broken, Rejected, Rejection, refuse, send
 from sidecar.cluster.transport.framing import PIECES_AHEAD, Ask, Credit, Message, Stop
-from sidecar.cluster.transport.handshake import accepted
+from sidecar.cluster.transport.handshake import server_handshake
 from sidecar.errors import PeerUnavailable
 from tests.hosts.peer_side import TASK, entries, link, side, until
 
@@ -31,7 +31,7 @@ async def answering(answers: Answers) -> AsyncIterator[tuple[PeerLink, list[Mess
     async def serve(request: web.BaseRequest) -> web.StreamResponse:
         ws = web.WebSocketResponse()
         await ws.prepare(request)
-        _, channel = await accepted(ws, side("south"), "127.0.0.1")
+        _, channel = await server_handshake(ws, side("south"), "127.0.0.1")
 
         def take(messages: list[Message]) -> None:
             heard.extend(messages)

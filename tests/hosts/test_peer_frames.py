@@ -12,7 +12,7 @@ import pytest
 from sidecar.cluster.rpc.client import PATH
 from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import REFUSED, Channel, Rejection, Sealer
-from sidecar.cluster.transport.handshake import dialled
+from sidecar.cluster.transport.handshake import client_handshake
 from sidecar.errors import PeerUnavailable
 from tests.hosts.peer_lines import BadLine
 from tests.hosts.peer_side import TASK, End, append, entries, link, port, side, until
@@ -39,7 +39,7 @@ class Raw:
 @asynccontextmanager
 async def raw(end: End) -> AsyncIterator[Raw]:
     async with aiohttp.ClientSession() as session, session.ws_connect(end.url + PATH) as ws:
-        _, channel = await dialled(ws, side("north"))
+        _, channel = await client_handshake(ws, side("north"))
         yield Raw(ws, channel)
 
 
@@ -85,7 +85,7 @@ BAD_FRAMES: dict[str, tuple[Rejection, Callable[[Sealer], list[bytes]], int]] = 
 async def test_a_frame_that_is_not_the_next_ends_the_connection(
     what: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sidecar.cluster.transport.channel.Inbox", lambda: framing.Inbox(4 << 20))
+    monkeypatch.setattr("sidecar.cluster.transport.channel.Reassembler", lambda: framing.Reassembler(4 << 20))
     code, made, done = BAD_FRAMES[what]
     async with port() as end, link(end.url) as other:
         async with raw(end) as peer:

@@ -14,7 +14,7 @@ from bridge.jsontext import write
 from bridge.placement import MEMBERS, chosen
 from bridge.quorum import Append, Claim, Refused
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.cluster.transport.handshake import Side
+from sidecar.cluster.transport.handshake import HandshakeConfig
 from sidecar.errors import PeerUnavailable
 from tests.hosts.peer_side import TASK, append, entries, identity, link
 from tests.hosts.peers import cluster, verify
@@ -179,7 +179,7 @@ async def test_a_host_that_comes_back_with_an_empty_disk(stage: Stage) -> None:
 @asynccontextmanager
 async def stranger(at: SidecarProcess) -> AsyncIterator[PeerLink]:
     """A peer that knows the cluster's secret and is no member."""
-    async with link(address(at), Side(identity("north"), SECRET.encode())) as to:
+    async with link(address(at), HandshakeConfig(identity("north"), SECRET.encode())) as to:
         yield to
 
 

@@ -15,7 +15,7 @@ from sidecar.cluster.rpc import client, methods, server
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.framing import PIECES_AHEAD
 from sidecar.errors import PeerUnavailable, StoreFull
-from sidecar.records import Riders, SessionCard
+from sidecar.records import AppendMetadata, SessionCard
 from tests.hosts.peer_lines import BadLine
 from tests.hosts.peer_side import TASK, append, entries, link, port, until
 
@@ -32,7 +32,7 @@ async def outcomes(*asked: asyncio.Future[Any]) -> tuple[int, list[str]]:
 
 def append_within(to: PeerLink, at: int, timeout_s: float) -> asyncio.Future[Any]:
     some = entries(1)
-    return to.ask(methods.APPEND, methods.AppendAsk("v-south", append(some, at), Riders()), timeout_s)
+    return to.ask(methods.APPEND, methods.AppendRequest("v-south", append(some, at), AppendMetadata()), timeout_s)
 
 
 async def test_a_peer_that_is_not_there_costs_nobody_time() -> None:
@@ -96,7 +96,7 @@ async def test_a_peer_that_comes_back_is_found() -> None:
             changes: list[bool] = []
             to._on_change = lambda link: changes.append(link.connected)
             for task in asyncio.all_tasks():
-                if task.get_coro().__qualname__ == "PeerPort.run_forever":  # type: ignore[union-attr]
+                if task.get_coro().__qualname__ == "PeerServer.run_forever":  # type: ignore[union-attr]
                     task.cancel()
             answered, failed = await outcomes(*waiting)
             assert (answered, len(failed)) == (0, 10)  # nobody knows what became of them
@@ -195,7 +195,7 @@ async def test_long_answers_are_made_a_few_at_a_time() -> None:
 async def test_time_runs_from_the_last_byte_that_was_sent() -> None:
     async with port() as end, BadLine(end.url, bytes_per_s=4e6) as line, link(line.url) as to:
         begin = time.monotonic()
-        long = methods.AppendAsk("v-south", append(entries(1, size=8 << 20)), Riders())
+        long = methods.AppendRequest("v-south", append(entries(1, size=8 << 20)), AppendMetadata())
         answer = await to.ask(methods.APPEND, long, 1.5)
         assert isinstance(answer, Appended)
         assert time.monotonic() - begin > 1.8

@@ -14,7 +14,7 @@ from bridge.session import Renewal
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable
-from sidecar.records import Riders, SessionCard
+from sidecar.records import AppendMetadata, SessionCard
 from tests.hosts.peer_lines import BadLine
 from tests.hosts.peer_side import append, entries, link, port, process, until
 
@@ -31,7 +31,7 @@ async def outcomes(*asked: asyncio.Future[Any]) -> tuple[int, list[str]]:
 
 def append_within(to: PeerLink, at: int, timeout_s: float) -> asyncio.Future[Any]:
     some = entries(1)
-    return to.ask(methods.APPEND, methods.AppendAsk("v-south", append(some, at), Riders()), timeout_s)
+    return to.ask(methods.APPEND, methods.AppendRequest("v-south", append(some, at), AppendMetadata()), timeout_s)
 
 
 async def test_a_silent_line_is_noticed_and_dialled_anew(monkeypatch: pytest.MonkeyPatch) -> None:

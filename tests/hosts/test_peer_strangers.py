@@ -15,11 +15,11 @@ from msgspec.msgpack import encode
 from bridge.quorum import Claim
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc import server as port_module
-from sidecar.cluster.rpc.client import PATH, pause
+from sidecar.cluster.rpc.client import PATH, reconnect_delay_s
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport import framing, handshake
 from sidecar.cluster.transport.channel import REFUSED, Hello, Rejected, Rejection, Sealer, hello_bytes
-from sidecar.cluster.transport.handshake import Side, dialled, is_loopback
+from sidecar.cluster.transport.handshake import HandshakeConfig, client_handshake, is_loopback
 from sidecar.errors import PeerUnavailable
 from sidecar.telemetry.metrics import Metrics
 from tests.hosts.peer_side import (
@@ -41,12 +41,12 @@ def log_lines(caplog: pytest.LogCaptureFixture, module: str) -> list[str]:
     return [each.getMessage() for each in caplog.records if each.name == module]
 
 
-UNWANTED: dict[str, tuple[Side, Side]] = {
-    "secret": (Side(NORTH, b"another secret"), side("south")),
-    "version": (Side(NORTH, SECRET, (2, 3)), side("south")),
+UNWANTED: dict[str, tuple[HandshakeConfig, HandshakeConfig]] = {
+    "secret": (HandshakeConfig(NORTH, b"another secret"), side("south")),
+    "version": (HandshakeConfig(NORTH, SECRET, (2, 3)), side("south")),
     "cluster": (
-        Side(replace(NORTH, cluster="c1"), SECRET),
-        Side(replace(identity("south"), cluster="c2"), SECRET),
+        HandshakeConfig(replace(NORTH, cluster="c1"), SECRET),
+        HandshakeConfig(replace(identity("south"), cluster="c2"), SECRET),
     ),
 }
 
@@ -91,7 +91,7 @@ async def test_an_address_of_the_sidecar_itself_is_no_refusal(
         dials: list[float] = []
         mine = side("south")
 
-        def asked() -> Side:
+        def asked() -> HandshakeConfig:
             dials.append(asyncio.get_running_loop().time())
             return mine
 
@@ -116,7 +116,7 @@ async def test_an_address_of_the_sidecar_itself_is_no_refusal(
 async def test_a_side_without_the_secret_is_refused_by_one_that_has_it() -> None:
     metrics = Metrics(strict=True)
     async with port() as end:
-        to = PeerLink(end.url, lambda: Side(NORTH, b""), metrics)
+        to = PeerLink(end.url, lambda: HandshakeConfig(NORTH, b""), metrics)
         dialling = asyncio.create_task(to.run_forever())
         await until(lambda: end.refused("secret") >= 1)
         dialling.cancel()
@@ -134,8 +134,8 @@ def test_which_addresses_are_of_this_host_alone(address: str, loopback: bool) ->
 
 async def test_without_a_secret_no_other_host_is_listened_to(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(port_module, "host_of", lambda _: "192.0.2.7")
-    async with port("south", Side(identity("south"), b"")) as end:
-        to = PeerLink(end.url, lambda: Side(NORTH, b""), Metrics(strict=True))
+    async with port("south", HandshakeConfig(identity("south"), b"")) as end:
+        to = PeerLink(end.url, lambda: HandshakeConfig(NORTH, b""), Metrics(strict=True))
         dialling = asyncio.create_task(to.run_forever())
         await until(lambda: end.refused("loopback_only") >= 1)
         await until(lambda: "no cluster secret is set" in to.problem)
@@ -144,8 +144,8 @@ async def test_without_a_secret_no_other_host_is_listened_to(monkeypatch: pytest
 
 async def test_without_a_secret_no_other_host_is_talked_to(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handshake, "host_of", lambda _: "192.0.2.7")
-    async with port("south", Side(identity("south"), b"")) as end:
-        to = PeerLink(end.url, lambda: Side(NORTH, b""), Metrics(strict=True))
+    async with port("south", HandshakeConfig(identity("south"), b"")) as end:
+        to = PeerLink(end.url, lambda: HandshakeConfig(NORTH, b""), Metrics(strict=True))
         dialling = asyncio.create_task(to.run_forever())
         await until(lambda: "no cluster secret is set" in to.problem)
         dialling.cancel()
@@ -183,7 +183,7 @@ async def test_a_recorded_handshake_is_of_no_use_again() -> None:
                 await send(data)
 
             ws.send_bytes = recording  # type: ignore[method-assign,assignment]
-            _, channel = await dialled(ws, side("north"))
+            _, channel = await client_handshake(ws, side("north"))
             await recording(channel._sealer.seal(GOSSIP))
             await until(lambda: len(end.handler.asked) == 1)
         async with session.ws_connect(end.url + PATH) as ws:
@@ -268,15 +268,15 @@ async def test_more_connections_than_there_is_room_for_are_closed(monkeypatch: p
 async def test_a_peer_of_an_older_life_is_told_apart() -> None:
     async with port() as end:
         for life in (1, 2):
-            async with link(end.url, Side(identity("north", life=life), SECRET)) as to:
+            async with link(end.url, HandshakeConfig(identity("north", life=life), SECRET)) as to:
                 await to.claim(Claim(TASK, FENCE, "s"))
         assert [peer.identity.incarnation for peer in end.handler.peers] == [1, 2]
         assert len({peer.identity.session for peer in end.handler.peers}) == 2
 
 
 def test_dials_are_spread_and_bounded() -> None:
-    first = [pause(0) for _ in range(200)]
-    later = [pause(failures) for failures in range(6, 200)]
+    first = [reconnect_delay_s(0) for _ in range(200)]
+    later = [reconnect_delay_s(failures) for failures in range(6, 200)]
     assert 0.025 <= min(first) < max(first) <= 0.05
     assert 1.0 <= min(later) < max(later) <= 2.0
 
@@ -284,12 +284,12 @@ def test_dials_are_spread_and_bounded() -> None:
 def test_every_ask_has_its_way_to_the_handler() -> None:
     from sidecar.cluster.rpc.server import CALLS, SUBSCRIPTIONS
 
-    table = {each.name for each in vars(methods).values() if isinstance(each, methods.Kind)}
+    table = {each.name for each in vars(methods).values() if isinstance(each, methods.RpcMethod)}
     assert table == {*CALLS, *SUBSCRIPTIONS, "append"}
 
 
 async def test_what_refuses_is_told_in_an_exception_with_its_code() -> None:
     async with port() as end, aiohttp.ClientSession() as session, session.ws_connect(end.url + PATH) as ws:
         with pytest.raises(Rejected, match="secret") as refused:
-            await dialled(ws, Side(NORTH, b"another"))
+            await client_handshake(ws, HandshakeConfig(NORTH, b"another"))
         assert (refused.value.code, refused.value.told) == (Rejection.SECRET, False)

@@ -15,11 +15,11 @@ from bridge.quorum import Appended, Claim, Granted, Refused
 from bridge.session import Renewal
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.transport.channel import Sealer
-from sidecar.cluster.transport.framing import NAME, Codec, as_it_is
-from sidecar.cluster.transport.handshake import Side
+from sidecar.cluster.transport.framing import NAME, Codec, unchanged
+from sidecar.cluster.transport.handshake import HandshakeConfig
 from sidecar.errors import PeerUnavailable, StoreFull
 from sidecar.net.server import bind
-from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
+from sidecar.records import AppendMetadata, Caller, KeyRow, ListQuery, SessionCard, TaskView
 from tests.hosts.peer_lines import BadLine
 from tests.hosts.peer_side import (
     AT_WORK,
@@ -48,11 +48,11 @@ async def test_everything_that_may_be_asked_is_answered() -> None:
         some = entries(2)
         view = TaskView(TASK, "t", "p", "c", "running", "W", 3, True)
         key = KeyRow("k" * 64, 0, TASK, "i" * 64, False)
-        answer = await to.append_soon(append(some, 1), Riders(view, 2, (key,), (7,)))
+        answer = await to.append_soon(append(some, 1), AppendMetadata(view, 2, (key,), (7,)))
         assert isinstance(answer, Appended)
         assert (answer, answer.committed) == (Appended(FENCE, 2, some[1].hash), 1)
         assert end.handler.appends == [append(some, 1)]
-        assert end.handler.riders == [Riders(view, 2, (key,))]
+        assert end.handler.append_metadata == [AppendMetadata(view, 2, (key,))]
         assert await to.renew(LIFE, CARD) is True
         await to.release(LIFE)
         assert await to.deliver(TASK, "cancel", b"{}") == b"taken:{}"
@@ -151,7 +151,7 @@ async def test_an_entry_of_the_largest_request_travels() -> None:
     async with port() as end, link(end.url) as to:
         (huge,) = entries(1, size=64 << 20)
         view = TaskView(TASK, "t", "p", "c", "completed", "W", 3, True, huge.body)
-        answer = await to.append_soon(append([huge]), Riders(view, 1))
+        answer = await to.append_soon(append([huge]), AppendMetadata(view, 1))
         assert isinstance(answer, Appended)
         assert end.handler.appends[0].entries[0].body == huge.body
         end.handler.journal = [huge]
@@ -162,7 +162,7 @@ async def test_what_cannot_be_written_is_not_sent() -> None:
     async with port() as end, link(end.url) as to:
         half = TaskView(TASK, "\ud800", "p", "c", "running", "W", 3, True)
         for ask in (
-            to.append_soon(append(entries(1)), Riders(half, 1)),
+            to.append_soon(append(entries(1)), AppendMetadata(half, 1)),
             to.claim(Claim(TASK, Fence(2**70, "s"), "s")),
             to.append_soon(append([entries(1)[0]._replace(hash="no digits")])),
         ):
@@ -204,7 +204,7 @@ async def test_a_broken_invariant_stops_the_process() -> None:
 
 
 async def test_a_kind_that_is_not_known_changes_nothing() -> None:
-    later: methods.Kind[str, str] = methods.Kind("of_a_later_version", NAME, NAME)
+    later: methods.RpcMethod[str, str] = methods.RpcMethod("of_a_later_version", NAME, NAME)
     async with port() as end, link(end.url) as to:
         with pytest.raises(PeerUnavailable, match="unsupported"):
             await to.ask(later, "x")
@@ -213,8 +213,8 @@ async def test_a_kind_that_is_not_known_changes_nothing() -> None:
 
 
 async def test_an_ask_that_is_not_what_it_should_be_is_refused_alone(caplog: pytest.LogCaptureFixture) -> None:
-    anything: Codec[object] = Codec(object, as_it_is, as_it_is)
-    strange: methods.Kind[object, object] = methods.Kind("claim", anything, anything)
+    anything: Codec[object] = Codec(object, unchanged, unchanged)
+    strange: methods.RpcMethod[object, object] = methods.RpcMethod("claim", anything, anything)
     some = entries(3)
     async with port() as end, link(end.url) as to:
         with pytest.raises(PeerUnavailable, match="malformed"):
@@ -232,7 +232,7 @@ async def test_an_ask_that_is_not_what_it_should_be_is_refused_alone(caplog: pyt
 
 
 async def test_an_answer_that_is_none_is_an_unknown_outcome() -> None:
-    strange: methods.Kind[bytes, str] = methods.Kind("gossip", methods.GOSSIP.asked, NAME)
+    strange: methods.RpcMethod[bytes, str] = methods.RpcMethod("gossip", methods.GOSSIP.asked, NAME)
     async with port() as end, link(end.url) as to:
         with pytest.raises(PeerUnavailable, match="malformed"):
             await to.ask(strange, b"ab")
@@ -275,7 +275,7 @@ async def test_a_peer_in_another_process_that_stands_still_and_dies() -> None:
 
 
 async def test_without_a_secret_sidecars_of_one_host_talk() -> None:
-    north, south = Side(identity("north"), b""), Side(identity("south"), b"")
+    north, south = HandshakeConfig(identity("north"), b""), HandshakeConfig(identity("south"), b"")
     async with port("south", south) as end, link(end.url, north) as to:
         assert await to.gossip(b"ab") == b"ba"
 

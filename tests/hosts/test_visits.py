@@ -7,15 +7,15 @@ import asyncio
 import pytest
 
 from sidecar.cluster import gossip as module
-from sidecar.cluster.gossip import Visits
+from sidecar.cluster.gossip import TemporaryLinks
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.net.server import bind
 from sidecar.telemetry.metrics import Metrics
 from tests.hosts.peer_side import port, side, until
 
 
-def visiting() -> Visits:
-    return Visits(
+def visiting() -> TemporaryLinks:
+    return TemporaryLinks(
         lambda url, changed: PeerLink(url, lambda: side("north"), Metrics(strict=True), on_change=changed)
     )
 

@@ -11,7 +11,7 @@ import pytest
 
 from bridge.journal import Entry
 from sidecar.cluster.reads import subscriptions as module
-from sidecar.cluster.reads.routing import Near
+from sidecar.cluster.reads.routing import ReplicaSelector
 from sidecar.cluster.reads.subscriptions import VoterTails
 from sidecar.cluster.rpc.messages import Stand
 from sidecar.cluster.rpc.stub import PeerLink
@@ -36,10 +36,10 @@ async def _read(after: int, peer: PeerLink) -> list[Entry]:
 class Follower:
     """Follows a task as the hub does."""
 
-    def __init__(self, near: Near) -> None:
-        self.tails = VoterTails(near, self._news)
+    def __init__(self, replicas: ReplicaSelector) -> None:
+        self.tails = VoterTails(replicas, self._news)
         self.seen: list[Entry] = []
-        self.near, self._told = near, asyncio.Event()
+        self.replicas, self._told = replicas, asyncio.Event()
         self.holds = False
 
     def _news(self, task: str) -> None:
@@ -52,7 +52,7 @@ class Follower:
             after = self.seen[-1].seq if self.seen else 0
             more = self.tails.since(TASK, after, 7)
             if more is None:
-                more = await self.near.ask("the task", partial(_read, after))
+                more = await self.replicas.ask("the task", partial(_read, after))
             self.seen += more
             if not more:
                 with self.tails.waiting(TASK, after):
@@ -82,11 +82,11 @@ async def voter_at(name: str = "south") -> AsyncIterator[tuple[End, Knows, PeerL
             yield end, handler, to
 
 
-def choosing(first: PeerLink, second: PeerLink) -> Near:
+def choosing(first: PeerLink, second: PeerLink) -> ReplicaSelector:
     """Which of two is asked, the first one now."""
-    near = Near([first, second], lambda: ("v-south", "v-east"))
-    near.leave(second, first)
-    return near
+    replicas = ReplicaSelector([first, second], lambda: ("v-south", "v-east"))
+    replicas.leave(second, first)
+    return replicas
 
 
 async def test_it_goes_on_at_another_voter_without_a_gap_or_a_repeat() -> None:
@@ -122,7 +122,7 @@ async def test_a_voter_that_hears_nothing_any_more_is_left(
             other.grow(ALL[10:])
             await until(lambda: len(follower.seen) == 60)
             assert follower.seen == ALL
-            assert follower.near.link() is second, "everything else is read there, too"
+            assert follower.replicas.link() is second, "everything else is read there, too"
             await until(lambda: cut_off.tails_open == 0)
             assert [each for each in caplog.messages if "lags behind" in each]
             follower.tails.close()
@@ -159,7 +159,7 @@ async def test_nothing_is_followed_for_nobody(monkeypatch: pytest.MonkeyPatch) -
 
 async def test_where_no_voter_is_reached_nothing_can_be_read() -> None:
     async with port() as south, link(south.url) as first:
-        stranger = Near([first], lambda: ("v-another",))
+        stranger = ReplicaSelector([first], lambda: ("v-another",))
         assert stranger.link() is None
         with pytest.raises(StoreUnavailable, match="no voter is reachable"):
             await stranger.ask("the task", lambda peer: peer.entries(TASK))

@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 from google.protobuf.json_format import ParseDict
 
-from sidecar.agent.address import Address, read_card
-from sidecar.agent.client import AgentSettings, AgentWire
+from sidecar.agent.address import AgentAddress, read_card
+from sidecar.agent.client import AgentHttpClient, AgentSettings
 from sidecar.agent.grpc_binding import GrpcBinding
 from sidecar.ports import EndKind, RunEnd
 from sidecar.testing import free_port
@@ -39,7 +39,7 @@ def binding(port: int, agent: str = "http://127.0.0.1:1", **settings: Any) -> Gr
         ],
         "capabilities": {"streaming": True},
     }
-    wire = AgentWire(Address.parse(agent), AgentSettings(**settings), {"Authorization": "Bearer own"})
+    wire = AgentHttpClient(AgentAddress.parse(agent), AgentSettings(**settings), {"Authorization": "Bearer own"})
     return GrpcBinding(wire, read_card(card))
 
 

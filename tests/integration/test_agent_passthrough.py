@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import orjson
 import pytest
 
-from sidecar.agent import AgentSettings, HttpAgentLink, Passed
+from sidecar.agent import AgentSettings, HttpAgentLink, ProxiedResponse
 from sidecar.errors import AgentError
 from sidecar.ports import EndKind
 from tests.integration import raw_scripts as scripts
@@ -16,7 +16,7 @@ from tests.integration.agent_side import Linked, until
 from tests.integration.raw_agent import Exchange, RawAgent, Script, unreachable
 
 
-async def whole(passed: Passed) -> bytes:
+async def whole(passed: ProxiedResponse) -> bytes:
     try:
         return b"".join([chunk async for chunk in passed.body])
     finally:

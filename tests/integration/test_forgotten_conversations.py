@@ -8,7 +8,7 @@ import pytest
 
 from bridge.a2a.extension import ASKED_AGAIN, FORGOTTEN
 from sidecar.ops import inspect
-from sidecar.ops.readonly import open_shelf
+from sidecar.ops.readonly import open_journals
 from tests.integration.chat_agent import CHAT
 from tests.integration.stage import message, wait_for
 
@@ -27,8 +27,8 @@ def answer(task):
 
 async def warnings(stage, task_id):
     def show():
-        with open_shelf(stage.store) as shelf:
-            inspect.show(shelf, inspect.Screen(out, io.BytesIO()), task_id)
+        with open_journals(stage.store) as shelf:
+            inspect.show(shelf, inspect.CommandOutput(out, io.BytesIO()), task_id)
 
     out = io.StringIO()
     await asyncio.to_thread(show)

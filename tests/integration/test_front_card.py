@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from bridge.a2a import extension
-from sidecar.front.signing import Signatures
+from sidecar.front.signing import SignaturePolicy
 from tests.integration.over_grpc import Asked
 from tests.unit.front.serving import SEND, V1, FakeAgent, agent_card, post, rpc, serving, until
 
@@ -181,13 +181,13 @@ async def test_the_extended_card_over_http_json_too() -> None:
 @pytest.mark.parametrize(
     ("signatures", "expected"),
     [
-        (Signatures(), None),
-        (Signatures(leave=True), ["agent"]),
-        (Signatures(sign=lambda card: [{"signature": f"ours of {card['name']}"}]), ["ours of agent"]),
+        (SignaturePolicy(), None),
+        (SignaturePolicy(leave=True), ["agent"]),
+        (SignaturePolicy(sign=lambda card: [{"signature": f"ours of {card['name']}"}]), ["ours of agent"]),
     ],
 )
 async def test_signatures_that_no_longer_fit_are_stripped_left_or_made_anew(
-    signatures: Signatures, expected: list[str] | None
+    signatures: SignaturePolicy, expected: list[str] | None
 ) -> None:
     agent = FakeAgent()
     agent.card = agent_card() | {"signatures": [{"signature": "agent"}]}

@@ -8,7 +8,7 @@ import time
 from io import BytesIO, StringIO
 
 from sidecar.ops import inspect
-from sidecar.ops.readonly import open_shelf
+from sidecar.ops.readonly import open_journals
 from tests.integration.scripted import COMPLETED, INPUT_REQUIRED
 from tests.integration.stage import SidecarProcess, Stage, message, wait_for
 
@@ -28,9 +28,11 @@ async def gauge(stage: Stage, sidecar: SidecarProcess) -> float:
 
 def listed(stage: Stage) -> list[str]:
     """What ``dhp-sidecar tasks --idle`` lists."""
-    with open_shelf(stage.store) as shelf:
+    with open_journals(stage.store) as shelf:
         before = int((time.time() - LIMIT_S) * 1000)
-        inspect.tasks(shelf, inspect.Screen(out := StringIO(), BytesIO(), json=True), limit=9, idle_before=before)
+        inspect.tasks(
+            shelf, inspect.CommandOutput(out := StringIO(), BytesIO(), json=True), limit=9, idle_before=before
+        )
     return [json.loads(line)["task"] for line in out.getvalue().splitlines()]
 
 

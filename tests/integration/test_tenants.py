@@ -7,7 +7,7 @@ import uuid
 
 import pytest
 
-from sidecar.ops.readonly import open_shelf
+from sidecar.ops.readonly import open_journals
 from tests.integration.agent_card import REST_PATH, RPC_PATH
 from tests.integration.raw_agent import RawAgent
 from tests.integration.scripted import COMPLETED, INPUT_REQUIRED, WORKING, Play, chunk, status, stream, task
@@ -149,7 +149,7 @@ async def test_operators_see_the_tasks_of_every_tenant(stage: Stage) -> None:
     begun = [await waiting(stage, at, tenant) for tenant in ("x", "", "y", "x", "")]
 
     def seen() -> list[str]:
-        with open_shelf(stage.store) as shelf:
+        with open_journals(stage.store) as shelf:
             return [view.task_id for view in shelf.views()]
 
     assert await asyncio.to_thread(seen) == begun[::-1]

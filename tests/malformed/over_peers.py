@@ -20,9 +20,9 @@ from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.client import PATH
 from sidecar.cluster.rpc.messages import TaskCount, TaskQuery
 from sidecar.cluster.transport import framing
-from sidecar.cluster.transport.channel import Broken, Hello, Identity, Rejected, hello_bytes, received
-from sidecar.cluster.transport.handshake import Side, dialled
-from sidecar.records import Caller, KeyRow, ListQuery, Riders, SessionCard, TaskView
+from sidecar.cluster.transport.channel import Broken, Hello, Identity, Rejected, hello_bytes, receive_binary
+from sidecar.cluster.transport.handshake import HandshakeConfig, client_handshake
+from sidecar.records import AppendMetadata, Caller, KeyRow, ListQuery, SessionCard, TaskView
 from tests.malformed.dice import ODD, RAW, changed, damaged
 
 WITHIN_S = 30.0
@@ -33,41 +33,41 @@ _NAMES = ("0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11", "no-such-task", "")
 _FENCE, _DIGEST = Fence(3, "a" * 32), "0f" * 32
 _CARD = SessionCard("nonsense", "b" * 32, 1, "g", "gateway", "http://127.0.0.1:9", "http://127.0.0.1:9")
 _VIEW = TaskView(_NAMES[0], "", "anonymous", "c", "running", "TASK_STATE_WORKING", 5, True, b"{}")
-_RIDERS = Riders(_VIEW, 3, (KeyRow("ab" * 32, 0, _NAMES[0], "cd" * 32, False),))
+_RIDERS = AppendMetadata(_VIEW, 3, (KeyRow("ab" * 32, 0, _NAMES[0], "cd" * 32, False),))
 _AMONG = tuple(
     each for each in (*ODD, b"", b"\xff" * 32, b"x" * 70_000)
     if not (isinstance(each, int) and not -(2**63) <= each < 2**64) and not str(each).startswith(RAW)
 )  # fmt: skip
 
 
-def asks(task: str, voter: str) -> list[tuple[methods.Kind[Any, Any], Any]]:
+def asks(task: str, voter: str) -> list[tuple[methods.RpcMethod[Any, Any], Any]]:
     """One ask of each kind, as a peer makes it; none that could change a task that there is."""
-    claim = methods.ClaimAsk(voter, Claim(_NAMES[0], _FENCE, _FENCE.session))
+    claim = methods.ClaimRequest(voter, Claim(_NAMES[0], _FENCE, _FENCE.session))
     begun = chain(genesis(_NAMES[0]), _FENCE, 1, [Draft(Kind.EVENT, b'{"n":1}')])
     append = Append(_NAMES[0], _FENCE, 5, _DIGEST, begun, 0)  # follows on nothing: it is never taken
     renewal, query = Renewal("nonsense", 1, "b" * 32), ListQuery("c", "TASK_STATE_WORKING", 17, 20, (3, task))
     return [
         (methods.PRE_VOTE, claim),
         (methods.CLAIM, claim),
-        (methods.APPEND, methods.AppendAsk(voter, append, _RIDERS)),
-        (methods.READ_PREFIX, methods.PrefixAsk(voter, task, Tip(_FENCE, 7, _DIGEST), 3)),
-        (methods.RENEW, methods.RenewAsk(voter, renewal, _CARD)),
-        (methods.RELEASE, methods.ReleaseAsk(voter, renewal)),
+        (methods.APPEND, methods.AppendRequest(voter, append, _RIDERS)),
+        (methods.READ_PREFIX, methods.PrefixRequest(voter, task, Tip(_FENCE, 7, _DIGEST), 3)),
+        (methods.RENEW, methods.RenewRequest(voter, renewal, _CARD)),
+        (methods.RELEASE, methods.ReleaseRequest(voter, renewal)),
         (methods.DELIVER, methods.Delivery(_NAMES[0], "input", b'{"input":{}}')),
         (methods.ROW_OF, task),
         (methods.VIEW_OF, task),
         (methods.KEYS_OF, _DIGEST),
-        (methods.ENTRIES_OF, methods.EntriesAsk(task, 0, 9, 9999)),
+        (methods.ENTRIES_OF, methods.EntriesRequest(task, 0, 9, 9999)),
         (methods.LIST, TaskQuery(query, Caller(), 1 << 20)),
-        (methods.TAIL, methods.TailAsk(task, 0)),
+        (methods.TAIL, methods.TailRequest(task, 0)),
         (methods.COUNT_OF, TaskCount(query, Caller(), [voter], [voter])),
-        (methods.CARD, methods.CardAsk("g", b"")),
+        (methods.CARD, methods.CardRequest("g", b"")),
         (methods.BEHIND, [(task, 3)]),
         (methods.BEGUN, 0),
         (methods.SESSIONS, None),
-        (methods.AT_WORK, methods.WorkAsk(["b" * 32], "b" * 32)),
+        (methods.AT_WORK, methods.ActiveHandoffsRequest(["b" * 32], "b" * 32)),
         (methods.GOSSIP, b"hello"),
-        (methods.OTHER, methods.Other("x", b"y")),
+        (methods.OTHER, methods.ExtensionRequest("x", b"y")),
     ]
 
 
@@ -87,7 +87,7 @@ class Nonsense:
     def __init__(self, port: int, secret: bytes, tasks: list[str], dice: Random) -> None:
         self._port, self._secret, self._tasks, self._dice = port, secret, tasks, dice
         self._url = f"http://127.0.0.1:{port}{PATH}"
-        self._me = Side(Identity("nonsense", "b" * 32, 1, "gateway"), secret)
+        self._me = HandshakeConfig(Identity("nonsense", "b" * 32, 1, "gateway"), secret)
         self.wrong: list[str] = []
 
     async def say(self) -> None:
@@ -121,17 +121,17 @@ class Nonsense:
             first = self._dice.choice((damaged(hello, self._dice), b"", self._dice.randbytes(99), b"x" * 200_000))
             await (ws.send_str("hello") if self._dice.random() < 0.1 else ws.send_bytes(first))
             while True:
-                await received(ws)  # an offer, where only a name was damaged; then it waits for a proof
+                await receive_binary(ws)  # an offer, where only a name was damaged; then it waits for a proof
                 await ws.send_bytes(self._dice.randbytes(50))
 
     async def _another_secret(self) -> None:
         async with aiohttp.ClientSession() as session, session.ws_connect(self._url) as ws:
-            await dialled(ws, Side(self._me.identity, self._dice.randbytes(9)))
+            await client_handshake(ws, HandshakeConfig(self._me.identity, self._dice.randbytes(9)))
             self.wrong.append("peers: another secret was taken")
 
     async def _as_peer(self) -> None:
         async with aiohttp.ClientSession() as session, session.ws_connect(self._url) as ws:
-            peer, channel = await dialled(ws, self._me)
+            peer, channel = await client_handshake(ws, self._me)
             seal, before = channel._sealer.seal, b""
             for _ in range(self._dice.choice((1, 3, 10))):
                 sealed = seal(self._payload(peer.identity.voter))
@@ -140,8 +140,8 @@ class Nonsense:
                 await ws.send_bytes(sent)
                 before = sealed
             await ws.send_bytes(seal(b"\x91" + framing.ask(PROBE, "row", "no-such-task")))
-            inbox = framing.Inbox()
-            while not self._answered(inbox.messages(channel._opener.open(await received(ws)))):
+            inbox = framing.Reassembler()
+            while not self._answered(inbox.messages(channel._opener.open(await receive_binary(ws)))):
                 pass
 
     def _payload(self, voter: str) -> bytes:

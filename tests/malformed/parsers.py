@@ -14,9 +14,9 @@ from bridge.a2a.faults import A2AFault
 from bridge.a2a.fold import TaskFold
 from bridge.a2a.params import check_send
 from bridge.a2a.query import params_of_query
-from bridge.a2a.receiver import kept
+from bridge.a2a.receiver import validated_config
 from bridge.a2a.routes import Routes
-from bridge.a2a.shapes import REQUESTS, settle_event, settle_request
+from bridge.a2a.shapes import REQUESTS, normalise_event, normalise_request
 from bridge.canonical import canonical
 from bridge.destination import destination
 from bridge.errors import BridgeError
@@ -36,7 +36,7 @@ def one(data: bytes) -> None:
         ROUTES.find(verb, text)
     operation = NAMES[data[0] % len(NAMES)] if data else NAMES[0]
     with suppress(A2AFault):
-        settle_request(operation, params_of_query(operation, [(each, text) for each in REQUESTS[operation]]))
+        normalise_request(operation, params_of_query(operation, [(each, text) for each in REQUESTS[operation]]))
     try:
         value = jsontext.parse(data)
     except BridgeError:
@@ -52,13 +52,13 @@ def objects(value: dict[str, Any], operation: str) -> None:
     """What else may be done with a JSON object that came from outside."""
     again = jsontext.write(value)
     with suppress(A2AFault):
-        params = settle_request(operation, jsontext.parse(again))
+        params = normalise_request(operation, jsontext.parse(again))
         if OPERATIONS[operation].kind == "send":
             check_send(params)
         if OPERATIONS[operation].kind == "push":
-            kept(params, "t")
+            validated_config(params, "t")
     with suppress(A2AFault):
-        event = settle_event(jsontext.parse(again))
+        event = normalise_event(jsontext.parse(again))
         fold = TaskFold()
         for _ in range(2):
             fold.apply(event)

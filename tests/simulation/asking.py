@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from bridge.a2a.reconcile import Run
-from bridge.a2a.shown import Shown
+from bridge.a2a.reconcile import RunReconciler
+from bridge.a2a.shown import ShownOutput
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from tests.simulation.exchange import Heard, Resumed, Told
@@ -36,9 +36,9 @@ class Asking:
     def __init__(self, hand: Hand) -> None:
         self.hand: Hand | Lapse = hand
         self.car = hand.car
-        self.shown = Shown.fold(hand.log)
+        self.shown = ShownOutput.fold(hand.log)
         self.exact = True
-        self.run: Run | None = None
+        self.run: RunReconciler | None = None
         self._agent_run = ""
         self._asking = 0  # number of the request whose answers count
         self._busy = False

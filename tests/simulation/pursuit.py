@@ -1,7 +1,7 @@
 """An owner's work on its handoff: the real recovery and reconciliation rules between journal and agent.
 
-``bridge.recovery.decide`` chooses the action, and ``bridge.a2a.reconcile.Run`` translates agent events for
-clients. This shell journals their results and acts only after the commit.
+``bridge.recovery.decide`` chooses the action, and ``bridge.a2a.reconcile.RunReconciler`` translates agent events
+for clients. This shell journals their results and acts only after the commit.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from bridge.a2a.dialect import CANCELED, FAILED, INPUT_REQUIRED
 from bridge.a2a.outcomes import Finish, Outcome, Replay, Reply, Rewind, Step, Suspend, drafts
-from bridge.a2a.reconcile import Run
-from bridge.a2a.shown import Shown
+from bridge.a2a.reconcile import RunReconciler
+from bridge.a2a.shown import ShownOutput
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.recovery import (
@@ -133,14 +133,16 @@ class Pursuit(Asking):
 
     def go_on(self) -> None:
         """There is room again. What was not taken is asked for."""
-        self.shown = Shown.fold(self.hand.log)
+        self.shown = ShownOutput.fold(self.hand.log)
         self.run, self._busy = None, False
         self.decide()
 
     def _begin(self) -> None:
         hand = self.hand
         self._gone, self.exact = False, True
-        self.run = Run(self.shown, fresh=hand.handoff.attempts == 0, seed=self.car.world.seed_task(hand.task))
+        self.run = RunReconciler(
+            self.shown, fresh=hand.handoff.attempts == 0, seed=self.car.world.seed_task(hand.task)
+        )
         self._agent_run = ""
         self._request(fresh=True, then=self._begin_run)
 
@@ -158,7 +160,9 @@ class Pursuit(Asking):
             return
         if self.run is None:
             fresh = self.hand.handoff.attempts <= 1
-            self.run = Run(self.shown, fresh=fresh, reattached=True, seed=self.car.world.seed_task(self.hand.task))
+            self.run = RunReconciler(
+                self.shown, fresh=fresh, reattached=True, seed=self.car.world.seed_task(self.hand.task)
+            )
         self._progress_us = self.car.kernel.now
         self.car.kernel.fired["reattached"] += 1
         before = self._asking
@@ -264,7 +268,9 @@ class Pursuit(Asking):
         if bound is not None and bound["task"] and bound["endpoint"] == self.car.agent.name:
             self.car.agent.cancel(self.hand, bound["task"])
         seed = self.car.world.seed_task(self.hand.task)
-        run = self.run or Run(self.shown, fresh=self.hand.handoff.attempts <= 1, reattached=True, seed=seed)
+        run = self.run or RunReconciler(
+            self.shown, fresh=self.hand.handoff.attempts <= 1, reattached=True, seed=seed
+        )
         message = {
             "messageId": f"{self.hand.task}-{self.hand.fence.n}",
             "role": "ROLE_AGENT",

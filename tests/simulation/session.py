@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from bridge.session import OwnSession, Renewal
-from bridge.voterset import Voters, everyone
+from bridge.voterset import Voters, all_voters
 from tests.simulation.options import MARGIN_MS, TTL_MS
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ class Session:
             return
         car, now = self._car, self._car.clock.ms()
         sets = [each.sets for each in car.hands.values()] + [each.sets for each in car.lapses.values()]
-        for voter in everyone([voters for each in sets for voters in each]):
+        for voter in all_voters([voters for each in sets for voters in each]):
             if self.own.due(voter, now):
                 host = car.world.voter_hosts[voter]
                 label = f"{car.name}>{host.name} renew"

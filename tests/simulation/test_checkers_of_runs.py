@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from bridge.a2a.extension import Marks
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from tests.simulation.checkers.an_effect_has_one_receipt import AnEffectHasOneReceipt
@@ -101,12 +101,12 @@ def test_a_cut_that_covers_an_event_too_many_is_seen(world: World) -> None:
     checker = TheCutIsExact(world)
     checker.saved(1, STATE)
     exact = Owner((Kind.EVENT, {"event": art("ab")}), step(STATE))
-    checker.begins(exact.hand, Shown.fold(exact.log), resumed(STATE))
+    checker.begins(exact.hand, ShownOutput.fold(exact.log), resumed(STATE))
     late = Owner((Kind.EVENT, {"event": art("ab")}), (Kind.EVENT, {"event": art("c", append=True)}), step(STATE))
     with pytest.raises(Broken, match="its run had made"):
-        checker.begins(late.hand, Shown.fold(late.log), resumed(STATE))
+        checker.begins(late.hand, ShownOutput.fold(late.log), resumed(STATE))
     with pytest.raises(Broken, match="the last step is 1"):
-        checker.begins(exact.hand, Shown.fold(exact.log), resumed(None))
+        checker.begins(exact.hand, ShownOutput.fold(exact.log), resumed(None))
 
 
 def test_a_step_without_the_receipts_that_came_with_it_is_seen(world: World) -> None:
@@ -131,11 +131,11 @@ def test_a_run_is_handed_what_its_cut_has_done_and_no_more(world: World) -> None
     checker.tells(Marks({"number": 2}, (DONE,)))
     did = {**STATE, "effects": ["t0/e0"], "number": 2}
     owner = Owner(step(did, [DONE]))
-    checker.begins(owner.hand, Shown(), resumed(did, DONE))
+    checker.begins(owner.hand, ShownOutput(), resumed(did, DONE))
     with pytest.raises(Broken, match="no receipt is handed over"):
-        checker.begins(owner.hand, Shown(), resumed(did))
+        checker.begins(owner.hand, ShownOutput(), resumed(did))
     with pytest.raises(Broken, match="was told with checkpoint"):
-        checker.begins(owner.hand, Shown(), resumed(STATE, DONE))
+        checker.begins(owner.hand, ShownOutput(), resumed(STATE, DONE))
 
 
 def test_an_effect_is_not_done_twice_nor_has_it_two_receipts(world: World) -> None:

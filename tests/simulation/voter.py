@@ -33,10 +33,10 @@ from bridge.quorum import (
     decide_claim,
     decide_dispatch,
 )
-from bridge.session import Renewal, SessionsHeard
+from bridge.session import Renewal, SessionTable
 from bridge.tombstone import Tombstone, bury, decide_purge
 from bridge.voterid import misdirected
-from bridge.voterset import alone
+from bridge.voterset import is_sole_voter
 from tests.simulation.disk import Disk, Stored
 from tests.simulation.kernel import MS
 from tests.simulation.options import MARGIN_MS, TTL_MS
@@ -75,7 +75,7 @@ class Voter:
         self.process, self.clock = process, clock
         self.disk = Disk(world.kernel, process, identity)
         self.disk.on_synced = self._synced
-        self.sessions = SessionsHeard(0, TTL_MS, MARGIN_MS)
+        self.sessions = SessionTable(0, TTL_MS, MARGIN_MS)
         self.heard: dict[str, bool] = {}
         self.touched_us: dict[str, int] = {}
         self._kept: dict[str, bool] = {}
@@ -90,7 +90,7 @@ class Voter:
 
     def boot(self) -> None:
         """It lives again. Grants were times on a clock that may have begun anew."""
-        self.sessions = SessionsHeard(self.clock.ms(), TTL_MS, MARGIN_MS)
+        self.sessions = SessionTable(self.clock.ms(), TTL_MS, MARGIN_MS)
         for task, stored in self.disk.written.items():
             if stored.view.granted is not None:
                 self.disk.written[task] = stored._replace(view=stored.view._replace(granted=None))
@@ -145,7 +145,7 @@ class Voter:
         known = bool(naming) and naming[-1].seq <= committed
         key = (self.disk.identity, known, *(entry.hash for entry in naming))
         if key not in self._said:
-            self._said[key] = alone(naming, committed, self.disk.identity)
+            self._said[key] = is_sole_voter(naming, committed, self.disk.identity)
         return self._said[key]
 
     def ask(self, renewal: Renewal, task: str, asked: Asked, reply: Reply) -> None:

@@ -34,7 +34,7 @@ from bridge.quorum import Append, Refused, VoterView, decide_append, decide_clai
 from bridge.seal import AFTER_END
 from bridge.tombstone import decide_purge
 from bridge.voterid import misdirected
-from bridge.voterset import alone
+from bridge.voterset import is_sole_voter
 
 TASK = "t"
 
@@ -170,7 +170,7 @@ class World:
             case SendAppend():
                 self.appends.append(asked.append)
                 log = [*disk.entries[: asked.append.after_seq], *asked.append.entries]
-                voters = 1 if alone(log, disk.view.committed, disk.id) else len(self.disks)
+                voters = 1 if is_sole_voter(log, disk.view.committed, disk.id) else len(self.disks)
                 appended = decide_append(disk.view, asked.append, disk.hash_at, voters=voters)
                 if isinstance(appended, Refused):
                     return AppendAnswered(asked.voter, fence, appended)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sidecar.errors import ConfigError
-from sidecar.net.egress import Allowed
+from sidecar.net.egress import AllowList
 
 REFUSED = [
     "127.0.0.1", "127.8.8.8", "0.0.0.0", "10.1.2.3", "172.16.0.1", "192.168.1.1", "100.64.0.1", "169.254.169.254",
@@ -19,16 +19,16 @@ PUBLIC = ["1.1.1.1", "93.184.216.34", "2606:4700:4700::1111", "64:ff9b::101:101"
 
 @pytest.mark.parametrize("address", REFUSED)
 def test_case_82_what_is_not_public_is_refused_in_every_spelling(address: str) -> None:
-    assert not Allowed().address(address)
+    assert not AllowList().address(address)
 
 
 @pytest.mark.parametrize("address", PUBLIC)
 def test_what_is_public_is_not(address: str) -> None:
-    assert Allowed().address(address)
+    assert AllowList().address(address)
 
 
 def test_an_operator_allows_networks_and_names() -> None:
-    allowed = Allowed.of(" 10.1.0.0/16, 127.0.0.1 ,[::1],Hooks.Internal, ")
+    allowed = AllowList.of(" 10.1.0.0/16, 127.0.0.1 ,[::1],Hooks.Internal, ")
     assert allowed.hosts == {"hooks.internal"}
     for address in ("10.1.9.9", "127.0.0.1", "::1", "::ffff:10.1.2.3"):
         assert allowed.address(address)
@@ -39,4 +39,4 @@ def test_an_operator_allows_networks_and_names() -> None:
 @pytest.mark.parametrize("text", ["10.0.0.0/33", "10.0.0.1/8", "1.2.3", "host/24", "http://x"])
 def test_what_is_neither_is_no_list(text: str) -> None:
     with pytest.raises(ConfigError, match=r"push\.allow: "):
-        Allowed.of(text)
+        AllowList.of(text)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bridge.approval import Objection, Question, key_of, needs_a_word, question_of
+from bridge.approval import Objection, Question, key_of, needs_approval, question_of
 from bridge.journal import Fence, Kind
 from bridge.work import Work
 from tests.unit.test_work import ONE, TASK, TWO, claimed, journal
@@ -25,8 +25,8 @@ def test_an_answer(named: str, by: str, now_ms: int, approved: bool, objection: 
 
 
 def test_only_what_is_known_to_be_harmless_is_not_asked() -> None:
-    assert [needs_a_word(["write"], each) for each in ("write", "read", None)] == [True, False, True]
-    assert needs_a_word(None, "read")
+    assert [needs_approval(["write"], each) for each in ("write", "read", None)] == [True, False, True]
+    assert needs_approval(None, "read")
     assert key_of("drop", {"a": 1, "b": 2}) == key_of("drop", {"b": 2, "a": 1}) != key_of("drop", {"a": 1})
 
 

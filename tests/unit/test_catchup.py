@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.catchup import HEADER_BYTES, Bounds, Prefix, chunk, holds
+from bridge.catchup import HEADER_BYTES, Bounds, PrefixReader, chunk, holds
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.proposal import Lost, PrefixRead, ReadPrefix
 from bridge.proposer import Proposer, Stage
@@ -58,14 +58,14 @@ def test_a_voter_serves_only_the_prefix_that_it_still_has() -> None:
     assert not holds(view._replace(purged=True), tip, stored)
 
 
-def read(prefix: Prefix, entries: tuple[Entry, ...] | None) -> None:
+def read(prefix: PrefixReader, entries: tuple[Entry, ...] | None) -> None:
     asked = prefix.ask()
     prefix.take(PrefixRead(asked.voter, asked.tip, entries, asked.after))
 
 
 def test_a_prefix_is_read_chunk_by_chunk_and_each_chunk_once() -> None:
     tip = tip_of(TASK, LOG)
-    prefix = Prefix(TASK, tip, ["a", "b"])
+    prefix = PrefixReader(TASK, tip, ["a", "b"])
     read(prefix, tuple(LOG[:2]))
     assert (prefix.complete, prefix.ask()) == (False, ReadPrefix("a", tip, 2))
     assert not prefix.awaits(PrefixRead("a", tip, tuple(LOG[:2]), 0))
@@ -76,7 +76,7 @@ def test_a_prefix_is_read_chunk_by_chunk_and_each_chunk_once() -> None:
 
 def test_a_voter_that_cut_its_journal_between_two_chunks_no_longer_has_the_prefix() -> None:
     cut = chain(tip_of(TASK, LOG[:1]), Fence(2, "s2"), 1, [Draft(Kind.EVENT, b"{}")] * 4)
-    prefix = Prefix(TASK, tip_of(TASK, LOG), ["a", "b"])
+    prefix = PrefixReader(TASK, tip_of(TASK, LOG), ["a", "b"])
     read(prefix, tuple(LOG[:2]))
     read(prefix, tuple(cut[1:]))
     assert (prefix.entries, prefix.ask().voter, prefix.ask().after) == ([], "b", 0)

@@ -8,7 +8,7 @@ from typing import Any, Literal, get_origin
 
 import pytest
 
-from sidecar.config import OPTIONS, Config, default_store, kept_name, load, ready_to_run
+from sidecar.config import OPTIONS, Config, default_store, load, persistent_name, validate_for_run
 from sidecar.config.options import Option, nearest, parse
 from sidecar.errors import ConfigError, StoreError
 
@@ -41,7 +41,7 @@ def sample(row: Option) -> tuple[str, Any]:
 
 def refusal(flags: dict[str, str] | None = None, env: dict[str, str] | None = None) -> str:
     with pytest.raises(ConfigError) as found:
-        ready_to_run(load(flags or {}, {**HOME, **(env or {})}))
+        validate_for_run(load(flags or {}, {**HOME, **(env or {})}))
     return str(found.value)
 
 
@@ -201,19 +201,19 @@ def test_the_default_store(env: dict[str, str], store: str) -> None:
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.8.8.8", "localhost", "::1", "[::1]"])
 def test_loopback_needs_no_insecure(host: str) -> None:
-    assert ready_to_run(load({**AGENT, "host": host, "name": "a"}, HOME)).host == host
+    assert validate_for_run(load({**AGENT, "host": host, "name": "a"}, HOME)).host == host
 
 
 @pytest.mark.parametrize("host", ["10.0.0.1", "example.org", "fe80::1", "127.0.0.1.example.org"])
 def test_other_hosts_need_insecure(host: str) -> None:
     assert "--insecure" in refusal({**AGENT, "host": host})
-    assert ready_to_run(load({**AGENT, "host": host, "insecure": "true", "name": "a"}, HOME)).insecure
+    assert validate_for_run(load({**AGENT, "host": host, "insecure": "true", "name": "a"}, HOME)).insecure
 
 
 def test_a_wildcard_needs_a_public_url() -> None:
     flags = {**AGENT, "host": "0.0.0.0", "insecure": "true", "name": "a"}
     assert "--public-url" in refusal(flags)
-    config = ready_to_run(load({**flags, "public_url": "http://sidecar.example:8470/"}, HOME))
+    config = validate_for_run(load({**flags, "public_url": "http://sidecar.example:8470/"}, HOME))
     assert config.public_url == "http://sidecar.example:8470"
 
 
@@ -227,11 +227,11 @@ SECRET = "0123456789abcdef"
 
 
 def test_peers_are_told_apart_and_named_once() -> None:
-    config = ready_to_run(load({**PEERS, "cluster_secret": SECRET}, HOME))
+    config = validate_for_run(load({**PEERS, "cluster_secret": SECRET}, HOME))
     assert config.peer_urls == ("http://10.0.0.1:8473", "http://10.0.0.2:8473")
     assert config.peer_host == "0.0.0.0"
     assert load({}, HOME).peer_urls == ()
-    assert ready_to_run(load(LOCAL, HOME)).peer_host == "127.0.0.1"
+    assert validate_for_run(load(LOCAL, HOME)).peer_host == "127.0.0.1"
 
 
 def test_peers_on_other_machines_need_a_secret(tmp_path: Path) -> None:
@@ -244,7 +244,7 @@ def test_peers_on_other_machines_need_a_secret(tmp_path: Path) -> None:
     file = tmp_path / "secret"
     assert "cannot be read" in refusal({**PEERS, "cluster_secret_file": str(file)})
     file.write_text(f"{SECRET}\n")
-    assert ready_to_run(load({**PEERS, "cluster_secret_file": str(file)}, HOME)).cluster_secret == SECRET
+    assert validate_for_run(load({**PEERS, "cluster_secret_file": str(file)}, HOME)).cluster_secret == SECRET
     assert "given twice" in refusal(
         {**PEERS, "cluster_secret_file": str(file)}, {"DHP_SIDECAR_CLUSTER_SECRET": SECRET}
     )
@@ -258,12 +258,12 @@ def test_a_secret_is_in_no_message() -> None:
 
 def test_the_name_is_kept_per_port(tmp_path: Path) -> None:
     store = tmp_path / "state" / "journal.db"
-    first = kept_name(store, 8470)
-    assert kept_name(store, 8470) == first
-    assert kept_name(store, 8480) != first
-    assert kept_name(store, 0) != kept_name(store, 0)
+    first = persistent_name(store, 8470)
+    assert persistent_name(store, 8470) == first
+    assert persistent_name(store, 8480) != first
+    assert persistent_name(store, 0) != persistent_name(store, 0)
     assert sorted(path.name for path in store.parent.iterdir()) == ["journal.db-8470.name", "journal.db-8480.name"]
-    config = ready_to_run(load({**AGENT, "store.url": f"sqlite:///{store}"}, HOME))
+    config = validate_for_run(load({**AGENT, "store.url": f"sqlite:///{store}"}, HOME))
     assert config.name == first
 
 
@@ -271,10 +271,10 @@ def test_a_name_that_cannot_be_kept_is_the_stores_fault(tmp_path: Path) -> None:
     """Another name would not help: the store stands in the same directory."""
     (tmp_path / "file").write_text("")
     with pytest.raises(StoreError, match=r"the directory of the store .*use another --store"):
-        kept_name(tmp_path / "file" / "journal.db", 8470)
+        persistent_name(tmp_path / "file" / "journal.db", 8470)
     (tmp_path / "journal.db-8470.name").write_bytes(b"\xff")
     with pytest.raises(ConfigError, match="give --name"):
-        kept_name(tmp_path / "journal.db", 8470)
+        persistent_name(tmp_path / "journal.db", 8470)
 
 
 def test_every_option_is_documented_with_both_trade_offs() -> None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from sidecar.config import load, ready_to_run
+from sidecar.config import load, validate_for_run
 from tests.unit.test_config import AGENT, HOME, SECRET, refusal
 
 
 def test_who_joins_has_no_vote() -> None:
     joined = {"gateway": "true", "name": "a", "join": "http://10.0.0.1:8473", "cluster_secret": SECRET}
-    config = ready_to_run(load(joined, HOME))
+    config = validate_for_run(load(joined, HOME))
     assert (config.peer_urls, config.peers) == (("http://10.0.0.1:8473",), "")
     assert config.peer_host == "0.0.0.0"
     assert "a sidecar is either a voter or a non-voter" in refusal({**joined, "peers": "http://10.0.0.1:8473"})
@@ -18,7 +18,7 @@ def test_who_joins_has_no_vote() -> None:
     assert "no cluster secret to authenticate" in refusal(
         {k: v for k, v in joined.items() if k != "cluster_secret"}
     )
-    standby = ready_to_run(load({"name": "b", "join": "http://127.0.0.1:1", **AGENT}, HOME))
+    standby = validate_for_run(load({"name": "b", "join": "http://127.0.0.1:1", **AGENT}, HOME))
     assert (standby.peer_host, standby.gateway) == ("127.0.0.1", False)
     assert "--peer-port" in refusal({**joined, "peer_port": "8470"})
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from bridge.deadletter import given_up, settled_by
+from bridge.deadletter import dead_letter_info, settled_by
 from bridge.journal import Kind
 from bridge.work import GROUP
 from tests.unit.journals import journal
@@ -15,10 +15,13 @@ BEGUN = (K.DISPATCHED, K.CLAIMED, K.BOUND)
 
 def test_why_it_was_given_up() -> None:
     lost = journal(*BEGUN, (K.FAILED, {"reason": "Given up after 5 runs", "event": {}}), K.ANSWERED)
-    assert given_up(lost) == {"since": 1_000, "reason": "given_up", "detail": "Given up after 5 runs"}
+    assert dead_letter_info(lost) == {"since": 1_000, "reason": "given_up", "detail": "Given up after 5 runs"}
     late = journal(K.DISPATCHED, K.CLAIMED, (K.EXPIRED, {"error": {"code": -1, "message": "too old"}}))
-    assert given_up(late) == {"since": 1_000, "reason": "expired", "detail": "too old"}
-    assert given_up(journal(K.DISPATCHED, K.CLAIMED, K.EXPIRED)) == {**given_up(late), "detail": ""}  # type: ignore[dict-item]
+    assert dead_letter_info(late) == {"since": 1_000, "reason": "expired", "detail": "too old"}
+    assert dead_letter_info(journal(K.DISPATCHED, K.CLAIMED, K.EXPIRED)) == {
+        **dead_letter_info(late),
+        "detail": "",
+    }  # type: ignore[dict-item]
 
 
 def test_what_its_agent_has_ended_or_nobody_is_none() -> None:
@@ -26,16 +29,16 @@ def test_what_its_agent_has_ended_or_nobody_is_none() -> None:
         (K.FAILED, {"event": {}}), (K.COMPLETED, {"reason": "odd"}), K.EVENT
     )  # fmt: skip
     for end in ends:
-        assert given_up(journal(*BEGUN, end)) is None
-    assert given_up([journal(*BEGUN, K.FAILED)[-1]._replace(body=None)]) is None
+        assert dead_letter_info(journal(*BEGUN, end)) is None
+    assert dead_letter_info([journal(*BEGUN, K.FAILED)[-1]._replace(body=None)]) is None
 
 
 def test_of_a_worker_only_what_was_used_up_is_one() -> None:
     of_worker = (K.DISPATCHED, {"group": GROUP}), K.CLAIMED, K.BOUND
     spent = journal(*of_worker, (K.FAILED, {"reason": "max_attempts", "detail": "5 of 5 attempts"}))
-    assert given_up(spent) == {"since": 1_000, "reason": "given_up", "detail": "5 of 5 attempts"}
+    assert dead_letter_info(spent) == {"since": 1_000, "reason": "given_up", "detail": "5 of 5 attempts"}
     for body in ({"reason": "worker"}, {"reason": "operator"}, {}):
-        assert given_up(journal(*of_worker, (K.FAILED, body))) is None
+        assert dead_letter_info(journal(*of_worker, (K.FAILED, body))) is None
 
 
 def test_who_has_seen_to_it() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from bridge.erasure import erased, erased_by, outline, stays, word
+from bridge.erasure import erased, erased_by, erasure_body, keeps_body, outline
 from bridge.errors import BrokenChain, IllegalTransition
 from bridge.handoff import Handoff
 from bridge.journal import TERMINAL, Entry, Kind
@@ -23,11 +23,11 @@ WORK = (
 def emptied(entries: Sequence[Entry]) -> list[Entry]:
     """As a store leaves them."""
     end = next((each.seq for each in entries if each.kind in TERMINAL), 0)
-    return [each if stays(each.kind, ended=each.seq > end) else each._replace(body=None) for each in entries]
+    return [each if keeps_body(each.kind, ended=each.seq > end) else each._replace(body=None) for each in entries]
 
 
 def test_what_is_left_says_what_happened_and_who_erased_the_rest() -> None:
-    whole = journal(*WORK, (K.RESOLVED, word("ada")), K.ANSWERED)
+    whole = journal(*WORK, (K.RESOLVED, erasure_body("ada")), K.ANSWERED)
     left = emptied(whole)
     assert [each.kind for each in left if each.body is not None] == [K.CLAIMED, K.CLAIMED, K.CLAIMED, K.RESOLVED]
     assert (erased(whole), erased(left), erased(left[1:]), erased([])) == (False, True, False, False)
@@ -39,7 +39,7 @@ def test_what_is_left_says_what_happened_and_who_erased_the_rest() -> None:
 
 
 def test_damage_is_not_taken_for_erasure() -> None:
-    left = emptied(journal(*WORK, (K.RESOLVED, word("ada"))))
+    left = emptied(journal(*WORK, (K.RESOLVED, erasure_body("ada"))))
     with pytest.raises(BrokenChain, match="does not match the previous entry"):
         outline(TASK, [*left[:3], left[4]._replace(seq=4)])
     with pytest.raises(BrokenChain, match="header"):

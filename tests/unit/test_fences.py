@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from bridge import fences
-from bridge.fences import UsedFences, beyond_doubt, used_before
+from bridge.fences import UsedFences, fully_replicated, used_before
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.quorum import Granted, Refusal, Refused
 
@@ -30,7 +30,7 @@ def journal(*kinds: Kind) -> list[Entry]:
 def test_only_what_every_voter_has_is_beyond_doubt(
     log: list[Entry], committed: int, acked: tuple[int, ...], forgotten: bool
 ) -> None:
-    assert beyond_doubt(log, committed, acked) is forgotten
+    assert fully_replicated(log, committed, acked) is forgotten
 
 
 def test_a_fence_under_which_the_granted_journal_ends_is_refused() -> None:

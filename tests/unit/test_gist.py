@@ -7,10 +7,10 @@ from itertools import pairwise
 
 import pytest
 
-from bridge.gist import TELLING, WORKING, Gist, at_work, folded
+from bridge.gist import TELLING, WORKING, HandoffSummary, at_work, folded
 from bridge.handoff import Handoff
 from bridge.journal import TERMINAL, Draft, Fence, Kind, chain
-from bridge.push import Standing
+from bridge.push import DeliveryStatus
 from bridge.states import TRANSITIONS, State
 
 BODIES = {
@@ -25,8 +25,8 @@ LONGEST = 7
 
 
 def walk(
-    handoff: Handoff, gist: Gist, depth: int, told: set[tuple[object, ...]]
-) -> Iterator[tuple[Handoff, Gist]]:
+    handoff: Handoff, gist: HandoffSummary, depth: int, told: set[tuple[object, ...]]
+) -> Iterator[tuple[Handoff, HandoffSummary]]:
     """Every journal up to a length, with its fold and its gist; no state is walked from twice in one depth."""
     yield handoff, gist
     seen = (handoff.state, bool(handoff.due), handoff.cancel is not None, gist.released, gist.push, depth)
@@ -44,11 +44,11 @@ def walk(
 
 def test_it_says_what_the_fold_says_of_every_journal() -> None:
     words: dict[State, int] = {}
-    for handoff, gist in walk(Handoff.absent("t"), Gist(), LONGEST, set()):
+    for handoff, gist in walk(Handoff.absent("t"), HandoffSummary(), LONGEST, set()):
         assert gist.state is handoff.state
         assert gist.cancel == (handoff.cancel is not None)
         assert gist.due == bool(handoff.due)
-        assert gist.push is (handoff.push.standing if handoff.push else Standing.NOBODY)
+        assert gist.push is (handoff.push.standing if handoff.push else DeliveryStatus.NOBODY)
         word = at_work(handoff.state, due=bool(handoff.due), cancel=handoff.cancel_pending)
         assert gist.word is word
         words[word] = words.get(word, 0) + 1
@@ -69,11 +69,16 @@ def test_it_says_what_the_fold_says_of_every_journal() -> None:
 )
 def test_what_waits_has_work_once_it_was_given_some(state: State, due: bool, cancel: bool, word: State) -> None:
     assert at_work(state, due=due, cancel=cancel) is word
-    assert Gist(state, due, cancel).word is word
+    assert HandoffSummary(state, due, cancel).word is word
 
 
 def test_kinds_that_do_not_tell_change_nothing() -> None:
-    gists = [Gist(state, due, cancel, due) for state in State for due in (False, True) for cancel in (False, True)]
+    gists = [
+        HandoffSummary(state, due, cancel, due)
+        for state in State
+        for due in (False, True)
+        for cancel in (False, True)
+    ]
     silent = set(Kind) - TELLING
     assert {Kind.EVENT, Kind.STEP, Kind.SPEND, Kind.REWOUND} <= silent
     assert {folded(gist, [kind]) == gist for gist in gists for kind in silent} == {True}
@@ -82,7 +87,7 @@ def test_kinds_that_do_not_tell_change_nothing() -> None:
 
 
 def test_it_is_given_up_until_somebody_claims_or_ends_it() -> None:
-    begin = folded(Gist(), [Kind.DISPATCHED, Kind.CLAIMED, Kind.BOUND])
+    begin = folded(HandoffSummary(), [Kind.DISPATCHED, Kind.CLAIMED, Kind.BOUND])
     given_up = folded(begin, [Kind.ORPHANED, Kind.INPUT])
     assert (given_up.state, given_up.released) == (State.ORPHANED, True)
     assert [folded(given_up, [kind]).released for kind in (Kind.CLAIMED, Kind.EXPIRED)] == [False, False]
@@ -91,15 +96,15 @@ def test_it_is_given_up_until_somebody_claims_or_ends_it() -> None:
 
 
 def test_what_may_not_stand_there_moves_nothing() -> None:
-    ended = folded(Gist(), [Kind.DISPATCHED, Kind.CLAIMED, Kind.COMPLETED])
+    ended = folded(HandoffSummary(), [Kind.DISPATCHED, Kind.CLAIMED, Kind.COMPLETED])
     for kind in TERMINAL | {Kind.BOUND, Kind.ORPHANED, Kind.SUSPENDED}:
         assert folded(ended, [kind]).state is State.COMPLETED
-    assert folded(Gist(), [Kind.BOUND]).state is State.ABSENT
+    assert folded(HandoffSummary(), [Kind.BOUND]).state is State.ABSENT
 
 
 def test_one_step_at_a_time_or_all_at_once() -> None:
     kinds = [Kind.DISPATCHED, Kind.CLAIMED, Kind.BOUND, Kind.INPUT, Kind.SUSPENDED, Kind.INPUT, Kind.CANCEL]
-    gists = [folded(Gist(), kinds[:end]) for end in range(len(kinds) + 1)]
+    gists = [folded(HandoffSummary(), kinds[:end]) for end in range(len(kinds) + 1)]
     for (before, after), kind in zip(pairwise(gists), kinds, strict=True):
         assert folded(before, [kind]) == after
     assert {gist.word in WORKING for gist in gists[1:5]} == {True}

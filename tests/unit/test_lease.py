@@ -7,7 +7,7 @@ from bridge.lease import (
     LEASE_TTL_MS,
     Evidence,
     Lease,
-    forgetful,
+    in_boot_grace,
     live,
     may_claim,
     may_write,
@@ -61,8 +61,8 @@ def test_a_lease_of_another_boot_of_this_host_is_over() -> None:
 
 
 def test_a_voter_that_forgot_its_leases_waits_until_all_of_them_have_run_out() -> None:
-    assert forgetful(500, 500 + LEASE_TTL_MS + LEASE_MARGIN_MS - 1)
-    assert not forgetful(500, 500 + LEASE_TTL_MS + LEASE_MARGIN_MS)
+    assert in_boot_grace(500, 500 + LEASE_TTL_MS + LEASE_MARGIN_MS - 1)
+    assert not in_boot_grace(500, 500 + LEASE_TTL_MS + LEASE_MARGIN_MS)
 
 
 @pytest.mark.parametrize(

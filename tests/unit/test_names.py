@@ -10,7 +10,7 @@ import pytest
 from aiohttp.abc import AbstractResolver, ResolveResult
 
 from sidecar.net import dns
-from sidecar.net.dns import RememberingResolver
+from sidecar.net.dns import FallbackResolver
 
 
 class NameServer(AbstractResolver):
@@ -35,13 +35,13 @@ class NameServer(AbstractResolver):
         self.address = ""
 
 
-async def address(resolver: RememberingResolver) -> str:
+async def address(resolver: FallbackResolver) -> str:
     return (await resolver.resolve("agent-b", 9000))[0]["host"]
 
 
 async def test_a_name_server_that_is_slow_or_away_costs_a_moment() -> None:
     server = NameServer()
-    resolver = RememberingResolver(server, patience_s=0.05)
+    resolver = FallbackResolver(server, patience_s=0.05)
     assert await address(resolver) == "10.0.0.1"
     server.open.clear()
     began = time.monotonic()
@@ -58,7 +58,7 @@ async def test_a_name_server_that_is_slow_or_away_costs_a_moment() -> None:
 
 async def test_what_was_known_long_ago_or_never_is_not_made_up(monkeypatch: pytest.MonkeyPatch) -> None:
     server = NameServer()
-    resolver = RememberingResolver(server, patience_s=0.05)
+    resolver = FallbackResolver(server, patience_s=0.05)
     server.address = ""
     with pytest.raises(OSError, match="not known"):
         await address(resolver)

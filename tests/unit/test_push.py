@@ -6,10 +6,10 @@ import pytest
 
 from bridge import push
 from bridge.errors import BrokenChain
-from bridge.gist import Gist, folded
+from bridge.gist import HandoffSummary, folded
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Fence, Kind, chain
-from bridge.push import Outbox, Standing
+from bridge.push import DeliveryStatus, Outbox
 from bridge.states import State
 
 FENCE = Fence(1, "s")
@@ -25,7 +25,7 @@ class Journal:
     """A handoff with its gist, and how to write to it as an owner does."""
 
     def __init__(self) -> None:
-        self.handoff, self.gist = Handoff.absent("t"), Gist()
+        self.handoff, self.gist = Handoff.absent("t"), HandoffSummary()
         self.write(*BEGIN)
 
     def write(self, *drafts: Draft) -> int:
@@ -79,7 +79,7 @@ def test_one_that_comes_later_is_not_told_of_what_was(journal: Journal) -> None:
 def test_a_task_that_rests_is_seen_by_a_sweep_until_everybody_was_told(journal: Journal, end: Draft) -> None:
     seq = journal.write(EVENT)
     journal.say(push.delivery("r", seq))
-    assert journal.gist.push is Standing.TOLD
+    assert journal.gist.push is DeliveryStatus.TOLD
     assert not journal.gist.rests, "it runs"
     seq = journal.write(EVENT, end)
     assert not journal.gist.rests
@@ -92,7 +92,7 @@ def test_a_task_that_rests_is_seen_by_a_sweep_until_everybody_was_told(journal: 
 def test_a_task_without_receivers_rests_at_once() -> None:
     journal = Journal()
     journal.write(EVENT, ENDED)
-    assert journal.gist == Gist(State.COMPLETED)
+    assert journal.gist == HandoffSummary(State.COMPLETED)
     assert journal.gist.rests
 
 
@@ -178,6 +178,6 @@ def test_what_says_nothing_of_a_receiver_is_refused_and_changes_nothing(journal:
 def test_nothing_is_owed_of_a_task_whose_content_is_erased(journal: Journal) -> None:
     journal.say(push.setting("r2", "host", "sealed"))
     journal.write(EVENT, ENDED)
-    assert journal.gist.push is Standing.OWED
+    assert journal.gist.push is DeliveryStatus.OWED
     assert journal.say(push.forgetting()) is Kind.PUSHED
     assert (journal.owed, journal.outbox.receivers) == ({}, {})

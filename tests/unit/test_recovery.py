@@ -8,10 +8,10 @@ from bridge.handoff import Handoff
 from bridge.journal import Kind
 from bridge.recovery import (
     Apply,
-    Asked,
     BoundRun,
     Cancel,
     DeadLetter,
+    GetTaskResult,
     Limits,
     Orphan,
     Reattach,
@@ -85,10 +85,10 @@ def test_without_an_agent_it_waits() -> None:
 
 @pytest.mark.parametrize("state", [[], [K.ORPHANED], [K.SUSPENDED], [K.REVIEW]], ids=str)
 def test_a_cancel_is_carried_out_not_resumed(state: list[Kind]) -> None:
-    wished = handoff(*STARTED, *state, K.CANCEL)
-    assert decide(wished, but(NORTH, agent_ready=False)) == Cancel(BOUND)
-    assert decide(wished, but(NORTH, bound_run=BoundRun.ALIVE)) == Cancel(BOUND)
-    assert decide(wished, but(SOUTH, rank=1)) == Wait("not_first", 200)
+    pending_cancels = handoff(*STARTED, *state, K.CANCEL)
+    assert decide(pending_cancels, but(NORTH, agent_ready=False)) == Cancel(BOUND)
+    assert decide(pending_cancels, but(NORTH, bound_run=BoundRun.ALIVE)) == Cancel(BOUND)
+    assert decide(pending_cancels, but(SOUTH, rank=1)) == Wait("not_first", 200)
 
 
 def test_a_cancel_before_any_run_has_nobody_to_tell() -> None:
@@ -190,15 +190,17 @@ def test_the_first_does_not_wait() -> None:
 @pytest.mark.parametrize(
     ("asked", "fruitless", "expected"),
     [
-        (Asked.DONE, 9, Apply()),
-        (Asked.WORKING, 0, Reattach(BOUND)),
-        (Asked.WORKING, 2, Reattach(BOUND)),
-        (Asked.WORKING, 3, Review("silent_end")),
-        (Asked.NOT_FOUND, 0, Orphan("run_forgotten")),
-        (Asked.NO_ANSWER, 0, Orphan("agent_gone")),
+        (GetTaskResult.DONE, 9, Apply()),
+        (GetTaskResult.WORKING, 0, Reattach(BOUND)),
+        (GetTaskResult.WORKING, 2, Reattach(BOUND)),
+        (GetTaskResult.WORKING, 3, Review("silent_end")),
+        (GetTaskResult.NOT_FOUND, 0, Orphan("run_forgotten")),
+        (GetTaskResult.NO_ANSWER, 0, Orphan("agent_gone")),
     ],
 )
-def test_the_end_of_a_stream_is_neither_completion_nor_death(asked: Asked, fruitless: int, expected: Any) -> None:
+def test_the_end_of_a_stream_is_neither_completion_nor_death(
+    asked: GetTaskResult, fruitless: int, expected: Any
+) -> None:
     assert after_end(BOUND, asked, fruitless) == expected
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.errors import Unsettled
 from bridge.journal import Kind
 from bridge.review import open_question, resolution, settled
@@ -62,4 +62,4 @@ def test_the_next_run_is_handed_it() -> None:
     body = resolution(REVIEW, "ada", {"pay": 17}, {"send"})
     asked, given = (K.STEP, {"state": 1, "receipts": [PAY, MAIL], "position": {"same": True}}), (K.RESOLVED, body)
     entries = journal(K.DISPATCHED, K.CLAIMED, K.BOUND, asked, (K.REVIEW, REVIEW), given)
-    assert Shown.fold(entries).receipts == [MAIL, body["effects"][0]]
+    assert ShownOutput.fold(entries).receipts == [MAIL, body["effects"][0]]

@@ -5,14 +5,14 @@ from collections.abc import Sized
 import pytest
 
 from bridge.lease import Evidence
-from bridge.session import OwnSession, Renewal, SessionsHeard
+from bridge.session import OwnSession, Renewal, SessionTable
 
 ABC = ("a", "b", "c")
 FIRST, SECOND = Renewal("m", 1, "s1"), Renewal("m", 2, "s2")
 
 
-def heard(*renewals: tuple[Renewal, int], booted_ms: int = -10_000) -> SessionsHeard:
-    sessions = SessionsHeard(booted_ms)
+def heard(*renewals: tuple[Renewal, int], booted_ms: int = -10_000) -> SessionTable:
+    sessions = SessionTable(booted_ms)
     for renewal, at_ms in renewals:
         sessions.renewed(renewal, at_ms)
     return sessions
@@ -34,7 +34,7 @@ def test_what_has_run_out_is_forgotten() -> None:
 
 @pytest.mark.parametrize("evidence", [None, Evidence.EXPIRED, Evidence.REFUSED])
 def test_a_voter_that_booted_refuses_unproven_claims_for_a_ttl_and_a_margin(evidence: Evidence | None) -> None:
-    sessions = SessionsHeard(500)
+    sessions = SessionTable(500)
     assert sessions.blocks("s1", "x", 500 + 3_299, evidence)
     assert not sessions.blocks("s1", "x", 500 + 3_300, evidence)
     assert not sessions.blocks("s1", "x", 501, Evidence.LOCK_FREED)
@@ -80,7 +80,7 @@ def test_a_second_life_under_one_incarnation_is_a_copy_and_nobody_stands_by_it()
 
 
 def test_what_a_voter_remembers_does_not_grow_with_the_lives_of_a_member() -> None:
-    sessions = SessionsHeard(0)
+    sessions = SessionTable(0)
     for life in range(1, 1_001):
         renewal = Renewal("m", life, f"s{life}")
         assert sessions.renewed(renewal, 20 * life)
@@ -158,7 +158,7 @@ def test_no_majority_lets_a_takeover_pass_while_the_owner_may_act(delay_ms: int,
         own.answered(name, 1_000, 1_000 + delay_ms)
     voters["c"] = heard()  # was never reached
     if restarted:
-        voters["b"] = SessionsHeard(1_000 + delay_ms + 1)
+        voters["b"] = SessionTable(1_000 + delay_ms + 1)
     acted, free = 0, list[str]()
     for now_ms in range(1_000 + delay_ms + 1, 9_000, 50):
         free = [name for name, sessions in voters.items() if not sessions.blocks("s1", "x", now_ms)]
@@ -171,7 +171,7 @@ def test_no_majority_lets_a_takeover_pass_while_the_owner_may_act(delay_ms: int,
 
 @pytest.mark.parametrize(("proves", "blocks"), [(False, True), (True, False)])
 def test_a_refused_connection_proves_death_only_where_the_operator_says_so(proves: bool, blocks: bool) -> None:
-    sessions = SessionsHeard(0, refused_is_dead=proves)
+    sessions = SessionTable(0, refused_is_dead=proves)
     sessions.renewed(Renewal("a", 1, "s1"), 10_000)
     assert sessions.blocks("s1", "s2", 10_001)
     assert sessions.blocks("s1", "s2", 10_001, Evidence.REFUSED) == blocks

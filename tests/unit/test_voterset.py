@@ -8,7 +8,7 @@ from bridge.jsontext import write
 from bridge.proposal import Began, ClaimAnswered, Lost, OpenJournal, PrefixRead, PreVoted, SendClaim
 from bridge.proposer import Proposer
 from bridge.quorum import Granted
-from bridge.voterset import VoterSets, alone, everyone, has_majority, named_by
+from bridge.voterset import VoterSets, all_voters, has_majority, is_sole_voter, named_by
 from tests.unit.quorum_world import TASK
 
 ABC, DEF = ("a", "b", "c"), ("d", "e", "f")
@@ -28,7 +28,7 @@ def test_a_majority_of_every_set() -> None:
     assert not has_majority((("a", "b"),), ("a",))
     assert not has_majority((ABC, ("c", "d", "e")), ("a", "b", "d"))
     assert has_majority((ABC, ("c", "d", "e")), ("a", "c", "d"))
-    assert everyone((ABC, ("c", "d"))) == ("a", "b", "c", "d")
+    assert all_voters((ABC, ("c", "d"))) == ("a", "b", "c", "d")
 
 
 def test_the_newest_change_and_the_set_before_it_count_until_it_is_committed() -> None:
@@ -65,13 +65,13 @@ def test_a_change_names_a_set(body: bytes) -> None:
 
 def test_only_the_only_voter_commits_by_writing() -> None:
     log = journal((Kind.DISPATCHED, naming("a")), (Kind.VOTERS, naming(*ABC)), (Kind.VOTERS, naming("c")))
-    assert alone(log[:1], 1, "a")
-    assert not alone(log[:1], 1, "b")  # it catches up on a time when it had no vote
-    assert not alone(log[:2], 1, "a")  # the change needs the others too
-    assert not alone(log[:2], 2, "a")
-    assert not alone(log, 2, "c")
-    assert alone(log, 3, "c")
-    assert not alone(journal((Kind.DISPATCHED, b"{}")), 1, "a")
+    assert is_sole_voter(log[:1], 1, "a")
+    assert not is_sole_voter(log[:1], 1, "b")  # it catches up on a time when it had no vote
+    assert not is_sole_voter(log[:2], 1, "a")  # the change needs the others too
+    assert not is_sole_voter(log[:2], 2, "a")
+    assert not is_sole_voter(log, 2, "c")
+    assert is_sole_voter(log, 3, "c")
+    assert not is_sole_voter(journal((Kind.DISPATCHED, b"{}")), 1, "a")
 
 
 def test_a_journal_whose_change_names_no_set_is_nobodys_to_adopt() -> None:

@@ -8,11 +8,11 @@ import pytest
 
 from bridge.a2a.refold import message_of, refold
 from bridge.envelope import Contract, handoff_id
-from bridge.erasure import word
+from bridge.erasure import erasure_body
 from bridge.errors import BadBudget, BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import parse, write
-from bridge.work import GROUP, Work, dispatched_work, intent_of_work, of_a_worker, task_of_work
+from bridge.work import GROUP, Work, dispatched_work, intent_of_work, is_worker_journal, task_of_work
 
 PLAIN = Contract(output_schema=None, budget={"max_steps": 3}, deadline=None)
 INTENT = intent_of_work("count", {"message": "not an agent's"}, PLAIN)
@@ -43,13 +43,13 @@ def test_what_is_wanted_is_who_it_is() -> None:
 
 def test_whose_an_erased_handoff_was_is_told_by_its_last_entry() -> None:
     entries = journal(
-        *claimed(ONE), (ONE, Kind.COMPLETED, {}), (ONE, Kind.RESOLVED, {**word("ada"), "group": GROUP})
+        *claimed(ONE), (ONE, Kind.COMPLETED, {}), (ONE, Kind.RESOLVED, {**erasure_body("ada"), "group": GROUP})
     )
-    assert of_a_worker(entries)
+    assert is_worker_journal(entries)
     left = [each if each.kind is Kind.RESOLVED else each._replace(body=None) for each in entries]
-    assert of_a_worker(left)
-    assert not of_a_worker(left[:-1])
-    assert not of_a_worker([])
+    assert is_worker_journal(left)
+    assert not is_worker_journal(left[:-1])
+    assert not is_worker_journal([])
 
 
 def test_what_was_used_counts_over_owners_up_to_the_end() -> None:

@@ -23,8 +23,8 @@ from bridge.placement import (
     placed,
 )
 from bridge.quorum import Append, Appended, Claim, Granted
-from bridge.voterset import Voters, VoterSets, everyone
-from sidecar.cluster.connections import CLUSTER_ID, ID_SHOWN, Reach
+from bridge.voterset import Voters, VoterSets, all_voters
+from sidecar.cluster.connections import CLUSTER_ID, ID_SHOWN, PeerConnections
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.config import JournalOptions
 from sidecar.errors import MembersUnchanged, StoreError, StoreUnavailable
@@ -32,7 +32,7 @@ from sidecar.failpoints import reach
 from sidecar.ports import Clock, TaskReader, Voter
 from sidecar.records import HandoffRow, Json
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.telemetry.context import Trouble
+from sidecar.telemetry.context import LogThrottle
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ UNMET = "not all of the configured peers have been contacted"
 REMOVED = "the voter of this store ({}) was removed from cluster {} and can no longer vote; stop this sidecar"
 
 
-def unformed(reach: Reach, met: Sequence[str] | None, failed: str = "") -> str:
+def unformed_reason(reach: PeerConnections, met: Sequence[str] | None, failed: str = "") -> str:
     """Returns why no member list exists yet."""
     if reach.alone:
         return "--peers names only this sidecar itself: give every sidecar the addresses of all members"
@@ -54,7 +54,7 @@ def unformed(reach: Reach, met: Sequence[str] | None, failed: str = "") -> str:
     return "the members are connected and are writing the first member list" + (f": {failed}" if failed else "")
 
 
-def no_member(voter: str, cluster: str) -> str:
+def not_member_message(voter: str, cluster: str) -> str:
     """Returns the message for a store whose voter is not on the member list."""
     return (
         f"the voter of this store ({voter[:ID_SHOWN]}) is not a member of cluster {cluster[:ID_SHOWN]}: its "
@@ -64,14 +64,14 @@ def no_member(voter: str, cluster: str) -> str:
     )
 
 
-def doubt(reach: Reach, met: Sequence[str], lists: Sequence[MemberList]) -> str:
+def peer_mismatch(reach: PeerConnections, met: Sequence[str], lists: Sequence[MemberList]) -> str:
     """Returns how the configured peers differ from the newest list, or "" if they match."""
     members = lists[-1].members
     left = {voter for each in lists for voter in each.members}
     others = [each for each in met if each not in members and each not in left]
     if others:
         return (
-            f"--peers names a sidecar that is not a member of this cluster: {reach.all_called(others)}; its "
+            f"--peers names a sidecar that is not a member of this cluster: {reach.labels_of(others)}; its "
             "store file is new or a copy, so it does not vote, and only the other members have the data of its "
             "old file"
         )
@@ -100,7 +100,7 @@ TURN_S = 0.3
 ELSEWHERE_S = 1.0
 
 
-class Forming:
+class Bootstrapper:
     """Decides when this sidecar should form the member list.
 
     Args:
@@ -113,7 +113,7 @@ class Forming:
         failed: why the last attempt failed.
     """
 
-    def __init__(self, me: str, reach: Reach, clock: Clock) -> None:
+    def __init__(self, me: str, reach: PeerConnections, clock: Clock) -> None:
         self.elsewhere = self.failed = ""
         self._me, self._reach, self._clock = me, reach, clock
         self._met_at: float | None = None
@@ -149,7 +149,7 @@ class Forming:
             )
         if any(said.list is not None and self._me in said.list.members for _, said in held):
             return ""  # the host that formed the list died before this host received it
-        return no_member(self._me, next(iter(clusters))) if clusters else ""
+        return not_member_message(self._me, next(iter(clusters))) if clusters else ""
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -159,7 +159,7 @@ class Forming:
 Read = Callable[[str, int, int], Awaitable[list[Entry]]]
 
 
-class Own(NamedTuple):
+class LocalIdentity(NamedTuple):
     """A sidecar's identity.
 
     Attributes:
@@ -173,7 +173,7 @@ class Own(NamedTuple):
     session: str
 
 
-class Sources(NamedTuple):
+class MembershipSources(NamedTuple):
     """The store functions that membership uses.
 
     Attributes:
@@ -204,9 +204,9 @@ async def sets_of(given: Sequence[Voters], task: str, read: Read) -> tuple[Voter
     return sets.needed(known)
 
 
-def sources_of(local: SqliteStore, cluster: TaskReader) -> Sources:
-    """Returns a store's ``Sources``. Only ``entries`` may query peers."""
-    return Sources(local.reads.entries, local.reads.handoff_row, cluster.entries, local.kept, local.keep)
+def sources_of(local: SqliteStore, cluster: TaskReader) -> MembershipSources:
+    """Returns a store's ``MembershipSources``. Only ``entries`` may query peers."""
+    return MembershipSources(local.reads.entries, local.reads.handoff_row, cluster.entries, local.kept, local.keep)
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -228,7 +228,7 @@ _NO_INTENT = "0" * 64
 _Opened = tuple[Fence, Tip]
 
 
-class Listing:
+class MemberListWriter:
     """One sidecar's writer for the member list's journal.
 
     Args:
@@ -289,7 +289,7 @@ class Listing:
         except StoreError as error:
             raise StoreUnavailable(f"the outcome of the member list change is unknown: {error}", _LOOK) from error
         if not isinstance(answer, Appended):
-            await self._outdone(entries[0], read)
+            await self._is_outbid(entries[0], read)
         reach("members.after_change")
 
     async def _open(self, voter: Voter, version: int) -> _Opened:
@@ -310,7 +310,7 @@ class Listing:
             await asyncio.sleep(AGAIN_S)
         raise MembersUnchanged("no_majority", f"the member list cannot be written, nothing was changed: {why}")
 
-    async def _outdone(self, change: Entry, read: Read) -> None:
+    async def _is_outbid(self, change: Entry, read: Read) -> None:
         """Waits to learn whether the sidecar that took over the journal adopted this change; raises if not."""
         loop = asyncio.get_running_loop()
         end = loop.time() + WITHIN_S
@@ -359,12 +359,12 @@ SLACK_MS = 60_000
 """Allowance for wall-clock skew, added to the retry window. It at most doubles the window."""
 
 
-def repeated_s(journal: JournalOptions) -> float:
+def retry_window_s(journal: JournalOptions) -> float:
     """Returns how long a client may retry a message that an older list placed."""
     return max(journal.idempotency_window_s, journal.unacknowledged_s)
 
 
-class InForce:
+class ActiveMemberLists:
     """The committed member lists, and which of them are in force.
 
     Args:
@@ -491,12 +491,19 @@ class Members:
         giving_up: the voters being declared lost, while a forced change is being written.
     """
 
-    def __init__(self, own: Own, sources: Sources, reach: Reach, clock: Clock, used: InForce) -> None:
+    def __init__(
+        self,
+        own: LocalIdentity,
+        sources: MembershipSources,
+        reach: PeerConnections,
+        clock: Clock,
+        used: ActiveMemberLists,
+    ) -> None:
         self.list = UNFORMED
         self.cluster = self.doubt = ""
-        self.problem = unformed(reach, None)
+        self.problem = unformed_reason(reach, None)
         self.used = used
-        self.listing = Listing(own.name, own.session, clock)
+        self.listing = MemberListWriter(own.name, own.session, clock)
         self.giving_up: Voters = ()
         self._me, self._sources, self._reach, self._clock = own.voter, sources, reach, clock
         self._sets: tuple[Voters, ...] = ()
@@ -505,8 +512,8 @@ class Members:
         self._heard_at = float("-inf")
         self._torn_since: float | None = None
         self._behind = False
-        self._forming = Forming(own.voter, reach, clock)
-        self._unformed, self._wrong = Trouble(TOLD_AFTER_S), Trouble()
+        self._forming = Bootstrapper(own.voter, reach, clock)
+        self._unformed, self._wrong = LogThrottle(TOLD_AFTER_S), LogThrottle()
         self._news = asyncio.Event()
 
     @property
@@ -567,7 +574,7 @@ class Members:
         given = self.placed(task)
         if len(self.used.lists) > 1:
             given = await sets_of(given, task, link.entries)
-        return self._me in everyone(given)
+        return self._me in all_voters(given)
 
     def news(self) -> None:
         """Triggers a refresh, because the list's journal has changed or a peer may have a newer version."""
@@ -679,13 +686,13 @@ class Members:
     def _judge(self, met: Sequence[str] | None) -> None:
         self.problem = self.doubt = ""
         if not self.list.members:
-            self.problem = self._forming.elsewhere or unformed(self._reach, met, self._forming.failed)
+            self.problem = self._forming.elsewhere or unformed_reason(self._reach, met, self._forming.failed)
         elif not self.formed:
             known = any(self._me in each.members for each in self.used.lists)
             gone = REMOVED.format(self._me[:ID_SHOWN], self.cluster[:ID_SHOWN])
-            self.problem = gone if known else no_member(self._me, self.cluster)
+            self.problem = gone if known else not_member_message(self._me, self.cluster)
         elif met is not None:
-            self.doubt = doubt(self._reach, met, self.used.lists)
+            self.doubt = peer_mismatch(self._reach, met, self.used.lists)
 
     def _tell(self) -> None:
         """Logs the members once per list version, and any problem that persists."""
@@ -702,7 +709,7 @@ class Members:
             self._version_told = self.list.version
             log.info(
                 "this cluster has %d members: %s", len(self.list.members),
-                self._reach.all_called(self.list.members),
+                self._reach.labels_of(self.list.members),
                 extra={"cluster": self.cluster, "list": self.list.version, "members": [*self.list.members]},
             )  # fmt: skip
         wrong = self.problem or self.doubt

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, Final, Protocol, cast
 
 from bridge.placement import MEMBERS
-from sidecar.cluster.connections import ID_SHOWN, Held
-from sidecar.cluster.leases import Heard
+from sidecar.cluster.connections import ID_SHOWN, PeerMemberList
+from sidecar.cluster.leases import LeaseTable
 from sidecar.cluster.membership.members import LOOK_S, Members
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable, StoreError
@@ -34,11 +34,11 @@ They are long because each poll fetches the whole list from every peer.
 """
 
 
-class JoinedMembers(Members):
+class NonVoterMembers(Members):
     """The member list as the voters report it; see ``Members``.
 
     Attributes:
-        told: returns whether the voters push notifications of list changes (``Listening``).
+        told: returns whether the voters push notifications of list changes (``NotificationSubscriber``).
     """
 
     told: Callable[[], bool]
@@ -81,7 +81,7 @@ class JoinedMembers(Members):
             await self._use()
         self._judge_joined(len(clusters) > 1, held)
 
-    def _judge_joined(self, several: bool, held: list[tuple[str, str, Held]]) -> None:
+    def _judge_joined(self, several: bool, held: list[tuple[str, str, PeerMemberList]]) -> None:
         reach, members = self._reach, self.list.members
         named = [voter for _, voter, _ in held if voter in members]
         strangers = [voter for _, voter, _ in held if voter and voter not in members]
@@ -102,7 +102,7 @@ class JoinedMembers(Members):
             ).rstrip("; ")
         elif strangers:
             self.doubt = (
-                f"--join names sidecars that are not members of this cluster: {reach.all_called(strangers)}"
+                f"--join names sidecars that are not members of this cluster: {reach.labels_of(strangers)}"
             )
         elif not reach.unmet() and len(named) < len(members):
             self.doubt = (
@@ -110,7 +110,7 @@ class JoinedMembers(Members):
                 "members"
             )
 
-    def _why_unknown(self, held: list[tuple[str, str, Held]]) -> str:
+    def _why_unknown(self, held: list[tuple[str, str, PeerMemberList]]) -> str:
         reach = self._reach
         if reach.alone:
             return "--join names no voter, only this sidecar itself: give the addresses of the cluster's members"
@@ -123,8 +123,8 @@ class JoinedMembers(Members):
 # Change notifications from a voter to non-voters, which would otherwise have to poll.
 #
 # A notification names only a topic; the subscriber then fetches the data. Repeated changes are coalesced while the
-# link is busy. An idle subscriber's open subscription replaces its lease renewals (``Heard.listening``). The other
-# end is ``Listening``.
+# link is busy. An idle subscriber's open subscription replaces its lease renewals (``LeaseTable.listening``). The
+# other end is ``NotificationSubscriber``.
 
 
 WHO: Final = "who"
@@ -139,7 +139,7 @@ LIST: Final = "list"
 TOPICS: Final = (WHO, WORK, LIST)
 
 
-class Sweeping(Protocol):
+class SweepSource(Protocol):
     """The part of ``ClusterStore`` that reports sweeps and writes."""
 
     swept: Callable[[Collection[str], Sequence[HandoffRow]], None]
@@ -149,7 +149,7 @@ class Sweeping(Protocol):
         ...
 
 
-class Listeners:
+class NotificationPublisher:
     """One voter's notification subscribers. Bound to one event loop.
 
     Args:
@@ -157,7 +157,7 @@ class Listeners:
         store: the local store.
     """
 
-    def __init__(self, heard: Heard, store: Sweeping) -> None:
+    def __init__(self, heard: LeaseTable, store: SweepSource) -> None:
         self._heard = heard
         self._due: dict[asyncio.Event, set[str]] = {}
         self._living: frozenset[str] = frozenset()
@@ -208,10 +208,10 @@ class Listeners:
 # A non-voter's subscriptions to change notifications, one at each connected voter.
 #
 # A voter of an older version sends none and is polled instead. A subscription starts by reporting every topic, so
-# no change is lost between a poll and the subscription. The other end is ``Listeners``.
+# no change is lost between a poll and the subscription. The other end is ``NotificationPublisher``.
 
 
-class Listening:
+class NotificationSubscriber:
     """Maintains a notification subscription at each voter.
 
     Args:

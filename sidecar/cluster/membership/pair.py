@@ -14,12 +14,12 @@ from hashlib import sha256
 
 from bridge.placement import MemberList, paired
 from bridge.voterset import Voters, VoterSets
-from sidecar.cluster.connections import ID_SHOWN, Reach
+from sidecar.cluster.connections import ID_SHOWN, PeerConnections
 from sidecar.cluster.membership.members import Members, Read
 from sidecar.errors import StoreError, StoreUnavailable
-from sidecar.ports import Clock, Keeping, Voter
+from sidecar.ports import Clock, ClusterKeyValue, Voter
 from sidecar.records import Json
-from sidecar.telemetry.context import Trouble
+from sidecar.telemetry.context import LogThrottle
 
 log = logging.getLogger(__name__)
 
@@ -50,14 +50,20 @@ class Pair:
     """
 
     def __init__(
-        self, me: str, urls: Sequence[str], reach: Reach, keeping: Keeping, read: Read, clock: Clock
+        self,
+        me: str,
+        urls: Sequence[str],
+        reach: PeerConnections,
+        keeping: ClusterKeyValue,
+        read: Read,
+        clock: Clock,
     ) -> None:
         self.list = UNMET
         self.cluster = "pair-" + sha256("\n".join(sorted(urls)).encode()).hexdigest()[:27]
         self.problem, self.doubt = _UNMET, ""
         self._me, self._reach, self._keeping, self._read, self._clock = me, reach, keeping, read, clock
         self._other = ""
-        self._trouble, self._told_doubt = Trouble(TOLD_AFTER_S), ""
+        self._trouble, self._told_doubt = LogThrottle(TOLD_AFTER_S), ""
 
     @property
     def formed(self) -> bool:

@@ -17,13 +17,13 @@ from typing import NamedTuple, Protocol
 from bridge.gist import WORKING
 from bridge.placement import MEMBERS, MemberList, moved
 from bridge.voterset import VoterSets
-from sidecar.cluster.membership.members import Own
+from sidecar.cluster.membership.members import LocalIdentity
 from sidecar.cluster.membership.pair import AnyMembers, Pair
-from sidecar.cluster.replication.replicator import Hand
+from sidecar.cluster.replication.replicator import Replicator
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.records import Json, SessionRow
-from sidecar.store.sqlite.queries import Named, named_after
+from sidecar.store.sqlite.queries import HandoffVoters, handoff_voters_page
 from sidecar.store.sqlite.reads import Reads
 
 log = logging.getLogger(__name__)
@@ -47,7 +47,7 @@ TAKEOVER_S = 5.0
 _WORKING = frozenset(map(str, WORKING))
 
 
-class Members(Protocol):
+class RebalanceMembers(Protocol):
     """The part of the member list that migration uses."""
 
     list: MemberList
@@ -58,7 +58,7 @@ class Members(Protocol):
         ...
 
 
-class Around(NamedTuple):
+class LiveSessions(NamedTuple):
     """The live sessions and the links to them.
 
     Attributes:
@@ -80,7 +80,7 @@ class Around(NamedTuple):
         return next((link for link in chain(*self.links) if link.leads_to(session)), None)
 
 
-class Rehoming:
+class Rebalancer:
     """Moves the handoffs in the local store to their new voters.
 
     Args:
@@ -94,7 +94,7 @@ class Rehoming:
             complete scan, or the current one if it has found more.
     """
 
-    def __init__(self, own: Own, members: Members, reads: Reads, around: Around) -> None:
+    def __init__(self, own: LocalIdentity, members: RebalanceMembers, reads: Reads, around: LiveSessions) -> None:
         self.left = 0
         self._own, self._members, self._reads, self._around = own, members, reads, around
         self._since: dict[str, float] = {}
@@ -124,7 +124,7 @@ class Rehoming:
 
     async def _look(self, move: Callable[[str], Awaitable[None]]) -> int:
         at, tasks = 0, dict[str, None]()
-        while rows := await named_after(self._reads, at, SCANNED_AT_ONCE):
+        while rows := await handoff_voters_page(self._reads, at, SCANNED_AT_ONCE):
             at = rows[-1].number
             members = self._members.list.members
             away = [row for row in rows if row.task != MEMBERS and row.voters]
@@ -138,7 +138,7 @@ class Rehoming:
         self._since = {task: since for task, since in self._since.items() if task in tasks}
         return len(tasks)
 
-    async def _begin(self, row: Named, move: Callable[[str], Awaitable[None]]) -> None:
+    async def _begin(self, row: HandoffVoters, move: Callable[[str], Awaitable[None]]) -> None:
         if row.owner == self._own.session and not row.released:
             await move(row.task)
         elif self._around.lives(row.owner) and not row.released:
@@ -151,7 +151,7 @@ class Rehoming:
         elif self._turn(row):
             await move(row.task)
 
-    def _turn(self, row: Named) -> bool:
+    def _turn(self, row: HandoffVoters) -> bool:
         """Returns whether it is this host's turn to claim a handoff that has no live owner."""
         now = asyncio.get_running_loop().time()
         since = self._since.setdefault(row.task, now)
@@ -168,14 +168,14 @@ class Rehoming:
 # Readers of the journal can then see the point at which entries may be missing.
 
 
-def named_anew(hand: Hand | None, members: AnyMembers) -> Json | None:
+def next_voters_body(replicator: Replicator | None, members: AnyMembers) -> Json | None:
     """Returns the body of the next ``voters`` entry, or None if none is needed or can be written now."""
-    if hand is None or isinstance(members, Pair) or not members.formed:
+    if replicator is None or isinstance(members, Pair) or not members.formed:
         return None
-    if hand.proposer.changing or len(hand.proposer.sets) != 1:  # one voter change at a time
+    if replicator.proposer.changing or len(replicator.proposer.sets) != 1:  # one voter change at a time
         return None
-    held, named = members.list, VoterSets(hand.proposer.sets).follow(hand.log).newest
-    voters = moved(hand.task, named, held.members)
+    held, named = members.list, VoterSets(replicator.proposer.sets).follow(replicator.log).newest
+    voters = moved(replicator.task, named, held.members)
     if voters is None:
         return None
     body: Json = {"voters": [*voters], "list": held.version}

@@ -10,15 +10,15 @@ from typing import NamedTuple
 from bridge.forcing import Objection, objection
 from bridge.placement import MEMBERS, VOTERS_PER_HANDOFF
 from bridge.voterset import Voters, has_majority
-from sidecar.cluster.connections import ID_SHOWN, Guests, Reach
+from sidecar.cluster.connections import ID_SHOWN, GuestLinks, PeerConnections
 from sidecar.cluster.membership.members import Members
-from sidecar.cluster.membership.rebalance import Around
-from sidecar.cluster.rpc.server import PeerPort
+from sidecar.cluster.membership.rebalance import LiveSessions
+from sidecar.cluster.rpc.server import PeerServer
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import DeclaredLost, MembersUnchanged, PeerUnavailable
 from sidecar.ports import Voter
-from sidecar.records import Json, Order
-from sidecar.store.sqlite.queries import named_after
+from sidecar.records import Json, MemberOrder
+from sidecar.store.sqlite.queries import handoff_voters_page
 from sidecar.store.sqlite.reads import Reads
 
 log = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ LOOKED_AT_ONCE = 1000
 ASKED_S = 1.0
 
 
-class Means(NamedTuple):
+class ReconfigureDeps(NamedTuple):
     """The objects needed to change the member list.
 
     Attributes:
@@ -52,12 +52,12 @@ class Means(NamedTuple):
 
     members: Members
     voter: Voter
-    reach: Reach
+    reach: PeerConnections
     reads: Reads
-    around: Around
+    around: LiveSessions
 
 
-async def forced(means: Means, order: Order, lost: Voters) -> Json:
+async def force_remove(means: ReconfigureDeps, order: MemberOrder, lost: Voters) -> Json:
     """Removes the lost members by force or, for a plan, only reports what that would give up.
 
     Returns:
@@ -95,7 +95,7 @@ async def forced(means: Means, order: Order, lost: Voters) -> Json:
     return told
 
 
-async def _heard(means: Means, lost: Voters) -> set[str]:
+async def _heard(means: ReconfigureDeps, lost: Voters) -> set[str]:
     """Returns the voters that this host or any reachable peer has recently heard from."""
     reach = means.reach
     heard = reach.reached()
@@ -110,7 +110,7 @@ async def _heard(means: Means, lost: Voters) -> set[str]:
     return heard | {link.voter for link in met if link.peer is not None and link.peer.identity.member in names}
 
 
-async def _living_at(link: PeerLink, means: Means) -> Sequence[str]:
+async def _living_at(link: PeerLink, means: ReconfigureDeps) -> Sequence[str]:
     patience_ms = means.around.patience_ms
     try:
         async with asyncio.timeout(ASKED_S):
@@ -122,7 +122,7 @@ async def _living_at(link: PeerLink, means: Means) -> Sequence[str]:
 
 async def _at_stake(reads: Reads, lost: Voters) -> tuple[int, int]:
     tasks = unsure = at = 0
-    while rows := await named_after(reads, at, LOOKED_AT_ONCE):
+    while rows := await handoff_voters_page(reads, at, LOOKED_AT_ONCE):
         at = rows[-1].number
         known = [row for row in rows if row.task != MEMBERS and row.voters]
         tasks += len(known)
@@ -130,8 +130,8 @@ async def _at_stake(reads: Reads, lost: Voters) -> tuple[int, int]:
     return tasks, unsure
 
 
-def _refused(why: Objection, reach: Reach, members: Voters, lost: Voters) -> MembersUnchanged:
-    named = reach.all_called(lost)
+def _refused(why: Objection, reach: PeerConnections, members: Voters, lost: Voters) -> MembersUnchanged:
+    named = reach.labels_of(lost)
     silent = [each for each in members if each not in lost and each not in reach.reached()]
     text, hint = {
         Objection.NOBODY_LEFT: ("cannot declare every member lost: at least one must remain", ""),
@@ -145,7 +145,7 @@ def _refused(why: Objection, reach: Reach, members: Voters, lost: Voters) -> Mem
         ),
         Objection.NO_MAJORITY: (
             (
-                f"too few reachable members would remain: {reach.all_called(silent)} are unreachable but not "
+                f"too few reachable members would remain: {reach.labels_of(silent)} are unreachable but not "
                 "declared lost"
             ),
             "start them, or add them to --lost if they are permanently gone",
@@ -169,10 +169,10 @@ CHANGE_POLL_S = 0.05
 PREFIX_LEAST = 4
 
 
-Change = Callable[[Order], Awaitable[Json]]
+Change = Callable[[MemberOrder], Awaitable[Json]]
 
 
-async def no_list(order: Order) -> Json:  # noqa: ARG001
+async def refuse_on_nonvoter(order: MemberOrder) -> Json:  # noqa: ARG001
     """Refuses a change on a sidecar that was started with --join and so has no vote.
 
     Raises:
@@ -183,7 +183,7 @@ async def no_list(order: Order) -> Json:  # noqa: ARG001
     )
 
 
-async def of_a_pair(order: Order) -> Json:  # noqa: ARG001
+async def refuse_on_pair(order: MemberOrder) -> Json:  # noqa: ARG001
     """Refuses a change on a host of a pair, which has no member list.
 
     Raises:
@@ -196,7 +196,7 @@ async def of_a_pair(order: Order) -> Json:  # noqa: ARG001
     )  # fmt: skip
 
 
-class Changing:
+class Reconfigurer:
     """Validates and carries out changes of the member list.
 
     Args:
@@ -204,12 +204,12 @@ class Changing:
         guests: dials hosts that are not configured as peers.
     """
 
-    def __init__(self, means: Means, guests: Guests) -> None:
+    def __init__(self, means: ReconfigureDeps, guests: GuestLinks) -> None:
         self._means, self._guests = means, guests
         self._members, self._reach = means.members, means.reach
         self._busy = False
 
-    async def carry_out(self, order: Order) -> Json:
+    async def carry_out(self, order: MemberOrder) -> Json:
         """Changes the member list as ordered.
 
         Args:
@@ -230,14 +230,14 @@ class Changing:
             await self._check(order.cluster, order.list)
             if order.action in (PLAN, FORCE):
                 lost = tuple(dict.fromkeys(self._known(each) for each in order.what.split(",")))
-                told = await forced(self._means, order, lost)
+                told = await force_remove(self._means, order, lost)
                 return told if order.action == PLAN else {**told, **await self._settled(order.list)}
             await self._check_last()
             return await self._changed(order)
         finally:
             self._busy = False
 
-    async def _changed(self, order: Order) -> Json:
+    async def _changed(self, order: MemberOrder) -> Json:
         action, what, means = order.action, order.what, self._means
         wanted = await self._added(what) if action == "add" else self._without(what)
         self._check_majorities(wanted)
@@ -265,7 +265,7 @@ class Changing:
         members = self._members
         row = await self._means.reads.handoff_row(MEMBERS)
         if not members.used.settled or row is None or row.voter.committed < row.voter.tip.seq:
-            lacking = self._reach.all_called(members.used.lacking)
+            lacking = self._reach.labels_of(members.used.lacking)
             why = f": {lacking} have not confirmed it" if lacking else ""
             raise MembersUnchanged(
                 "change_under_way", f"the last change of the member list is still in progress{why}", _LATER
@@ -299,7 +299,7 @@ class Changing:
         for voters in (self._members.list.members, wanted):
             if not has_majority((voters,), [*reached]):
                 there = sum(voter in reached for voter in voters)
-                text = f"only {there} of {self._reach.all_called(voters)} are reachable, and a majority is needed"
+                text = f"only {there} of {self._reach.labels_of(voters)} are reachable, and a majority is needed"
                 raise MembersUnchanged(
                     "no_majority", f"{text}; nothing was changed", "start the other members first"
                 )
@@ -333,7 +333,7 @@ class Changing:
         found = {*begun, *named} & {*members}
         if len(found) > 1:
             raise MembersUnchanged(
-                "ambiguous", f"{what} is ambiguous: it matches {self._reach.all_called([*sorted(found)])}"
+                "ambiguous", f"{what} is ambiguous: it matches {self._reach.labels_of([*sorted(found)])}"
             )
         return found.pop() if found else ""
 
@@ -387,7 +387,7 @@ _START_IT = "start it with --peers naming this cluster's members and itself, and
 LOST_POLL_S = 1.0
 
 
-class LostVoters:
+class LostVoterGuard:
     """Disconnects lost voters, and stops this sidecar if its own voter is lost.
 
     Args:
@@ -423,7 +423,7 @@ class LostVoters:
             self._over.result()
         await asyncio.shield(work)
 
-    async def part_forever(self, port: PeerPort) -> None:
+    async def disconnect_forever(self, port: PeerServer) -> None:
         """Closes lost voters' connections until cancelled. They learn the reason when they redial."""
         while True:
             port.part(self._lost())

@@ -12,7 +12,7 @@ from typing import TypeVar
 from bridge.journal import Entry
 from bridge.placement import MEMBERS, VOTERS_PER_HANDOFF, chosen
 from bridge.states import FINAL
-from bridge.voterset import Voters, everyone, has_majority
+from bridge.voterset import Voters, all_voters, has_majority
 from sidecar.cluster.membership.pair import AnyMembers
 from sidecar.cluster.rpc.messages import ROWS_MAX, Page, TaskCount
 from sidecar.cluster.rpc.stub import PeerLink
@@ -36,7 +36,7 @@ SLOW_S = 0.75
 """Delay before the next voter is tried too: above any global round trip, well below a client's 5 s timeout."""
 
 
-class Near:
+class ReplicaSelector:
     """One sidecar's preference order of voters.
 
     Args:
@@ -138,7 +138,7 @@ async def _answers(asked: Mapping[asyncio.Future[T], PeerLink]) -> set[asyncio.F
 _OVER = frozenset(map(str, FINAL))
 
 
-def merged(pages: Sequence[Page], query: ListQuery) -> tuple[Page, bool]:
+def merge_pages(pages: Sequence[Page], query: ListQuery) -> tuple[Page, bool]:
     """Merges the pages that several stores returned for the same query.
 
     Returns:
@@ -147,7 +147,7 @@ def merged(pages: Sequence[Page], query: ListQuery) -> tuple[Page, bool]:
     newest: dict[str, TaskView] = {}
     for views, _, _ in pages:
         for view in views:
-            newest[view.task_id] = newer(newest.get(view.task_id), view) or view
+            newest[view.task_id] = newer_view(newest.get(view.task_id), view) or view
     all_views = sorted(newest.values(), key=lambda view: (view.status_at, view.task_id), reverse=True)
     page = all_views[: query.page_size]
     more = len(all_views) > len(page) or any(after is not None for _, _, after in pages)
@@ -156,7 +156,7 @@ def merged(pages: Sequence[Page], query: ListQuery) -> tuple[Page, bool]:
     return (page, total, cursor), not more and query.page_after is None
 
 
-def merged_keys(rows: Iterable[Sequence[KeyRow]]) -> list[KeyRow]:
+def merge_keys(rows: Iterable[Sequence[KeyRow]]) -> list[KeyRow]:
     """Merges the dispatches under one message key, oldest first. A row marked as answered wins."""
     known: dict[int, KeyRow] = {}
     for row in (row for some in rows for row in some):
@@ -175,7 +175,7 @@ def settled(view: TaskView) -> bool:
     return view.listed or view.state in _OVER
 
 
-def newer(one: TaskView | None, other: TaskView | None) -> TaskView | None:
+def newer_view(one: TaskView | None, other: TaskView | None) -> TaskView | None:
     """Returns the more advanced of two views of a task."""
     if one is None or other is None:
         return one or other
@@ -202,30 +202,30 @@ TOLD_S = 60.0
 """The same interval while the voters push notifications."""
 
 
-class WorkElsewhere:
+class ActiveHandoffPoller:
     """Polls the voters for active handoffs.
 
     Args:
-        near: chooses the voters to query.
+        replicas: chooses the voters to query.
         news: called with the ids of newly found handoffs.
 
     Attributes:
-        told: returns whether the voters push notifications (``Listening``).
+        told: returns whether the voters push notifications (``NotificationSubscriber``).
         idle: returns whether this session owns nothing. If so, every poll also covers handoffs recorded as its
             own.
     """
 
-    def __init__(self, near: Near, news: Callable[[frozenset[str]], None]) -> None:
+    def __init__(self, replicas: ReplicaSelector, news: Callable[[frozenset[str]], None]) -> None:
         self.told: Callable[[], bool] = lambda: False
         self.idle: Callable[[], bool] = lambda: False
-        self._near, self._news = near, news
+        self._replicas, self._news = replicas, news
         self._asked: object = None
         self._due = float("-inf")
         self._turns: list[str] = []
         self._told: dict[str, list[HandoffRow]] = {}
         self._asking: dict[str, asyncio.Task[None]] = {}
 
-    async def at_one(self, but_of: Collection[str], promised: str) -> list[HandoffRow]:
+    async def poll_voter(self, but_of: Collection[str], promised: str) -> list[HandoffRow]:
         """Returns one voter's active handoffs, except those that ``but_of`` own (``Reads.handoffs_at_work``).
 
         Raises:
@@ -233,15 +233,17 @@ class WorkElsewhere:
         """
         but_of = self._others(but_of, promised)
         # With no voter connected, stay quiet: the regular polls already report the outage.
-        if self._near.link() is not None and (self._looks(but_of, promised) or self._told):
-            found = await self._near.ask("the list of active tasks", partial(_at_work, sorted(but_of), promised))
+        if self._replicas.link() is not None and (self._looks(but_of, promised) or self._told):
+            found = await self._replicas.ask(
+                "the list of active tasks", partial(_at_work, sorted(but_of), promised)
+            )
             self._told = {"": found} if found else {}
         return self._told.get("", [])
 
     def rows(self, but_of: Collection[str], promised: str) -> list[HandoffRow]:
-        """Like ``at_one``, but merged from all voters' cached replies. Due polls start in the background."""
+        """Like ``poll_voter``, but merged from all voters' cached replies. Due polls start in the background."""
         but_of = self._others(but_of, promised)
-        links = {link.voter: link for link in self._near.reached()}
+        links = {link.voter: link for link in self._replicas.reached()}
         before = self._asked
         wanted = {voter for voter, rows in self._told.items() if rows}
         if self._looks(but_of, promised):
@@ -266,7 +268,7 @@ class WorkElsewhere:
 
     def let_go(self, task: str) -> None:
         """Queries a handoff's voter out of turn, because gossip says that its owner has released it."""
-        if isinstance(self._asked, tuple) and (link := self._near.link(task)) is not None:
+        if isinstance(self._asked, tuple) and (link := self._replicas.link(task)) is not None:
             self._begin(link, *self._asked[:2])
 
     def close(self) -> None:
@@ -343,19 +345,21 @@ FIRST_LIST = 1
 SHOWN_KEPT = 20_000
 
 
-class Others:
+class RemoteReads:
     """Reads from the peers' stores.
 
     Args:
-        near: chooses the voter to read from.
+        replicas: chooses the voter to read from.
         members: the member list.
         links: links to the configured peers.
         own: id of this host's voter, or "" if it has none.
         name: this sidecar's name.
     """
 
-    def __init__(self, near: Near, members: AnyMembers, links: Sequence[PeerLink], own: str, name: str) -> None:
-        self.near, self._members, self._links, self._own, self._name = near, members, links, own, name
+    def __init__(
+        self, replicas: ReplicaSelector, members: AnyMembers, links: Sequence[PeerLink], own: str, name: str
+    ) -> None:
+        self.replicas, self._members, self._links, self._own, self._name = replicas, members, links, own, name
         self._shown: dict[str, int] = {}
 
     @property
@@ -365,7 +369,7 @@ class Others:
 
     def keepers(self, task: str) -> list[str]:
         """Returns the names of the sidecars that store a handoff, omitting those never met."""
-        voters = everyone(self._members.placed(task))
+        voters = all_voters(self._members.placed(task))
         met = [(link.voter, link.peer.identity.member) for link in self._links if link.peer is not None]
         return [name for voter, name in (*met, (self._own, self._name)) if voter in voters]
 
@@ -383,7 +387,7 @@ class Others:
         clock = asyncio.get_running_loop().time
         until = clock() + BACK_S
         while True:
-            said, keepers = [*self._mine], self.near.reached(task)
+            said, keepers = [*self._mine], self.replicas.reached(task)
             found = await self._first(task, keepers, ask, said, NEXT_S)
             if found is None and not self._told(task, said):
                 asked = {*said, *(link.voter for link in keepers)}  # do not wait twice for a silent voter
@@ -394,7 +398,7 @@ class Others:
             if clock() >= until:
                 break
             await self._back()
-        possible = everyone(self._possible(task))
+        possible = all_voters(self._possible(task))
         silent = sum(voter not in said for voter in possible)
         told = f"{what} is not known here, and {silent} of {len(possible)} voters do not answer"
         raise StoreUnavailable(told, "ask again later")
@@ -418,7 +422,7 @@ class Others:
         Raises:
             StoreUnavailable: no voter replies, or none has the entries that were already read here.
         """
-        found = await self.near.ask(what, ask, task)
+        found = await self.replicas.ask(what, ask, task)
         behind = self.has_shown(task, after)
         if not found and (behind or not after):
             found = await self.find(task, what, ask) or []
@@ -507,7 +511,7 @@ class Others:
         """
         missing = (len(self._members.list.members) - 1) // 2
         there = await self.every("the outcome of this message", lambda peer: peer.keys(key_hash), missing=missing)
-        return merged_keys([own, *there.values()])
+        return merge_keys([own, *there.values()])
 
     async def list_tasks(
         self, query: ListQuery, caller: Caller, body_max: int | None, reads: Reads | None
@@ -529,7 +533,7 @@ class Others:
         )
         if reads is not None:
             pages[self._own] = await reads.list_tasks(query, caller, body_max)
-        page, whole = merged([*pages.values()], query)
+        page, whole = merge_pages([*pages.values()], query)
         if whole:
             return page
         return page[0], max(page[1], await self._counted(query, caller, sorted(pages), reads)), page[2]
@@ -570,10 +574,10 @@ class Others:
                     try:
                         found = each.result()
                     except PeerUnavailable:
-                        self.near.leave(link)
+                        self.replicas.leave(link)
                         continue
                     if found:
-                        self.near.found(task, link)
+                        self.replicas.found(task, link)
                         return found
                     said.append(link.voter)
         finally:

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any, cast
 
 from bridge.journal import Entry
-from sidecar.cluster.reads.routing import Near
+from sidecar.cluster.reads.routing import ReplicaSelector
 from sidecar.cluster.rpc.messages import BEHIND_MAX, Stand
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable
@@ -79,12 +79,12 @@ class VoterTails:
     """All of this sidecar's tail subscriptions at voters.
 
     Args:
-        near: chooses the voter to subscribe at.
+        replicas: chooses the voter to subscribe at.
         news: called with the id of a task that has new entries.
     """
 
-    def __init__(self, near: Near, news: Callable[[str], None]) -> None:
-        self._near, self._news = near, news
+    def __init__(self, replicas: ReplicaSelector, news: Callable[[str], None]) -> None:
+        self._replicas, self._news = replicas, news
         self._tails: dict[str, _Tail] = {}
 
     def since(self, task: str, after: int, limit: int) -> list[Entry] | None:
@@ -122,7 +122,7 @@ class VoterTails:
             waited_for = [tail for tail in self._tails.values() if tail.waiting][:BEHIND_MAX]
             asked: dict[PeerLink, list[Stand]] = {}
             for tail in waited_for:
-                for link in self._near.reached(tail.task):
+                for link in self._replicas.reached(tail.task):
                     asked.setdefault(link, []).append((tail.task, tail.head))
             for link, stands in asked.items():
                 try:
@@ -147,7 +147,7 @@ class VoterTails:
                     "%s lags behind %s on task %s; following the task on the latter from now on",
                     tail.at.name, link.name, tail.task, extra={"task": tail.task, "fence": 0},
                 )  # fmt: skip
-                self._near.leave(tail.at, link)
+                self._replicas.leave(tail.at, link)
                 tail.pump.cancel()
                 tail.pump = asyncio.get_running_loop().create_task(self._pump(tail))
             tail.behind_at = tail.head
@@ -163,7 +163,7 @@ class VoterTails:
 
     async def _pump(self, tail: _Tail) -> None:
         while True:
-            tail.at = link = self._near.link(tail.task)
+            tail.at = link = self._replicas.link(tail.task)
             try:
                 if link is not None:
                     await self._follow(tail, link)
@@ -200,7 +200,7 @@ class _PairTail:
         self.stopping: asyncio.TimerHandle | None = None
 
 
-class Tails:
+class PeerTails:
     """The tail subscriptions at a peer. Bound to the running event loop.
 
     Args:

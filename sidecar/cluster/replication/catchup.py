@@ -31,7 +31,7 @@ SEEN = "seen "
 """Prefix of the store key that records how far a peer's list of handoffs has been compared."""
 
 
-class Own(Protocol):
+class CatchUpStore(Protocol):
     """The part of ``ClusterStore`` that catch-up uses."""
 
     @property
@@ -52,7 +52,7 @@ class Own(Protocol):
         ...
 
 
-class Behind:
+class CatchUp:
     """Finds and catches up the handoffs on which this host is behind its peers.
 
     Args:
@@ -68,7 +68,7 @@ class Behind:
     def __init__(
         self,
         links: Sequence[PeerLink],
-        own: Own,
+        own: CatchUpStore,
         session: str,
         mine: Callable[[PeerLink, str], Awaitable[bool]],
         learn: Callable[[str], Awaitable[None]],

@@ -11,8 +11,8 @@ from bridge.proposal import Began, ClaimAnswered, Event, PrefixRead, PreVoted, R
 from bridge.proposer import Proposer, Stage
 from bridge.quorum import Appended, Claim, Granted, Refusal, Refused
 from bridge.tombstone import Tombstone, tombstone_in
-from bridge.voterset import Voters, everyone, has_majority
-from sidecar.cluster.replication.progress import Standing
+from bridge.voterset import Voters, all_voters, has_majority
+from sidecar.cluster.replication.progress import VoterProgress
 from sidecar.errors import PeerUnavailable
 from sidecar.ports import RemoteVoter
 
@@ -23,7 +23,7 @@ class Candidate(Protocol):
     task: str
     fence: Fence
     proposer: Proposer
-    standing: Standing
+    progress: VoterProgress
     lost: Refused | None
     only_new: bool
 
@@ -54,7 +54,7 @@ CANDIDACY_S = 1.5
 """Shorter than ``front.keep_alive_s``, so that a failure reaches the client while an HTTP status can be set."""
 
 
-class Life(Protocol):
+class SessionLease(Protocol):
     """This sidecar's session lease, as confirmed by its voters (``bridge.session.OwnSession``)."""
 
     def may_write(self, sets: Sequence[Voters]) -> bool:
@@ -83,7 +83,7 @@ def _nobody(task: str) -> Voters:  # noqa: ARG001
 
 
 @dataclass(slots=True)
-class Circle:
+class ReplicationContext:
     """The shared context of one sidecar's replicators.
 
     Attributes:
@@ -107,7 +107,7 @@ class Circle:
     session: str
     own: str
     voters: Mapping[str, RemoteVoter]
-    life: Life
+    life: SessionLease
     now_ms: Callable[[], int]
     candidacy_s: float = CANDIDACY_S
     answer_s: float = 2.0
@@ -136,31 +136,33 @@ SLOW_S = 4.0
 """Time allowed for connected voters to reply, so that a busy host is not treated as dead."""
 
 
-def begin(hand: Candidate, seen: Fence, read: Sequence[Entry] = ()) -> None:
+def start_candidacy(replicator: Candidate, seen: Fence, read: Sequence[Entry] = ()) -> None:
     """Starts a candidacy with a pre-vote, which does not disturb the current owner.
 
     Args:
-        hand: the candidate.
+        replicator: the candidate.
         seen: the highest fence of any entry that this sidecar has seen (``quorum.Claim``).
         read: the verified journal prefix that this sidecar already has.
     """
-    hand.tell(Began(seen, read))
-    hand.arm()
+    replicator.tell(Began(seen, read))
+    replicator.arm()
 
 
-def begin_anew(hand: Candidate) -> None:
+def start_new_journal(replicator: Candidate) -> None:
     """Starts a candidacy for a new journal. Fence 1 cannot disturb an owner, so it skips the pre-vote."""
-    hand.only_new = True
-    if hand.fence.n > 1:
-        begin(hand, NO_FENCE)
+    replicator.only_new = True
+    if replicator.fence.n > 1:
+        start_candidacy(replicator, NO_FENCE)
         return
-    hand.proposer.handle(Began())
-    for voter in hand.proposer.voters:
-        hand.tell(PreVoted(voter, hand.fence, Granted(genesis(hand.task), 0)))
-    hand.arm()
+    replicator.proposer.handle(Began())
+    for voter in replicator.proposer.voters:
+        replicator.tell(PreVoted(voter, replicator.fence, Granted(genesis(replicator.task), 0)))
+    replicator.arm()
 
 
-async def met_first(circle: Circle, task: str, fence: Fence, sets: Sequence[Voters]) -> Refused | None:
+async def claim_at_tiebreaker(
+    replication: ReplicationContext, task: str, fence: Fence, sets: Sequence[Voters]
+) -> Refused | None:
     """Claims at one fixed voter before all others, to break ties when several voter sets apply.
 
     In a pair, each host gets its own voter's grant at once. Two hosts that dispatch the same message would
@@ -172,7 +174,7 @@ async def met_first(circle: Circle, task: str, fence: Fence, sets: Sequence[Vote
     Raises:
         StoreError: that voter does not reply.
     """
-    first = circle.voters.get(min(everyone(sets)))
+    first = replication.voters.get(min(all_voters(sets)))
     if first is None:
         raise PeerUnavailable(
             f"task {task}: this sidecar has not yet connected to one of the task's voters", "try again later"
@@ -187,36 +189,36 @@ async def met_first(circle: Circle, task: str, fence: Fence, sets: Sequence[Vote
     return None
 
 
-def patience_s(hand: Candidate, circle: Circle) -> float:
+def candidacy_timeout_s(replicator: Candidate, replication: ReplicationContext) -> float:
     """Returns how long a candidate may go without progress before it gives up."""
-    if hand.proposer.stage is Stage.ADOPTED:
-        return ADOPTED_S + hand.transfer_s
-    there = has_majority(hand.proposer.sets, [*circle.reached()])
-    if there and hand.proposer.stage is Stage.READING:
+    if replicator.proposer.stage is Stage.ADOPTED:
+        return ADOPTED_S + replicator.transfer_s
+    there = has_majority(replicator.proposer.sets, [*replication.reached()])
+    if there and replicator.proposer.stage is Stage.READING:
         return READING_S
-    return max(circle.candidacy_s, SLOW_S) if there else circle.candidacy_s
+    return max(replication.candidacy_s, SLOW_S) if there else replication.candidacy_s
 
 
-def outvoted(hand: Candidate, circle: Circle) -> bool:
+def drop_if_outvoted(replicator: Candidate, replication: ReplicationContext) -> bool:
     """Drops the candidacy if only an unreachable voter could still grant its fence; returns whether it is over.
 
     Two candidates for a dead host's handoff may each hold one of the two remaining votes. Both would wait for the
     dead host, whereas a retry with a higher fence can win without it.
     """
-    sets, fenced, reached = hand.proposer.sets, hand.standing.fenced, circle.reached()
-    asks = hand.proposer.stage in (Stage.ASKING, Stage.CLAIMING)
+    sets, fenced, reached = replicator.proposer.sets, replicator.progress.fenced, replication.reached()
+    asks = replicator.proposer.stage in (Stage.ASKING, Stage.CLAIMING)
     left = [voter for voter in reached if voter not in fenced]
     if asks and has_majority(sets, [*reached]) and not has_majority(sets, left):
-        hand.drop(hand.standing.refusal("fenced", max(fenced.values())))
-    return hand.lost is not None
+        replicator.drop(replicator.progress.refusal("fenced", max(fenced.values())))
+    return replicator.lost is not None
 
 
-def in_vain(hand: Candidate) -> bool:
+def drop_if_exists(replicator: Candidate) -> bool:
     """Drops a candidacy that wanted a new journal but found an existing one; returns whether it is over."""
-    heard = hand.standing.tip
-    if hand.only_new and heard is not None and heard.tip.seq:
-        hand.drop(hand.standing.refusal("fenced", hand.fence))
-    return hand.lost is not None
+    heard = replicator.progress.tip
+    if replicator.only_new and heard is not None and heard.tip.seq:
+        replicator.drop(replicator.progress.refusal("fenced", replicator.fence))
+    return replicator.lost is not None
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -228,43 +230,43 @@ def in_vain(hand: Candidate) -> bool:
 Question = SendPreVote | SendClaim | ReadPrefix
 
 
-def remote_of(circle: Circle, voter: str) -> RemoteVoter:
+def remote_of(replication: ReplicationContext, voter: str) -> RemoteVoter:
     """Returns the client for a voter id.
 
     Raises:
         PeerUnavailable: the voter has not been met yet.
     """
-    remote = circle.voters.get(voter)
+    remote = replication.voters.get(voter)
     if remote is None:
         raise PeerUnavailable(f"voter {voter} is not known here yet")
     return remote
 
 
-async def ask(circle: Circle, hand: Candidate, question: Question) -> Event:
+async def ask_voter(replication: ReplicationContext, replicator: Candidate, question: Question) -> Event:
     """Sends a request to its voter and returns the reply as a proposer event.
 
     Raises:
         StoreError: the voter does not reply.
     """
-    voter, sent_ms = question.voter, circle.now_ms()
-    remote = remote_of(circle, voter)
+    voter, sent_ms = question.voter, replication.now_ms()
+    remote = remote_of(replication, voter)
     if isinstance(question, ReadPrefix):
-        entries = await remote.read_prefix(hand.task, question.tip, question.after)
+        entries = await remote.read_prefix(replicator.task, question.tip, question.after)
         return PrefixRead(voter, question.tip, entries, question.after)
     if isinstance(question, SendPreVote):
         answer = await remote.pre_vote(question.claim)
-        news: Event = PreVoted(voter, hand.fence, answer)
+        news: Event = PreVoted(voter, replicator.fence, answer)
     else:
         answer = await remote.claim(question.claim)
-        news = ClaimAnswered(voter, hand.fence, answer)
-    hand.heard(voter, sent_ms, answer)
+        news = ClaimAnswered(voter, replicator.fence, answer)
+    replicator.heard(voter, sent_ms, answer)
     if isinstance(answer, Refused):
-        bury(circle, hand.task, answer)
+        forward_tombstone(replication, replicator.task, answer)
     return news
 
 
-def bury(circle: Circle, task: str, answer: Refused) -> None:
+def forward_tombstone(replication: ReplicationContext, task: str, answer: Refused) -> None:
     """Pass on the tombstone in a refusal, if there is one."""
     stone = tombstone_in(task, answer)
     if stone is not None:
-        circle.buried(stone)
+        replication.buried(stone)

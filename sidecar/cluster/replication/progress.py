@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from bridge.journal import Fence, genesis
 from bridge.quorum import Append, Appended, Granted, Refusal, Refused
-from sidecar.records import NO_RIDERS, KeyRow, Riders, TaskView
+from sidecar.records import NO_RIDERS, AppendMetadata, KeyRow, TaskView
 
 # -----------------------------------------------------------------------------------------------------------------
 # Each voter's replication progress under one fence, and its latest proof of the ownership.
@@ -24,7 +24,7 @@ FENCED_MS = 700
 """How long an owner that a voter has fenced waits before claiming again. A viable rival has won by then."""
 
 
-class Standing:
+class VoterProgress:
     """The voters' replies under one fence.
 
     Args:
@@ -96,7 +96,7 @@ class Standing:
         # Other reasons count as fenced: a vanished prefix was truncated for a rival, so try a new fence.
         return Refused(_REASONS.get(reason, Refusal.FENCED), promised, tip, committed)
 
-    def hopeless(self, now_ms: int, *, well: bool) -> bool:
+    def needs_new_fence(self, now_ms: int, *, well: bool) -> bool:
         """Returns whether the owner should claim again, above the fence that some voter has promised.
 
         That voter never accepts this fence again, so its host serves stale data while this owner lives. If the
@@ -133,7 +133,7 @@ def size_of(append: Append) -> int:
 
 
 @dataclass(slots=True)
-class Way:
+class InflightWindow:
     """One owner's sending state for one voter.
 
     Attributes:
@@ -209,7 +209,7 @@ class Way:
         if self._pause:
             self.failing, self._pause, self.again_at = False, 0.0, 0.0
 
-    def hasten(self) -> None:
+    def reset_backoff(self) -> None:
         """Resets the backoff, because the voter is reported to be back."""
         self._pause = self.again_at = 0.0
 
@@ -223,7 +223,7 @@ class Way:
 # with the owner.
 
 
-class Baggage:
+class PendingMetadata:
     """The metadata that one owner still has to send to its voters.
 
     Args:
@@ -265,7 +265,7 @@ class Baggage:
             self.view, self._view_seq = view, at
         del self._ahead[:covered]
 
-    def to(self, voter: str, append: Append) -> Riders:
+    def to(self, voter: str, append: Append) -> AppendMetadata:
         """Returns the metadata to send to a voter with an append."""
         view = self.view if self._sent.get(voter, 0) < self._view_seq <= append.committed else None
         if view is None and not self._keys and not self._inbox:
@@ -277,16 +277,16 @@ class Baggage:
         inbox: tuple[int, ...] = ()
         if voter == self._own:
             inbox = tuple(each for seq, ids in self._inbox if seq <= append.committed for each in ids)
-        return Riders(view, self._view_seq if view is not None else 0, keys, inbox)
+        return AppendMetadata(view, self._view_seq if view is not None else 0, keys, inbox)
 
     def lost(self, voter: str) -> None:
         """Arranges to resend the newest view to a voter whose last append may not have been stored."""
         self._sent.pop(voter, None)
 
-    def arrived(self, riders: Riders) -> None:
+    def arrived(self, append_metadata: AppendMetadata) -> None:
         """Forgets the inbox deletions that a voter has acknowledged."""
-        if riders.inbox:
-            gone = frozenset(riders.inbox)
+        if append_metadata.inbox:
+            gone = frozenset(append_metadata.inbox)
             self._inbox = [(seq, ids) for seq, ids in self._inbox if not gone.issuperset(ids)]
 
     @property
@@ -294,7 +294,7 @@ class Baggage:
         """Whether some voter may still lack message keys."""
         return bool(self._keys)
 
-    def everybody_has(self, seq: int) -> None:
+    def forget_keys_through(self, seq: int) -> None:
         """Forgets the message keys up to a position that all voters have acknowledged."""
         if self._keys and self._keys[0][0] <= seq:
             self._keys = [each for each in self._keys if each[0] > seq]

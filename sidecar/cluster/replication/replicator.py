@@ -36,19 +36,19 @@ from bridge.proposer import Proposer, Stage
 from bridge.quorum import Append, Appended, Granted, Refusal, Refused
 from bridge.voterset import Voters
 from sidecar.cluster.replication.election import (
-    Circle,
     Question,
-    ask,
-    bury,
-    in_vain,
-    outvoted,
-    patience_s,
+    ReplicationContext,
+    ask_voter,
+    candidacy_timeout_s,
+    drop_if_exists,
+    drop_if_outvoted,
+    forward_tombstone,
     remote_of,
 )
-from sidecar.cluster.replication.progress import Baggage, Standing, Way, size_of
+from sidecar.cluster.replication.progress import InflightWindow, PendingMetadata, VoterProgress, size_of
 from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.limits import SLOWEST_BYTES_PER_S
-from sidecar.records import KeyRow, Riders, TaskView
+from sidecar.records import AppendMetadata, KeyRow, TaskView
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ log = logging.getLogger(__name__)
 # twice or replaced.
 
 
-def new_part(task: str, log: Sequence[Entry], append: Append) -> Sequence[Entry] | None:
+def missing_entries(task: str, log: Sequence[Entry], append: Append) -> Sequence[Entry] | None:
     """Returns the append's entries that the journal lacks, or None if the append does not continue it."""
     after, entries = append.after_seq, append.entries
     if after > len(log) or (log[after - 1].hash if after else genesis(task).hash) != append.after_hash:
@@ -71,7 +71,7 @@ def new_part(task: str, log: Sequence[Entry], append: Append) -> Sequence[Entry]
     return entries[len(there) :]
 
 
-def acknowledged(append: Append) -> Appended:
+def commit_reply(append: Append) -> Appended:
     """Returns the reply to give once the append is committed."""
     end = append.after_seq + len(append.entries)
     return Appended(append.fence, end, append.entries[-1].hash if append.entries else append.after_hash, end)
@@ -86,7 +86,7 @@ def acknowledged(append: Append) -> Appended:
 Answer = asyncio.Future[Appended | Refused]
 
 
-class _Wait(NamedTuple):
+class _PendingAppend(NamedTuple):
     seq: int
     order: int
     since: float
@@ -94,11 +94,11 @@ class _Wait(NamedTuple):
     answer: Answer
 
 
-class Waits:
+class PendingAppends:
     """The unanswered appends of one journal."""
 
     def __init__(self) -> None:
-        self._waiting: list[_Wait] = []
+        self._waiting: list[_PendingAppend] = []
         self._count = 0
 
     def __len__(self) -> int:
@@ -107,7 +107,7 @@ class Waits:
     def add(self, appended: Appended, answer: Answer, now: float) -> None:
         """Resolves ``answer`` with ``appended`` once that position is committed."""
         self._count += 1
-        wait = _Wait(appended.seq, self._count, now, appended, answer)
+        wait = _PendingAppend(appended.seq, self._count, now, appended, answer)
         if self._waiting and self._waiting[-1].seq > wait.seq:
             insort(self._waiting, wait, key=lambda each: each.seq)  # a retry of an earlier append
         else:
@@ -147,7 +147,7 @@ class Waits:
                 wait.answer.set_exception(error)
         return len(late)
 
-    def _taken(self) -> list[_Wait]:
+    def _taken(self) -> list[_PendingAppend]:
         waiting, self._waiting = self._waiting, []
         return [wait for wait in waiting if not wait.answer.done()]
 
@@ -160,37 +160,39 @@ class Waits:
 # would send them.
 
 
-class Parting:
+class EvictionPolicy:
     """Decides when to evict one replicator.
 
     Args:
-        circle: gives the time for which an ended handoff is kept.
-        hand: the replicator to evict.
+        replication: gives the time for which an ended handoff is kept.
+        replicator: the replicator to evict.
 
     Attributes:
         resting: the runtime has no work for the handoff.
     """
 
-    def __init__(self, circle: Circle, hand: Hand) -> None:
+    def __init__(self, replication: ReplicationContext, replicator: Replicator) -> None:
         self.resting = False
-        self._circle = circle
-        self._hand: Hand = weakref.proxy(hand)  # avoids a cycle; the hand calls ``stop`` before it goes away
+        self._replication = replication
+        self._replicator: Replicator = weakref.proxy(
+            replicator
+        )  # avoids a cycle; the hand calls ``stop`` before it goes away
         self._timer: asyncio.TimerHandle | None = None
 
     def rest(self) -> None:
         """Marks the handoff as idle, so that it is evicted as soon as it is fully replicated."""
         self.resting = True
-        if self._hand.standing.given_up:
+        if self._replicator.progress.given_up:
             self.stop()  # cancel the linger timer: nothing is written after giving a handoff up
         self.look()
 
     def look(self) -> None:
         """Schedules the eviction if the handoff is finished or idle, and fully replicated."""
-        hand = self._hand
-        over = self.resting or hand.proposer.ended or hand.standing.given_up
-        if over and self._timer is None and hand.lost is None and hand.complete:
-            pause = 0.0 if self.resting else self._circle.linger_s
-            self._timer = asyncio.get_running_loop().call_later(pause, self._part, len(hand.log))
+        replicator = self._replicator
+        over = self.resting or replicator.proposer.ended or replicator.progress.given_up
+        if over and self._timer is None and replicator.lost is None and replicator.complete:
+            pause = 0.0 if self.resting else self._replication.linger_s
+            self._timer = asyncio.get_running_loop().call_later(pause, self._part, len(replicator.log))
 
     def stop(self) -> None:
         """Cancels a scheduled eviction."""
@@ -200,9 +202,9 @@ class Parting:
 
     def _part(self, end: int) -> None:
         self._timer = None
-        hand = self._hand
-        if hand.lost is None and hand.complete and end == len(hand.log):
-            hand.drop(hand.standing.refusal("fenced", hand.fence))
+        replicator = self._replicator
+        if replicator.lost is None and replicator.complete and end == len(replicator.log):
+            replicator.drop(replicator.progress.refusal("fenced", replicator.fence))
         else:
             self.look()
 
@@ -228,30 +230,30 @@ In a dense stream, notices are thus piggybacked and the spare voter stores many 
 """
 
 
-def own_last(effects: Sequence[Effect], own: str) -> Sequence[Effect]:
+def local_last(effects: Sequence[Effect], own: str) -> Sequence[Effect]:
     """Orders the local append last, so that its writer thread does not contend for the GIL during sends."""
     return sorted(effects, key=lambda effect: isinstance(effect, SendAppend) and effect.voter == own)
 
 
-class Sending:
+class RequestSender:
     """Sends one replicator's requests and tracks what is in flight to each voter.
 
     Args:
-        circle: the sidecar's voters, session and clock.
-        hand: receives the replies. Held weakly, since a cycle would keep its journal in memory until the next
-            garbage collection.
+        replication: the sidecar's voters, session and clock.
+        replicator: receives the replies. Held weakly, since a cycle would keep its journal in memory until the
+            next garbage collection.
     """
 
-    def __init__(self, circle: Circle, hand: Hand) -> None:
-        self._circle, self._held = circle, weakref.ref(hand)
+    def __init__(self, replication: ReplicationContext, replicator: Replicator) -> None:
+        self._replication, self._held = replication, weakref.ref(replicator)
         self._loop = asyncio.get_running_loop()
-        self._ways: dict[str, Way] = {}
+        self._windows: dict[str, InflightWindow] = {}
         self._asking: set[asyncio.Task[None]] = set()
         self._words: asyncio.TimerHandle | None = None
 
     @property
-    def _hand(self) -> Hand:
-        return cast("Hand", self._held())  # after ``stop`` only ``_appended`` is still called
+    def _replicator(self) -> Replicator:
+        return cast("Replicator", self._held())  # after ``stop`` only ``_appended`` is still called
 
     def send(self, effect: Question | SendAppend, *, pipelined: bool) -> None:
         """Sends one of the proposer's requests, or defers it.
@@ -260,52 +262,52 @@ class Sending:
             effect: the request.
             pipelined: the request follows appends that the proposer believes to be in flight.
         """
-        way = self._way(effect.voter)
-        if isinstance(effect, SendClaim | ReadPrefix) and in_vain(self._hand):
+        window = self._window(effect.voter)
+        if isinstance(effect, SendClaim | ReadPrefix) and drop_if_exists(self._replicator):
             pass  # safe to abandon: so far only a pre-vote or a repeat of an existing promise was granted
         elif not isinstance(effect, SendAppend):
-            self._ask(way, effect)
+            self._ask(window, effect)
         elif not effect.append.entries:
-            way.word = effect.append
+            window.word = effect.append
             self._speak_soon()
-        elif pipelined and way.full:
-            way.stale = True
-        elif pipelined and way.spare:
-            if not way.has_room_for(effect.append):
-                self._send_kept(effect.voter, way)
-            way.keep(effect.append)
+        elif pipelined and window.full:
+            window.stale = True
+        elif pipelined and window.spare:
+            if not window.has_room_for(effect.append):
+                self._send_kept(effect.voter, window)
+            window.keep(effect.append)
             self._speak_later()
         else:
-            way.stale = False  # the proposer's view of what is in flight is accurate again
-            self._append(effect.voter, way, effect.append)
+            window.stale = False  # the proposer's view of what is in flight is accurate again
+            self._append(effect.voter, window, effect.append)
 
     def contact(self, voter: str) -> None:
         """Sends a voter that has confirmed the lease again its missing entries, or a proof of ownership."""
-        way = self._way(voter)
-        way.hasten()
-        way.proving = self._hand.owner
-        self._look(voter, way)
+        window = self._window(voter)
+        window.reset_backoff()
+        window.proving = self._replicator.owner
+        self._look(voter, window)
 
-    def again(self, *, everybody: bool = False, hasten: bool = False) -> None:
+    def again(self, *, everybody: bool = False, reset_backoff: bool = False) -> None:
         """Retries each voter that may lack something and has no request in flight.
 
         Args:
             everybody: also retry voters that refused, since during a candidacy they may now grant.
-            hasten: ignore the backoff.
+            reset_backoff: ignore the backoff.
         """
         now = self._loop.time()
-        for voter in self._hand.proposer.voters:
-            way = self._way(voter)
-            if (hasten or now >= way.again_at) and (way.wants or (everybody and way.idle)):
-                self._renew(voter, way)
+        for voter in self._replicator.proposer.voters:
+            window = self._window(voter)
+            if (reset_backoff or now >= window.again_at) and (window.wants or (everybody and window.idle)):
+                self._renew(voter, window)
 
     def due_in(self, settled: bool) -> float | None:
         """Returns the seconds until a background retry is due, or None. ``contact`` handles absent voters."""
-        now, life = self._loop.time(), self._circle.life
+        now, life = self._loop.time(), self._replication.life
         due = [
-            max(way.again_at - now, WORD_S)
-            for voter, way in self._ways.items()
-            if way.wants and (not settled or life.may_write(((voter,),)))
+            max(window.again_at - now, WORD_S)
+            for voter, window in self._windows.items()
+            if window.wants and (not settled or life.may_write(((voter,),)))
         ]
         return min(due, default=None)
 
@@ -316,104 +318,113 @@ class Sending:
         for task in self._asking:
             task.cancel()
 
-    def _way(self, voter: str) -> Way:
-        way = self._ways.get(voter)
-        if way is None:
-            way = self._ways[voter] = Way()
-        return way
+    def _window(self, voter: str) -> InflightWindow:
+        window = self._windows.get(voter)
+        if window is None:
+            window = self._windows[voter] = InflightWindow()
+        return window
 
     # --- appends ----------------------------------------------------------------------------------------------
 
-    def _append(self, voter: str, way: Way, append: Append) -> None:
-        self._send_kept(voter, way)
-        way.word = None
+    def _append(self, voter: str, window: InflightWindow, append: Append) -> None:
+        self._send_kept(voter, window)
+        window.word = None
         try:
-            remote = remote_of(self._circle, voter)
+            remote = remote_of(self._replication, voter)
         except PeerUnavailable:
-            self._failed(way)
+            self._failed(window)
             return
-        riders = self._hand.baggage.to(voter, append)
+        append_metadata = self._replicator.pending_metadata.to(voter, append)
         size = size_of(append)
-        way.appends += 1
-        way.size += size
-        sent_ms = self._circle.now_ms()
-        future = remote.append_soon(append, riders)
-        future.add_done_callback(partial(self._appended, voter, way, size, sent_ms, riders))
+        window.appends += 1
+        window.size += size
+        sent_ms = self._replication.now_ms()
+        future = remote.append_soon(append, append_metadata)
+        future.add_done_callback(partial(self._appended, voter, window, size, sent_ms, append_metadata))
 
-    def _send_kept(self, voter: str, way: Way) -> None:
-        kept, way.kept = way.kept, None
+    def _send_kept(self, voter: str, window: InflightWindow) -> None:
+        kept, window.kept = window.kept, None
         if kept is not None:
-            self._append(voter, way, replace(kept, committed=self._hand.committed))
+            self._append(voter, window, replace(kept, committed=self._replicator.committed))
 
     def _appended(
         self,
         voter: str,
-        way: Way,
+        window: InflightWindow,
         size: int,
         sent_ms: int,
-        riders: Riders,
+        append_metadata: AppendMetadata,
         future: asyncio.Future[Appended | Refused],
     ) -> None:
-        way.appends -= 1
-        way.size -= size
-        hand = self._held()
+        window.appends -= 1
+        window.size -= size
+        replicator = self._held()
         error = PeerUnavailable("canceled") if future.cancelled() else future.exception()
-        if hand is None or hand.lost is not None:
+        if replicator is None or replicator.lost is not None:
             return
         if error is not None:
-            hand.baggage.lost(voter)
-            self._failed(way, error)
+            replicator.pending_metadata.lost(voter)
+            self._failed(window, error)
         else:
-            way.answered()
-            self._heard(voter, way, sent_ms, riders, future.result())
-        if way.idle and hand.lost is None:
-            self._look(voter, way)
+            window.answered()
+            self._heard(voter, window, sent_ms, append_metadata, future.result())
+        if window.idle and replicator.lost is None:
+            self._look(voter, window)
 
-    def _heard(self, voter: str, way: Way, sent_ms: int, riders: Riders, answer: Appended | Refused) -> None:
-        hand = self._hand
-        if isinstance(answer, Appended) and answer.seq > hand.standing.acked(voter):
-            way.spare = answer.seq <= hand.committed and voter != self._circle.own
-        hand.heard(voter, sent_ms, answer)
+    def _heard(
+        self,
+        voter: str,
+        window: InflightWindow,
+        sent_ms: int,
+        append_metadata: AppendMetadata,
+        answer: Appended | Refused,
+    ) -> None:
+        replicator = self._replicator
+        if isinstance(answer, Appended) and answer.seq > replicator.progress.acked(voter):
+            window.spare = answer.seq <= replicator.committed and voter != self._replication.own
+        replicator.heard(voter, sent_ms, answer)
         if isinstance(answer, Appended):
-            way.proving = False
-            hand.baggage.arrived(riders)
+            window.proving = False
+            replicator.pending_metadata.arrived(append_metadata)
         elif answer.reason is Refusal.GAP:
-            hand.baggage.lost(voter)  # the metadata was refused along with its entries
-            way.gap = answer
+            replicator.pending_metadata.lost(voter)  # the metadata was refused along with its entries
+            window.gap = answer
             return
         else:
-            bury(self._circle, hand.task, answer)
-        hand.tell(AppendAnswered(voter, hand.fence, answer))
+            forward_tombstone(self._replication, replicator.task, answer)
+        replicator.tell(AppendAnswered(voter, replicator.fence, answer))
 
-    def _look(self, voter: str, way: Way) -> None:
+    def _look(self, voter: str, window: InflightWindow) -> None:
         """Resumes sending from the voter's known position, once nothing is in flight to it."""
-        if not way.idle:
+        if not window.idle:
             return
-        if way.gap is not None:
-            gap, way.gap, way.stale = way.gap, None, False
-            self._hand.tell(AppendAnswered(voter, self._hand.fence, gap))
-        elif way.wants and self._loop.time() >= way.again_at:
-            self._renew(voter, way)
-        elif way.wants:
-            self._hand.arm()
+        if window.gap is not None:
+            gap, window.gap, window.stale = window.gap, None, False
+            self._replicator.tell(AppendAnswered(voter, self._replicator.fence, gap))
+        elif window.wants and self._loop.time() >= window.again_at:
+            self._renew(voter, window)
+        elif window.wants:
+            self._replicator.arm()
 
-    def _renew(self, voter: str, way: Way) -> None:
-        way.stale = way.failing = False
-        self._hand.tell(Elapsed((voter,)))
-        if way.proving and way.idle:
-            self._prove(voter, way)
+    def _renew(self, voter: str, window: InflightWindow) -> None:
+        window.stale = window.failing = False
+        self._replicator.tell(Elapsed((voter,)))
+        if window.proving and window.idle:
+            self._prove(voter, window)
 
-    def _prove(self, voter: str, way: Way) -> None:
+    def _prove(self, voter: str, window: InflightWindow) -> None:
         """Proves the ownership to a voter with an empty append, which it accepts only from the owner."""
-        hand = self._hand
-        if hand.lost is None and hand.owner:
-            at = tip_of(hand.task, hand.log[hand.committed - 1 : hand.committed])
-            self._append(voter, way, Append(hand.task, hand.fence, at.seq, at.hash, (), hand.committed))
+        replicator = self._replicator
+        if replicator.lost is None and replicator.owner:
+            at = tip_of(replicator.task, replicator.log[replicator.committed - 1 : replicator.committed])
+            self._append(
+                voter, window, Append(replicator.task, replicator.fence, at.seq, at.hash, (), replicator.committed)
+            )
 
     def _speak_soon(self) -> None:
-        if self._hand.lost is not None:
+        if self._replicator.lost is not None:
             return
-        over = self._hand.proposer.ended or self._hand.standing.given_up
+        over = self._replicator.proposer.ended or self._replicator.progress.given_up
         if not over:
             self._speak_later()
             return
@@ -423,56 +434,60 @@ class Sending:
 
     def _speak_later(self, put_off: int = 0) -> None:
         if self._words is None:
-            hand = self._hand
-            self._words = self._loop.call_later(WORD_S, self._waited, len(hand.log), hand.committed, put_off)
+            replicator = self._replicator
+            self._words = self._loop.call_later(
+                WORD_S, self._waited, len(replicator.log), replicator.committed, put_off
+            )
 
     def _waited(self, written: int, committed: int, put_off: int) -> None:
-        self._words, hand = None, self._hand
-        if put_off < PUT_OFF_MAX and len(hand.log) > written and hand.committed > committed:
+        self._words, replicator = None, self._replicator
+        if put_off < PUT_OFF_MAX and len(replicator.log) > written and replicator.committed > committed:
             self._speak_later(put_off + 1)
         else:
             self._speak()
 
     def _speak(self) -> None:
         self._words = None
-        for voter, way in self._ways.items():
-            self._send_kept(voter, way)
-            if way.word is not None:
-                self._append(voter, way, way.word)
+        for voter, window in self._windows.items():
+            self._send_kept(voter, window)
+            if window.word is not None:
+                self._append(voter, window, window.word)
 
-    def _failed(self, way: Way, error: BaseException | None = None) -> None:
+    def _failed(self, window: InflightWindow, error: BaseException | None = None) -> None:
         if error is not None and not isinstance(error, StoreError):
-            hand = self._hand
+            replicator = self._replicator
             told = "task %s: could not process a voter's reply"
-            log.error(told, hand.task, exc_info=error, extra={"task": hand.task, "fence": hand.fence.n})
-        way.failed(self._loop.time(), needed=not self._hand.settled)
-        self._hand.arm()
+            log.error(
+                told, replicator.task, exc_info=error, extra={"task": replicator.task, "fence": replicator.fence.n}
+            )
+        window.failed(self._loop.time(), needed=not self._replicator.settled)
+        self._replicator.arm()
 
     # --- candidate requests -----------------------------------------------------------------------------------
 
-    def _ask(self, way: Way, question: Question) -> None:
-        way.asked += 1
-        asking = self._loop.create_task(self._asked(way, question))
+    def _ask(self, window: InflightWindow, question: Question) -> None:
+        window.asked += 1
+        asking = self._loop.create_task(self._asked(window, question))
         self._asking.add(asking)
         asking.add_done_callback(self._asking.discard)
 
-    async def _asked(self, way: Way, question: Question) -> None:
-        hand = self._hand  # strong reference: the reply may drop the hand
+    async def _asked(self, window: InflightWindow, question: Question) -> None:
+        replicator = self._replicator  # strong reference: the reply may drop the hand
         news: Event | None = None
         try:
-            news = await ask(self._circle, hand, question)
-            way.answered()
+            news = await ask_voter(self._replication, replicator, question)
+            window.answered()
         except StoreError as error:
-            self._failed(way, error)
+            self._failed(window, error)
             if isinstance(question, ReadPrefix):
                 # Another voter may have granted the same journal; if not, the proposer gives up the fence.
                 news = PrefixRead(question.voter, question.tip, None, question.after)
         finally:
-            way.asked -= 1
+            window.asked -= 1
         if news is not None:
-            hand.tell(news)
-        if way.gap is not None and hand.lost is None:  # a gap refusal was deferred until this reply
-            self._look(question.voter, way)
+            replicator.tell(news)
+        if window.gap is not None and replicator.lost is None:  # a gap refusal was deferred until this reply
+            self._look(question.voter, window)
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -486,11 +501,11 @@ _CANDIDATE = (Stage.IDLE, Stage.ASKING, Stage.CLAIMING, Stage.READING, Stage.ADO
 _WRITING = (Stage.ADOPTED, Stage.OPENING, Stage.OWNING)
 
 
-class Hand:
+class Replicator:
     """The replicator of one handoff under one fence: first a candidate, then possibly the owner.
 
     Args:
-        circle: the sidecar's voters, session and clock.
+        replication: the sidecar's voters, session and clock.
         task: the handoff's task id.
         fence: the fence to claim.
         sets: the voter sets whose majorities are needed, as far as known without the journal.
@@ -498,29 +513,34 @@ class Hand:
 
     Attributes:
         proposer: the protocol's state machine.
-        standing: each voter's progress under this fence.
-        baggage: metadata sent along with the entries.
+        progress: each voter's progress under this fence.
+        pending_metadata: metadata sent along with the entries.
         adopted: resolves to the grant once the journal is adopted, or to the refusal.
         only_new: the claim is wanted only if the journal is empty.
-        parting: decides when to evict this replicator.
+        eviction: decides when to evict this replicator.
         lost: the refusal that ended this fence; None while it is active.
     """
 
     def __init__(
-        self, circle: Circle, task: str, fence: Fence, sets: Sequence[Voters], dropped: Callable[[Hand], None]
+        self,
+        replication: ReplicationContext,
+        task: str,
+        fence: Fence,
+        sets: Sequence[Voters],
+        dropped: Callable[[Replicator], None],
     ) -> None:
         self.task, self.fence = task, fence
-        self.proposer = Proposer(task, fence, sets, lost=circle.lost(task))
-        self.standing = Standing(task, circle.now_ms())
-        self.baggage = Baggage(circle.own)
+        self.proposer = Proposer(task, fence, sets, lost=replication.lost(task))
+        self.progress = VoterProgress(task, replication.now_ms())
+        self.pending_metadata = PendingMetadata(replication.own)
         self.lost: Refused | None = None
         self.only_new = False
-        self._circle, self._dropped = circle, dropped
+        self._replication, self._dropped = replication, dropped
         self._loop = asyncio.get_running_loop()
         self.adopted: asyncio.Future[Granted | Refused] = self._loop.create_future()
-        self._waits = Waits()
-        self._sending = Sending(circle, self)
-        self.parting = Parting(circle, self)
+        self._waits = PendingAppends()
+        self._sending = RequestSender(replication, self)
+        self.eviction = EvictionPolicy(replication, self)
         self._timer: asyncio.TimerHandle | None = None
         self._moved_at = self._loop.time()
         self._known = self._adopted_to = 0
@@ -551,7 +571,7 @@ class Hand:
     def complete(self) -> bool:
         """Whether every voter has the whole journal and nothing remains to be sent."""
         settled = self.settled and not self._waits
-        return settled and self.standing.complete(self.proposer.voters, len(self.log))
+        return settled and self.progress.complete(self.proposer.voters, len(self.log))
 
     @property
     def readable(self) -> int:
@@ -565,16 +585,16 @@ class Hand:
 
     def fresh(self) -> bool:
         """Returns whether the owner may start effects and its reads are fresh."""
-        if not self.owner or self.lost is not None or self.standing.given_up:
+        if not self.owner or self.lost is not None or self.progress.given_up:
             return False
-        return self._circle.life.may_act(self.proposer.sets, self.standing.proven_ms)
+        return self._replication.life.may_act(self.proposer.sets, self.progress.proven_ms)
 
-    def hopeless(self) -> bool:
-        """Returns whether the handoff should be claimed again with a higher fence (``Standing.hopeless``)."""
-        proposer, life = self.proposer, self._circle.life
-        fresh = life.may_act(proposer.sets, self.standing.proven_ms) or not life.may_write(proposer.sets)
-        well = fresh and self.settled and not self.standing.behind(proposer.voters, len(proposer.log))
-        return self.owner and self.standing.hopeless(self._circle.now_ms(), well=well)
+    def needs_new_fence(self) -> bool:
+        """Returns whether to claim the handoff again with a higher fence (``VoterProgress.needs_new_fence``)."""
+        proposer, life = self.proposer, self._replication.life
+        fresh = life.may_act(proposer.sets, self.progress.proven_ms) or not life.may_write(proposer.sets)
+        well = fresh and self.settled and not self.progress.behind(proposer.voters, len(proposer.log))
+        return self.owner and self.progress.needs_new_fence(self._replication.now_ms(), well=well)
 
     # --- requests ---------------------------------------------------------------------------------------------
 
@@ -590,16 +610,16 @@ class Hand:
         if self.lost is not None:
             answer.set_result(self.lost)
             return answer
-        ready = new_part(self.task, self.log, append) if self.proposer.stage in _WRITING else None
+        ready = missing_entries(self.task, self.log, append) if self.proposer.stage in _WRITING else None
         if ready is None:
             answer.set_result(Refused(Refusal.GAP, self.fence, tip_of(self.task, self.log), self.committed))
             return answer
-        self._waits.add(acknowledged(append), answer, self._loop.time())
-        self.parting.resting = False
+        self._waits.add(commit_reply(append), answer, self._loop.time())
+        self.eviction.resting = False
         if ready:
             self._write(ready, answer, view, keys, inbox)
         elif self.committed < len(self.log):
-            self._sending.again(hasten=True)  # the caller is retrying, so skip the backoff
+            self._sending.again(reset_backoff=True)  # the caller is retrying, so skip the backoff
         self._waits.committed(self.committed)
         self.arm()
         return answer
@@ -620,11 +640,11 @@ class Hand:
             return
         for entry in ready:
             if entry.kind is Kind.CLAIMED:
-                self.standing.opened, self.standing.given_up = entry.seq, False
+                self.progress.opened, self.progress.given_up = entry.seq, False
             elif entry.kind in _GIVEN_UP and not self.proposer.ended:
-                self.standing.given_up = True
-        self.baggage.take(ready[-1].seq, view, keys, inbox)
-        self._carry_out(own_last(effects, self._circle.own), pipelined=not first)
+                self.progress.given_up = True
+        self.pending_metadata.take(ready[-1].seq, view, keys, inbox)
+        self._carry_out(local_last(effects, self._replication.own), pipelined=not first)
 
     def contact(self, voter: str) -> None:
         """Resumes replication to a voter that has confirmed the session's lease again."""
@@ -648,19 +668,21 @@ class Hand:
                 extra={"task": self.task, "fence": self.fence.n},
             )  # fmt: skip
             self._waits.fail(violation)
-            self.drop(self.standing.refusal("fenced", self.fence))
+            self.drop(self.progress.refusal("fenced", self.fence))
             raise
         self._carry_out(effects)
 
     def heard(self, voter: str, sent_ms: int, answer: Appended | Granted | Refused) -> None:
         """Records a voter's reply to a request that was sent at ``sent_ms``."""
-        self.standing.answered(voter, sent_ms, answer)
+        self.progress.answered(voter, sent_ms, answer)
         if isinstance(answer, Granted):
             self._known = max(self._known, answer.committed)
             self._moved_at = self._loop.time()
-        if self.baggage.keys_left:
-            self.baggage.everybody_has(min(self.standing.acked(each) for each in self.proposer.voters))
-        self.parting.look()
+        if self.pending_metadata.keys_left:
+            self.pending_metadata.forget_keys_through(
+                min(self.progress.acked(each) for each in self.proposer.voters)
+            )
+        self.eviction.look()
 
     def _carry_out(self, effects: Sequence[Effect], *, pipelined: bool = False) -> None:
         for effect in effects:
@@ -676,16 +698,16 @@ class Hand:
                     if not self.adopted.done():
                         self.adopted.set_result(Granted(tip_of(self.task, effect.entries), known))
                 case Lost():
-                    self.drop(self.standing.refusal(effect.reason, effect.promised))
+                    self.drop(self.progress.refusal(effect.reason, effect.promised))
                 case _:
                     self._sending.send(effect, pipelined=pipelined)
 
     def _moved(self, seq: int) -> None:
         self._moved_at = self._loop.time()
-        self.baggage.committed(seq)
-        self._circle.committed(self.task, self.fence, self.log, seq)
-        if self._circle.own not in self.proposer.voters and (taken := self.baggage.left()):
-            self._circle.taken_in(taken)
+        self.pending_metadata.committed(seq)
+        self._replication.committed(self.task, self.fence, self.log, seq)
+        if self._replication.own not in self.proposer.voters and (taken := self.pending_metadata.left()):
+            self._replication.taken_in(taken)
         self._waits.committed(seq)
 
     # --- timers -----------------------------------------------------------------------------------------------
@@ -705,20 +727,20 @@ class Hand:
     def _tick(self) -> None:
         self._timer = None
         now, stage = self._loop.time(), self.proposer.stage
-        if stage in _CANDIDATE and outvoted(self, self._circle):
+        if stage in _CANDIDATE and drop_if_outvoted(self, self._replication):
             return
-        if stage in _CANDIDATE and now - self._moved_at > patience_s(self, self._circle):
-            if self.standing.held:
-                self.drop(self.standing.refusal("held", self.fence))
+        if stage in _CANDIDATE and now - self._moved_at > candidacy_timeout_s(self, self._replication):
+            if self.progress.held:
+                self.drop(self.progress.refusal("held", self.fence))
             else:
                 self.give_up(PeerUnavailable(f"task {self.task}: no majority of its voters answers", "ask again"))
             return
-        late_s = now - self._moved_at - self._circle.answer_s
+        late_s = now - self._moved_at - self._replication.answer_s
         if late_s > 0 and late_s > self.transfer_s:
             unknown = PeerUnavailable(
                 f"task {self.task}: no majority of its voters has acknowledged an append yet"
             )
-            self._waits.expire(now - self._circle.answer_s, unknown)
+            self._waits.expire(now - self._replication.answer_s, unknown)
         self._sending.again(everybody=stage in _CANDIDATE)
         self.arm()
 
@@ -727,7 +749,7 @@ class Hand:
         self._waits.fail(error)
         if not self.adopted.done():
             self.adopted.set_exception(error)
-        self.drop(self.standing.refusal("fenced", self.fence))
+        self.drop(self.progress.refusal("fenced", self.fence))
 
     def drop(self, refused: Refused) -> None:
         """Ends this replicator. Nothing more is written under its fence."""
@@ -736,7 +758,7 @@ class Hand:
         self.lost = refused
         if self._timer is not None:
             self._timer.cancel()
-        self.parting.stop()
+        self.eviction.stop()
         self._sending.stop()
         if not self.adopted.done():
             self.adopted.set_result(refused)

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import aiohttp
 
-from sidecar.cluster.rpc.methods import Kind
+from sidecar.cluster.rpc.methods import RpcMethod
 from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import (
     CLOSE_WITHIN_S,
@@ -26,7 +26,7 @@ from sidecar.cluster.transport.channel import (
     Channel,
     Rejected,
     Rejection,
-    brisk,
+    limit_unsent_bytes,
     refuse,
 )
 from sidecar.cluster.transport.framing import (
@@ -39,10 +39,10 @@ from sidecar.cluster.transport.framing import (
     Message,
     Pushed,
 )
-from sidecar.cluster.transport.handshake import WITHIN_S, Peer, Side, dialled, host_of
+from sidecar.cluster.transport.handshake import WITHIN_S, HandshakeConfig, Peer, client_handshake, host_of
 from sidecar.errors import PeerUnavailable
 from sidecar.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
-from sidecar.net.dns import RememberingResolver
+from sidecar.net.dns import FallbackResolver
 from sidecar.ports import Observer
 
 log = logging.getLogger(__name__)
@@ -78,7 +78,7 @@ LOOK_S = 0.1
 
 @dataclass(slots=True)
 class _Pending:
-    kind: Kind[Any, Any]
+    kind: RpcMethod[Any, Any]
     future: asyncio.Future[Any]
     size: int
     timeout_s: float
@@ -99,7 +99,7 @@ class _Subscription:
         self.news.set()
 
 
-class Calls:
+class PendingCalls:
     """The pending requests and subscriptions of one connection.
 
     Args:
@@ -112,7 +112,7 @@ class Calls:
         self._channel, self._who, self._malformed = channel, who, malformed
         self._loop = asyncio.get_running_loop()
         self._pending: dict[int, _Pending] = {}
-        self._subscriptions: dict[int, tuple[Kind[Any, Any], _Subscription]] = {}
+        self._subscriptions: dict[int, tuple[RpcMethod[Any, Any], _Subscription]] = {}
         self._bytes = 0
         self._last_id = 0
         self._part_bytes = 0
@@ -126,19 +126,19 @@ class Calls:
         """See ``Channel.part_bytes``."""
         return self._channel.part_bytes
 
-    def ask(self, kind: Kind[A, B], asked: A, timeout_s: float = TIMEOUT_S) -> asyncio.Future[B]:
+    def ask(self, kind: RpcMethod[A, B], asked: A, timeout_s: float = TIMEOUT_S) -> asyncio.Future[B]:
         """Queues a request and returns a future for the reply, which can fail only with ``PeerUnavailable``."""
         if self._over:
-            return failed(PeerUnavailable(self._over))
+            return failed_future(PeerUnavailable(self._over))
         try:
             data = framing.ask(self._last_id + 1, kind.name, kind.asked.pack(asked))
         except (ValueError, OverflowError) as error:  # a lone surrogate, or an integer out of range
-            return failed(PeerUnavailable(f"{self._who}: {kind.name} cannot be sent: {error}"))
+            return failed_future(PeerUnavailable(f"{self._who}: {kind.name} cannot be sent: {error}"))
         size = len(data)
         if size > MESSAGE_BYTES_MAX:
-            return failed(PeerUnavailable(f"{self._who}: {kind.name} of {size} bytes cannot be sent"))
+            return failed_future(PeerUnavailable(f"{self._who}: {kind.name} of {size} bytes cannot be sent"))
         if len(self._pending) >= UNANSWERED_MAX or self._bytes >= UNANSWERED_BYTES_MAX:
-            return failed(PeerUnavailable(f"{self._who} has too many unanswered requests"))
+            return failed_future(PeerUnavailable(f"{self._who} has too many unanswered requests"))
         self._last_id += 1
         if kind.bulky:
             timeout_s *= self._growth()
@@ -151,7 +151,7 @@ class Calls:
             self._looking = self._loop.call_later(LOOK_S, self._look)
         return pending.future
 
-    async def subscribe(self, kind: Kind[A, B], asked: A) -> AsyncIterator[B]:
+    async def subscribe(self, kind: RpcMethod[A, B], asked: A) -> AsyncIterator[B]:
         """Yields the items that the peer pushes, until the peer ends the subscription.
 
         Raises:
@@ -280,7 +280,7 @@ class Calls:
             self._looking = self._loop.call_later(LOOK_S, self._look)
 
 
-def failed(error: PeerUnavailable) -> asyncio.Future[Any]:
+def failed_future(error: PeerUnavailable) -> asyncio.Future[Any]:
     """Returns a future that has already failed with ``error``."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     fail(future, error)
@@ -307,7 +307,7 @@ GRACE_S = 5.0
 """Grace period before logging that a peer that was never met is unreachable."""
 
 
-class Fault(NamedTuple):
+class LinkFault(NamedTuple):
     """The reason why a link is down.
 
     Attributes:
@@ -382,7 +382,7 @@ def remedy(why: Rejected) -> str:
     return _WORDS.get(why.code, ("", ""))[1]
 
 
-class Outage:
+class OutageLog:
     """Logs the outages of one link.
 
     Args:
@@ -409,7 +409,7 @@ class Outage:
             self._say(logging.INFO, "up", f"connected to {name}")
         self._met, self._lost, self._told = True, "", ""
 
-    def lost(self, name: str, fault: Fault, now: float) -> None:
+    def lost(self, name: str, fault: LinkFault, now: float) -> None:
         """Records a disconnect. Silence is logged now; other causes are logged with the next dial's result."""
         self._since = now
         if fault.kind == SILENT:
@@ -418,7 +418,7 @@ class Outage:
         else:
             self._lost = fault.problem
 
-    def down(self, name: str, fault: Fault, now: float, *, refused: bool = False) -> None:
+    def down(self, name: str, fault: LinkFault, now: float, *, refused: bool = False) -> None:
         """Logs a failed dial unless it repeats the last one. A refusal gets no grace period."""
         if fault.kind == self._told or (self._told == SILENT and fault.kind == AWAY):
             return
@@ -459,7 +459,7 @@ CONNECT_WITHIN_S = 2.0
 LASTED_S = 1.0
 
 
-class Line:
+class RpcClient:
     """A connection to one peer that reconnects automatically.
 
     Args:
@@ -484,12 +484,12 @@ class Line:
     def __init__(
         self,
         url: str,
-        side: Callable[[], Side],
+        side: Callable[[], HandshakeConfig],
         observer: Observer,
         *,
         timeout_s: float = TIMEOUT_S,
         ssl_context: ssl.SSLContext | None = None,
-        on_change: Callable[[Line], None] | None = None,
+        on_change: Callable[[RpcClient], None] | None = None,
     ) -> None:
         self.url = url
         self.peer: Peer | None = None
@@ -498,10 +498,10 @@ class Line:
         self._side, self._observer, self._ssl, self._on_change = side, observer, ssl_context, on_change
         self._timeout_s, self.asked_at = timeout_s, 0.0
         self._voter = ""
-        self._calls: Calls | None = None
+        self._calls: PendingCalls | None = None
         self._hurry = asyncio.Event()
         self._pausing_since = math.inf
-        self._outage = Outage(url, time.monotonic())
+        self._outage = OutageLog(url, time.monotonic())
 
     @property
     def connected(self) -> bool:
@@ -542,7 +542,7 @@ class Line:
         """Keeps the connection up, redialling as needed, until cancelled."""
         failures = brief = 0
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_WITHIN_S)
-        connector = aiohttp.TCPConnector(ttl_dns_cache=1, resolver=RememberingResolver())
+        connector = aiohttp.TCPConnector(ttl_dns_cache=1, resolver=FallbackResolver())
         async with aiohttp.ClientSession(connector=connector, timeout=timeout, trust_env=False) as session:
             while True:
                 self._hurry.clear()  # before the attempt, so that a hurry() during it triggers a redial
@@ -553,11 +553,11 @@ class Line:
                 failures = failures + 1 if lasted_s is None else brief
                 self._pausing_since = time.monotonic()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(ITSELF_AGAIN_S if self.itself else pause(failures)):
+                    async with asyncio.timeout(ITSELF_AGAIN_S if self.itself else reconnect_delay_s(failures)):
                         await self._hurry.wait()
                 self._pausing_since = math.inf
 
-    def ask(self, kind: Kind[A, B], asked: A, timeout_s: float | None = None) -> asyncio.Future[B]:
+    def ask(self, kind: RpcMethod[A, B], asked: A, timeout_s: float | None = None) -> asyncio.Future[B]:
         """Queues a request before returning.
 
         Args:
@@ -570,11 +570,11 @@ class Line:
         """
         if self._calls is None:
             self.needed()
-            return failed(PeerUnavailable(f"{self.name} {self.problem}"))
+            return failed_future(PeerUnavailable(f"{self.name} {self.problem}"))
         self.asked_at = time.monotonic()
         return self._calls.ask(kind, asked, self._timeout_s if timeout_s is None else timeout_s)
 
-    def subscribe(self, kind: Kind[A, B], asked: A) -> AsyncIterator[B]:
+    def subscribe(self, kind: RpcMethod[A, B], asked: A) -> AsyncIterator[B]:
         """Returns an iterator over the items that the peer pushes, until the peer ends the subscription.
 
         Raises:
@@ -594,19 +594,19 @@ class Line:
             self._refused(why)
             return None
         except Broken as why:
-            self._down(Fault(SILENT if why.silent else AWAY, f"cannot be reached: {why}"))
+            self._down(LinkFault(SILENT if why.silent else AWAY, f"cannot be reached: {why}"))
             return None
         return loop.time() - begun
 
     async def _connection(self, session: aiohttp.ClientSession) -> None:
         ws = await self._dialled(session)
-        calls: Calls | None = None
+        calls: PendingCalls | None = None
         try:
-            brisk(ws.get_extra_info("socket"))
+            limit_unsent_bytes(ws.get_extra_info("socket"))
             self.from_host = host_of(ws.get_extra_info("sockname"))
             before = self.peer
-            self.peer, channel = await dialled(ws, self._side())
-            calls = self._calls = Calls(channel, self.name, self._malformed)
+            self.peer, channel = await client_handshake(ws, self._side())
+            calls = self._calls = PendingCalls(channel, self.name, self._malformed)
             self._up(anew=before is not None and before.identity.session != self.peer.identity.session)
             await channel.run(calls.take, self._observer)
         except Rejected as why:
@@ -615,7 +615,7 @@ class Line:
         except Broken as why:
             if calls is None:
                 raise
-            fault = Fault(SILENT if why.silent else "lost", f"was lost: {why}")
+            fault = LinkFault(SILENT if why.silent else "lost", f"was lost: {why}")
             self.problem = fault.problem
             self._outage.lost(self.name, fault, time.monotonic())
         finally:
@@ -667,9 +667,9 @@ class Line:
             return
         self._observer.count("peers.refused", side="dialling", code=str(why.code))
         by = "refuses this sidecar" if why.told else "is refused"
-        self._down(Fault(str(why.code), f"{by}: {reason(why)}", remedy(why)), refused=True)
+        self._down(LinkFault(str(why.code), f"{by}: {reason(why)}", remedy(why)), refused=True)
 
-    def _down(self, fault: Fault, *, refused: bool = False) -> None:
+    def _down(self, fault: LinkFault, *, refused: bool = False) -> None:
         self.problem, self.refused = fault.problem, refused
         self._outage.down(self.name, fault, time.monotonic(), refused=refused)
 
@@ -691,7 +691,7 @@ def _unconnected(error: aiohttp.ClientConnectorError) -> str:
     return os.strerror(number) if number else str(error.os_error)
 
 
-def pause(failures: int) -> float:
+def reconnect_delay_s(failures: int) -> float:
     """Returns the jittered backoff, in seconds, after this many consecutive failed dials."""
     first, longest = DIAL_AGAIN_S
     longest = min(longest, first * (1 << min(failures, 10)))

@@ -10,8 +10,17 @@ from msgspec import Meta, field
 from bridge.journal import NO_FENCE, Entry, Fence, Kind, Tip
 from bridge.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
 from bridge.session import Renewal
-from sidecar.cluster.transport.framing import Codec, Digest, Packed, Plain, Text, Whole, as_it_is
-from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, SessionRow, TaskView
+from sidecar.cluster.transport.framing import Codec, Digest, Packed, Plain, Text, Whole, unchanged
+from sidecar.records import (
+    AppendMetadata,
+    Caller,
+    HandoffRow,
+    KeyRow,
+    ListQuery,
+    SessionCard,
+    SessionRow,
+    TaskView,
+)
 
 # -----------------------------------------------------------------------------------------------------------------
 # Wire formats of the journal protocol: fences, entries, claims, appends and their replies.
@@ -123,50 +132,50 @@ class RefusedPacked(Packed, tag=3):
     committed: Whole
 
 
-def entry_packed(entry: Entry) -> object:
+def pack_entry(entry: Entry) -> object:
     """Packs an entry for encoding."""
     seq, (n, session), kind, at, body_hash, prev, digest, body = entry
     return (seq, n, session, kind, at, _raw(body_hash), _raw(prev), _raw(digest), body)
 
 
-def tip_packed(tip: Tip) -> object:
+def pack_tip(tip: Tip) -> object:
     """Packs a tip for encoding."""
     return (tip.fence, tip.seq, _raw(tip.hash))
 
 
-def entries_packed(entries: Sequence[Entry]) -> object:
+def pack_entries(entries: Sequence[Entry]) -> object:
     """Packs entries for encoding."""
-    return [entry_packed(entry) for entry in entries]
+    return [pack_entry(entry) for entry in entries]
 
 
-def claim_packed(claim: Claim) -> object:
+def pack_claim(claim: Claim) -> object:
     """Packs a claim for encoding."""
     return (claim.task, claim.fence, claim.candidate, claim.seen)
 
 
-def claim_of(packed: ClaimPacked) -> Claim:
+def unpack_claim(packed: ClaimPacked) -> Claim:
     """Converts a decoded claim to a ``Claim``."""
     return Claim(packed.task, packed.fence.record(), packed.candidate, packed.seen.record())
 
 
-def append_packed(append: Append) -> object:
+def pack_append(append: Append) -> object:
     """Packs an append for encoding."""
-    after_hash, entries = _raw(append.after_hash), entries_packed(append.entries)
+    after_hash, entries = _raw(append.after_hash), pack_entries(append.entries)
     return (append.task, append.fence, append.after_seq, after_hash, entries, append.committed)
 
 
-def append_of(packed: AppendPacked) -> Append:
+def unpack_append(packed: AppendPacked) -> Append:
     """Converts a decoded append to an ``Append``. The voter verifies the hash chain before storing it."""
     entries, after_hash = [each.record() for each in packed.entries], packed.after_hash.hex()
     return Append(packed.task, packed.fence.record(), packed.after_seq, after_hash, entries, packed.committed)
 
 
-def renewal_packed(renewal: Renewal) -> object:
+def pack_renewal(renewal: Renewal) -> object:
     """Packs a renewal for encoding."""
     return tuple(renewal)
 
 
-def renewal_of(packed: RenewalPacked) -> Renewal:
+def unpack_renewal(packed: RenewalPacked) -> Renewal:
     """Converts a decoded renewal to a ``Renewal``."""
     return Renewal(packed.member, packed.incarnation, packed.session)
 
@@ -174,11 +183,11 @@ def renewal_of(packed: RenewalPacked) -> Renewal:
 def _answer_packed(answer: Granted | Appended | Refused) -> object:
     match answer:
         case Granted():
-            return (1, tip_packed(answer.tip), answer.committed)
+            return (1, pack_tip(answer.tip), answer.committed)
         case Appended():
             return (2, answer.fence, answer.seq, _raw(answer.hash), answer.committed)
         case Refused():
-            return (3, answer.reason, answer.promised, tip_packed(answer.tip), answer.committed)
+            return (3, answer.reason, answer.promised, pack_tip(answer.tip), answer.committed)
 
 
 def _refused(packed: RefusedPacked) -> Refused:
@@ -208,14 +217,14 @@ def _raw(digest: str) -> bytes:
 CLAIM_ANSWER: Codec[Granted | Refused] = Codec(GrantedPacked | RefusedPacked, _answer_packed, _claim_answer)
 APPEND_ANSWER: Codec[Appended | Refused] = Codec(AppendedPacked | RefusedPacked, _answer_packed, _append_answer)
 PREFIX: Codec[tuple[Entry, ...] | None] = Codec(
-    list[EntryPacked] | None, lambda entries: None if entries is None else entries_packed(entries), _prefix
+    list[EntryPacked] | None, lambda entries: None if entries is None else pack_entries(entries), _prefix
 )
 ENTRIES: Codec[list[Entry]] = Codec(
-    list[EntryPacked], entries_packed, lambda packed: [each.record() for each in packed]
+    list[EntryPacked], pack_entries, lambda packed: [each.record() for each in packed]
 )
-YES: Codec[bool] = Codec(bool, as_it_is, as_it_is)
-NOTHING: Codec[None] = Codec(None, as_it_is, as_it_is)
-OPAQUE: Codec[bytes] = Codec(bytes, as_it_is, as_it_is)
+YES: Codec[bool] = Codec(bool, unchanged, unchanged)
+NOTHING: Codec[None] = Codec(None, unchanged, unchanged)
+OPAQUE: Codec[bytes] = Codec(bytes, unchanged, unchanged)
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -275,7 +284,7 @@ class ViewPacked(Packed):
         )
 
 
-class RidersPacked(Packed):
+class AppendMetadataPacked(Packed):
     """Wire format of an append's metadata. Inbox ids are omitted, because they are local to the sender."""
 
     view: ViewPacked | None
@@ -372,24 +381,24 @@ Page = tuple[list[TaskView], int, tuple[int, str] | None]
 """The result of ``Reads.list_tasks``: views, total count and the next page's cursor."""
 
 
-def riders_packed(riders: Riders) -> object:
+def pack_metadata(append_metadata: AppendMetadata) -> object:
     """Packs an append's metadata for encoding."""
-    view = None if riders.view is None else view_packed(riders.view)
-    return (view, riders.view_seq, [key_packed(key) for key in riders.keys])
+    view = None if append_metadata.view is None else pack_view(append_metadata.view)
+    return (view, append_metadata.view_seq, [pack_key(key) for key in append_metadata.keys])
 
 
-def riders_of(packed: RidersPacked) -> Riders:
-    """Converts decoded metadata to ``Riders``."""
+def unpack_metadata(packed: AppendMetadataPacked) -> AppendMetadata:
+    """Converts decoded metadata to ``AppendMetadata``."""
     view = None if packed.view is None else packed.view.record()
-    return Riders(view, packed.view_seq, tuple([key.record() for key in packed.keys]))
+    return AppendMetadata(view, packed.view_seq, tuple([key.record() for key in packed.keys]))
 
 
-def key_packed(key: KeyRow) -> object:
+def pack_key(key: KeyRow) -> object:
     """Packs a message key's row for encoding."""
     return (key.key_hash, key.generation, key.task_id, key.intent, key.answered)
 
 
-def view_packed(view: TaskView) -> object:
+def pack_view(view: TaskView) -> object:
     """Packs a task view for encoding."""
     return (
         view.task_id,
@@ -404,7 +413,7 @@ def view_packed(view: TaskView) -> object:
     )
 
 
-def card_packed(card: SessionCard) -> object:
+def pack_card(card: SessionCard) -> object:
     """Packs a session card for encoding."""
     return (
         card.name,
@@ -421,7 +430,7 @@ def card_packed(card: SessionCard) -> object:
     )
 
 
-def card_of(packed: CardPacked) -> SessionCard:
+def unpack_card(packed: CardPacked) -> SessionCard:
     """Converts a decoded card to a ``SessionCard``."""
     return SessionCard(
         packed.name,
@@ -442,7 +451,7 @@ def _row_packed(row: HandoffRow | None) -> object:
     if row is None:
         return None
     seen = row.voter
-    voter = (seen.promised, tip_packed(seen.tip), seen.committed, None, 0, seen.purged)
+    voter = (seen.promised, pack_tip(seen.tip), seen.committed, None, 0, seen.purged)
     return (row.task, voter, row.owner, row.released, row.terminal, row.state, row.task_state, row.status_at)
 
 
@@ -489,17 +498,17 @@ ROWS: Codec[list[HandoffRow]] = Codec(
 )
 VIEW: Codec[TaskView | None] = Codec(
     ViewPacked | None,
-    lambda view: None if view is None else view_packed(view),
+    lambda view: None if view is None else pack_view(view),
     lambda packed: None if packed is None else packed.record(),
 )
 KEYS: Codec[list[KeyRow]] = Codec(
     list[KeyPacked],
-    lambda keys: [key_packed(key) for key in keys],
+    lambda keys: [pack_key(key) for key in keys],
     lambda packed: [key.record() for key in packed],
 )
 QUERY: Codec[TaskQuery] = Codec(QueryPacked, _query_packed, _query)
 PAGE: Codec[Page] = Codec(
-    PagePacked, lambda page: ([view_packed(view) for view in page[0]], page[1], page[2]), _page
+    PagePacked, lambda page: ([pack_view(view) for view in page[0]], page[1], page[2]), _page
 )
 
 
@@ -512,7 +521,7 @@ SILENT_MS = 60_000
 """Sessions that have been silent for this long are left out of the list."""
 
 
-class Told(NamedTuple):
+class ReportedSession(NamedTuple):
     """A session as reported by another host.
 
     Attributes:
@@ -529,17 +538,17 @@ class Told(NamedTuple):
     refused: bool = False
 
 
-class _Told(Packed):
+class _ReportedSession(Packed):
     card: CardPacked
     age_ms: Whole
     released: bool
     refused: bool = False
 
 
-def told(rows: Sequence[SessionRow]) -> list[Told]:
+def sessions_to_report(rows: Sequence[SessionRow]) -> list[ReportedSession]:
     """Returns the list to send: at most ``SESSIONS_MAX`` sessions that were heard from recently."""
     heard = [row for row in rows if row.age_ms < SILENT_MS][:SESSIONS_MAX]
-    return [Told(_card(row), row.age_ms, row.released, row.refused) for row in heard]
+    return [ReportedSession(_card(row), row.age_ms, row.released, row.refused) for row in heard]
 
 
 def _card(row: SessionRow) -> SessionCard:
@@ -549,10 +558,12 @@ def _card(row: SessionRow) -> SessionCard:
     )  # fmt: skip
 
 
-TOLD: Codec[list[Told]] = Codec(
-    Annotated[list[_Told], Meta(max_length=SESSIONS_MAX)],
-    lambda every: [(card_packed(each.card), each.age_ms, each.released, each.refused) for each in every],
-    lambda packed: [Told(card_of(each.card), each.age_ms, each.released, each.refused) for each in packed],
+TOLD: Codec[list[ReportedSession]] = Codec(
+    Annotated[list[_ReportedSession], Meta(max_length=SESSIONS_MAX)],
+    lambda every: [(pack_card(each.card), each.age_ms, each.released, each.refused) for each in every],
+    lambda packed: [
+        ReportedSession(unpack_card(each.card), each.age_ms, each.released, each.refused) for each in packed
+    ],
 )
 
 
@@ -572,30 +583,30 @@ BEHIND_MAX = 1000
 """Maximum number of handoffs in one request or reply."""
 
 
-class _Begun(Packed):
+class _HandoffPage(Packed):
     number: Whole
     task: Plain
     committed: Whole
 
 
-class _Stand(Packed):
+class _CommitPosition(Packed):
     task: Plain
     committed: Whole
 
 
-_Stands = Annotated[list[_Stand], Meta(max_length=BEHIND_MAX)]
+_Stands = Annotated[list[_CommitPosition], Meta(max_length=BEHIND_MAX)]
 _Tasks = Annotated[list[Plain], Meta(max_length=BEHIND_MAX)]
 
 
 STANDS: Codec[Sequence[Stand]] = Codec(
-    _Stands, as_it_is, lambda packed: [(each.task, each.committed) for each in packed]
+    _Stands, unchanged, lambda packed: [(each.task, each.committed) for each in packed]
 )
 BEGUN_ANSWER: Codec[Sequence[Begun]] = Codec(
-    Annotated[list[_Begun], Meta(max_length=BEHIND_MAX)],
-    as_it_is,
+    Annotated[list[_HandoffPage], Meta(max_length=BEHIND_MAX)],
+    unchanged,
     lambda packed: [(each.number, each.task, each.committed) for each in packed],
 )
-BEHIND_ANSWER: Codec[list[str]] = Codec(_Tasks, as_it_is, as_it_is)
+BEHIND_ANSWER: Codec[list[str]] = Codec(_Tasks, unchanged, unchanged)
 
 
 # -----------------------------------------------------------------------------------------------------------------

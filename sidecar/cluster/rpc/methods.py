@@ -33,32 +33,32 @@ from sidecar.cluster.rpc.messages import (
     TOLD,
     VIEW,
     YES,
+    AppendMetadataPacked,
     AppendPacked,
     Begun,
     CardPacked,
     ClaimPacked,
     Page,
     RenewalPacked,
-    RidersPacked,
+    ReportedSession,
     Stand,
     TaskCount,
     TaskQuery,
     TipPacked,
-    Told,
-    append_of,
-    append_packed,
-    card_of,
-    card_packed,
-    claim_of,
-    claim_packed,
-    renewal_of,
-    renewal_packed,
-    riders_of,
-    riders_packed,
-    tip_packed,
+    pack_append,
+    pack_card,
+    pack_claim,
+    pack_metadata,
+    pack_renewal,
+    pack_tip,
+    unpack_append,
+    unpack_card,
+    unpack_claim,
+    unpack_metadata,
+    unpack_renewal,
 )
-from sidecar.cluster.transport.framing import NAME, Codec, Packed, Plain, Text, Whole, as_it_is
-from sidecar.records import HandoffRow, KeyRow, Riders, SessionCard, TaskView
+from sidecar.cluster.transport.framing import NAME, Codec, Packed, Plain, Text, Whole, unchanged
+from sidecar.records import AppendMetadata, HandoffRow, KeyRow, SessionCard, TaskView
 
 CARD_BYTES_MAX = 4 << 20
 """Four times the limit on a card read from an agent, because numbers may grow when they are re-encoded."""
@@ -70,22 +70,22 @@ A = TypeVar("A")
 B = TypeVar("B")
 
 
-class ClaimAsk(NamedTuple):
+class ClaimRequest(NamedTuple):
     """Request for a claim or pre-vote at the voter with id ``to``."""
 
     to: str
     claim: Claim
 
 
-class AppendAsk(NamedTuple):
+class AppendRequest(NamedTuple):
     """Request to append entries, with their accompanying metadata."""
 
     to: str
     append: Append
-    riders: Riders
+    append_metadata: AppendMetadata
 
 
-class PrefixAsk(NamedTuple):
+class PrefixRequest(NamedTuple):
     """Request for the next chunk of the journal prefix that ends exactly at ``tip``."""
 
     to: str
@@ -94,7 +94,7 @@ class PrefixAsk(NamedTuple):
     after: int
 
 
-class RenewAsk(NamedTuple):
+class RenewRequest(NamedTuple):
     """Request to renew a session's lease, with the session's current card."""
 
     to: str
@@ -102,14 +102,14 @@ class RenewAsk(NamedTuple):
     card: SessionCard
 
 
-class ReleaseAsk(NamedTuple):
+class ReleaseRequest(NamedTuple):
     """Request to release a session's lease."""
 
     to: str
     renewal: Renewal
 
 
-class EntriesAsk(NamedTuple):
+class EntriesRequest(NamedTuple):
     """Request for committed entries after a position."""
 
     task: str
@@ -118,7 +118,7 @@ class EntriesAsk(NamedTuple):
     bytes_max: int
 
 
-class TailAsk(NamedTuple):
+class TailRequest(NamedTuple):
     """Request to subscribe to committed entries after a position."""
 
     task: str
@@ -133,14 +133,14 @@ class Delivery(NamedTuple):
     body: bytes
 
 
-class CardAsk(NamedTuple):
+class CardRequest(NamedTuple):
     """Request for a group's agent card, unless it matches ``digest`` (b"" if the requester has none)."""
 
     group: str
     digest: bytes
 
 
-class WorkAsk(NamedTuple):
+class ActiveHandoffsRequest(NamedTuple):
     """Request for active handoffs, except those owned by ``but_of``; see ``Reads.handoffs_at_work``."""
 
     but_of: Sequence[str]
@@ -148,7 +148,7 @@ class WorkAsk(NamedTuple):
     after: str = ""
 
 
-class Other(NamedTuple):
+class ExtensionRequest(NamedTuple):
     """An extension request with an opaque payload."""
 
     kind: str
@@ -163,7 +163,7 @@ class _Claim(Packed):
 class _Append(Packed):
     to: Plain
     append: AppendPacked
-    riders: RidersPacked
+    append_metadata: AppendMetadataPacked
 
 
 class _Prefix(Packed):
@@ -213,12 +213,12 @@ class _Work(Packed):
     after: Plain
 
 
-class _Other(Packed):
+class _Extension(Packed):
     kind: Plain
     payload: bytes
 
 
-class Kind(NamedTuple, Generic[A, B]):
+class RpcMethod(NamedTuple, Generic[A, B]):
     """One RPC method.
 
     Attributes:
@@ -236,63 +236,69 @@ class Kind(NamedTuple, Generic[A, B]):
     bulky: bool = False
 
 
-_CLAIM: Codec[ClaimAsk] = Codec(
+_CLAIM: Codec[ClaimRequest] = Codec(
     _Claim,
-    lambda ask: (ask.to, claim_packed(ask.claim)),
-    lambda packed: ClaimAsk(packed.to, claim_of(packed.claim)),
+    lambda ask: (ask.to, pack_claim(ask.claim)),
+    lambda packed: ClaimRequest(packed.to, unpack_claim(packed.claim)),
 )
-_APPEND: Codec[AppendAsk] = Codec(
+_APPEND: Codec[AppendRequest] = Codec(
     _Append,
-    lambda ask: (ask.to, append_packed(ask.append), riders_packed(ask.riders)),
-    lambda packed: AppendAsk(packed.to, append_of(packed.append), riders_of(packed.riders)),
+    lambda ask: (ask.to, pack_append(ask.append), pack_metadata(ask.append_metadata)),
+    lambda packed: AppendRequest(packed.to, unpack_append(packed.append), unpack_metadata(packed.append_metadata)),
 )
-_PREFIX: Codec[PrefixAsk] = Codec(
+_PREFIX: Codec[PrefixRequest] = Codec(
     _Prefix,
-    lambda ask: (ask.to, ask.task, tip_packed(ask.tip), ask.after),
-    lambda packed: PrefixAsk(packed.to, packed.task, packed.tip.record(), packed.after),
+    lambda ask: (ask.to, ask.task, pack_tip(ask.tip), ask.after),
+    lambda packed: PrefixRequest(packed.to, packed.task, packed.tip.record(), packed.after),
 )
-_RENEW: Codec[RenewAsk] = Codec(
+_RENEW: Codec[RenewRequest] = Codec(
     _Renew,
-    lambda ask: (ask.to, renewal_packed(ask.renewal), card_packed(ask.card)),
-    lambda packed: RenewAsk(packed.to, renewal_of(packed.renewal), card_of(packed.card)),
+    lambda ask: (ask.to, pack_renewal(ask.renewal), pack_card(ask.card)),
+    lambda packed: RenewRequest(packed.to, unpack_renewal(packed.renewal), unpack_card(packed.card)),
 )
-_RELEASE: Codec[ReleaseAsk] = Codec(
+_RELEASE: Codec[ReleaseRequest] = Codec(
     _Release,
-    lambda ask: (ask.to, renewal_packed(ask.renewal)),
-    lambda packed: ReleaseAsk(packed.to, renewal_of(packed.renewal)),
+    lambda ask: (ask.to, pack_renewal(ask.renewal)),
+    lambda packed: ReleaseRequest(packed.to, unpack_renewal(packed.renewal)),
 )
-_ENTRIES: Codec[EntriesAsk] = Codec(
-    _Entries, tuple, lambda packed: EntriesAsk(packed.task, packed.after, packed.limit, packed.bytes_max)
+_ENTRIES: Codec[EntriesRequest] = Codec(
+    _Entries, tuple, lambda packed: EntriesRequest(packed.task, packed.after, packed.limit, packed.bytes_max)
 )
-_TAIL: Codec[TailAsk] = Codec(_Tail, tuple, lambda packed: TailAsk(packed.task, packed.after))
+_TAIL: Codec[TailRequest] = Codec(_Tail, tuple, lambda packed: TailRequest(packed.task, packed.after))
 _DELIVERY: Codec[Delivery] = Codec(
     _Delivery, tuple, lambda packed: Delivery(packed.task, packed.kind, packed.body)
 )
-_CARD: Codec[CardAsk] = Codec(_Card, tuple, lambda packed: CardAsk(packed.group, packed.digest))
-_CARD_ANSWER: Codec[bytes | None] = Codec(AgentCard | None, as_it_is, as_it_is)
-_WORK: Codec[WorkAsk] = Codec(_Work, tuple, lambda packed: WorkAsk(packed.but_of, packed.promised, packed.after))
-_OTHER: Codec[Other] = Codec(_Other, tuple, lambda packed: Other(packed.kind, packed.payload))
+_CARD: Codec[CardRequest] = Codec(_Card, tuple, lambda packed: CardRequest(packed.group, packed.digest))
+_CARD_ANSWER: Codec[bytes | None] = Codec(AgentCard | None, unchanged, unchanged)
+_WORK: Codec[ActiveHandoffsRequest] = Codec(
+    _Work, tuple, lambda packed: ActiveHandoffsRequest(packed.but_of, packed.promised, packed.after)
+)
+_OTHER: Codec[ExtensionRequest] = Codec(
+    _Extension, tuple, lambda packed: ExtensionRequest(packed.kind, packed.payload)
+)
 
 
-PRE_VOTE: Kind[ClaimAsk, Granted | Refused] = Kind("pre_vote", _CLAIM, CLAIM_ANSWER)
-CLAIM: Kind[ClaimAsk, Granted | Refused] = Kind("claim", _CLAIM, CLAIM_ANSWER, urgent=False)
-APPEND: Kind[AppendAsk, Appended | Refused] = Kind("append", _APPEND, APPEND_ANSWER, urgent=False)
-READ_PREFIX: Kind[PrefixAsk, tuple[Entry, ...] | None] = Kind("read_prefix", _PREFIX, PREFIX, bulky=True)
-RENEW: Kind[RenewAsk, bool] = Kind("renew", _RENEW, YES)
-RELEASE: Kind[ReleaseAsk, None] = Kind("release", _RELEASE, NOTHING, urgent=False)
-ROW_OF: Kind[str, HandoffRow | None] = Kind("row", NAME, ROW)
-VIEW_OF: Kind[str, TaskView | None] = Kind("view", NAME, VIEW, bulky=True)
-KEYS_OF: Kind[str, list[KeyRow]] = Kind("keys", NAME, KEYS)
-ENTRIES_OF: Kind[EntriesAsk, list[Entry]] = Kind("entries", _ENTRIES, ENTRIES, bulky=True)
-LIST: Kind[TaskQuery, Page] = Kind("list", QUERY, PAGE, bulky=True)
-COUNT_OF: Kind[TaskCount, int] = Kind("count", COUNT, Codec(Whole, as_it_is, as_it_is))
-TAIL: Kind[TailAsk, list[Entry]] = Kind("tail", _TAIL, ENTRIES)
-DELIVER: Kind[Delivery, bytes] = Kind("deliver", _DELIVERY, OPAQUE, urgent=False)
-CARD: Kind[CardAsk, bytes | None] = Kind("card", _CARD, _CARD_ANSWER, bulky=True)
-BEHIND: Kind[Sequence[Stand], list[str]] = Kind("behind", STANDS, BEHIND_ANSWER)
-BEGUN: Kind[int, Sequence[Begun]] = Kind("begun", Codec(Whole, as_it_is, as_it_is), BEGUN_ANSWER)
-NEWS: Kind[None, str] = Kind("news", NOTHING, NAME)
-SESSIONS: Kind[None, list[Told]] = Kind("sessions", NOTHING, TOLD)
-AT_WORK: Kind[WorkAsk, list[HandoffRow]] = Kind("at_work", _WORK, ROWS, bulky=True)
-GOSSIP: Kind[bytes, bytes] = Kind("gossip", OPAQUE, OPAQUE)
-OTHER: Kind[Other, bytes] = Kind("other", _OTHER, OPAQUE)
+PRE_VOTE: RpcMethod[ClaimRequest, Granted | Refused] = RpcMethod("pre_vote", _CLAIM, CLAIM_ANSWER)
+CLAIM: RpcMethod[ClaimRequest, Granted | Refused] = RpcMethod("claim", _CLAIM, CLAIM_ANSWER, urgent=False)
+APPEND: RpcMethod[AppendRequest, Appended | Refused] = RpcMethod("append", _APPEND, APPEND_ANSWER, urgent=False)
+READ_PREFIX: RpcMethod[PrefixRequest, tuple[Entry, ...] | None] = RpcMethod(
+    "read_prefix", _PREFIX, PREFIX, bulky=True
+)
+RENEW: RpcMethod[RenewRequest, bool] = RpcMethod("renew", _RENEW, YES)
+RELEASE: RpcMethod[ReleaseRequest, None] = RpcMethod("release", _RELEASE, NOTHING, urgent=False)
+ROW_OF: RpcMethod[str, HandoffRow | None] = RpcMethod("row", NAME, ROW)
+VIEW_OF: RpcMethod[str, TaskView | None] = RpcMethod("view", NAME, VIEW, bulky=True)
+KEYS_OF: RpcMethod[str, list[KeyRow]] = RpcMethod("keys", NAME, KEYS)
+ENTRIES_OF: RpcMethod[EntriesRequest, list[Entry]] = RpcMethod("entries", _ENTRIES, ENTRIES, bulky=True)
+LIST: RpcMethod[TaskQuery, Page] = RpcMethod("list", QUERY, PAGE, bulky=True)
+COUNT_OF: RpcMethod[TaskCount, int] = RpcMethod("count", COUNT, Codec(Whole, unchanged, unchanged))
+TAIL: RpcMethod[TailRequest, list[Entry]] = RpcMethod("tail", _TAIL, ENTRIES)
+DELIVER: RpcMethod[Delivery, bytes] = RpcMethod("deliver", _DELIVERY, OPAQUE, urgent=False)
+CARD: RpcMethod[CardRequest, bytes | None] = RpcMethod("card", _CARD, _CARD_ANSWER, bulky=True)
+BEHIND: RpcMethod[Sequence[Stand], list[str]] = RpcMethod("behind", STANDS, BEHIND_ANSWER)
+BEGUN: RpcMethod[int, Sequence[Begun]] = RpcMethod("begun", Codec(Whole, unchanged, unchanged), BEGUN_ANSWER)
+NEWS: RpcMethod[None, str] = RpcMethod("news", NOTHING, NAME)
+SESSIONS: RpcMethod[None, list[ReportedSession]] = RpcMethod("sessions", NOTHING, TOLD)
+AT_WORK: RpcMethod[ActiveHandoffsRequest, list[HandoffRow]] = RpcMethod("at_work", _WORK, ROWS, bulky=True)
+GOSSIP: RpcMethod[bytes, bytes] = RpcMethod("gossip", OPAQUE, OPAQUE)
+OTHER: RpcMethod[ExtensionRequest, bytes] = RpcMethod("other", _OTHER, OPAQUE)

@@ -22,8 +22,8 @@ from bridge.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.session import Renewal
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.client import PATH, reason, remedy
-from sidecar.cluster.rpc.messages import Begun, Page, Stand, TaskCount, Told
-from sidecar.cluster.rpc.methods import Kind
+from sidecar.cluster.rpc.messages import Begun, Page, ReportedSession, Stand, TaskCount
+from sidecar.cluster.rpc.methods import RpcMethod
 from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import (
     CLOSE_WITHIN_S,
@@ -32,15 +32,15 @@ from sidecar.cluster.transport.channel import (
     Channel,
     Rejected,
     Rejection,
-    brisk,
+    limit_unsent_bytes,
     refuse,
 )
 from sidecar.cluster.transport.framing import PIECES_AHEAD, Ask, Credit, Malformed, Message, Stop
-from sidecar.cluster.transport.handshake import WITHIN_S, Peer, Side, accepted, host_of
+from sidecar.cluster.transport.handshake import WITHIN_S, HandshakeConfig, Peer, host_of, server_handshake
 from sidecar.errors import SidecarError
 from sidecar.limits import QUEUE_CHARGE_MAX
 from sidecar.ports import Observer
-from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
+from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +69,7 @@ class Handler(Protocol):
         ...
 
     def append_soon(
-        self, peer: Peer, to: str, append: Append, riders: Riders
+        self, peer: Peer, to: str, append: Append, append_metadata: AppendMetadata
     ) -> asyncio.Future[Appended | Refused]:
         """Queues an append before returning, and returns a future for the result."""
         ...
@@ -122,7 +122,7 @@ class Handler(Protocol):
         """Returns the handoffs whose local sequence number is above ``after``, oldest first."""
         ...
 
-    async def sessions(self, peer: Peer) -> Sequence[Told]:
+    async def sessions(self, peer: Peer) -> Sequence[ReportedSession]:
         """Returns the sessions that this host knows, including its own."""
         ...
 
@@ -170,10 +170,10 @@ PIECE = Bounds(512, 256 << 10)
 
 Call = Callable[[Handler, Peer, Any], Awaitable[Any]]
 
-CALLS: Final[Mapping[str, tuple[Kind[Any, Any], Call]]] = {
+CALLS: Final[Mapping[str, tuple[RpcMethod[Any, Any], Call]]] = {
     kind.name: (kind, call)
     for kind, call in cast(
-        "list[tuple[Kind[Any, Any], Call]]",
+        "list[tuple[RpcMethod[Any, Any], Call]]",
         [
             (methods.PRE_VOTE, lambda to, peer, ask: to.pre_vote(peer, *ask)),
             (methods.CLAIM, lambda to, peer, ask: to.claim(peer, *ask)),
@@ -199,10 +199,12 @@ CALLS: Final[Mapping[str, tuple[Kind[Any, Any], Call]]] = {
 }
 
 
-SUBSCRIPTIONS: Final[Mapping[str, Kind[Any, Any]]] = {kind.name: kind for kind in (methods.TAIL, methods.NEWS)}
+SUBSCRIPTIONS: Final[Mapping[str, RpcMethod[Any, Any]]] = {
+    kind.name: kind for kind in (methods.TAIL, methods.NEWS)
+}
 
 
-class Serving:
+class ServerConnection:
     """Serves the requests of one connection.
 
     Args:
@@ -239,7 +241,7 @@ class Serving:
         Raises:
             Rejected: a message is not one that a client may send.
         """
-        appends: list[tuple[int, methods.AppendAsk]] = []
+        appends: list[tuple[int, methods.AppendRequest]] = []
         for message in messages:
             match message:
                 case Ask(id=ask_id) if ask_id in self._sizes:
@@ -270,7 +272,7 @@ class Serving:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _admitted(self, ask: Ask, kind: Kind[Any, Any]) -> Any:
+    def _admitted(self, ask: Ask, kind: RpcMethod[Any, Any]) -> Any:
         size = min(memoryview(ask.body).nbytes, QUEUE_CHARGE_MAX)
         crowded = len(self._sizes) >= UNANSWERED_MAX or len(self._tasks) >= TASKS_MAX
         if crowded or self._bytes >= UNANSWERED_BYTES_MAX:
@@ -286,16 +288,16 @@ class Serving:
         self._bytes += size
         return asked
 
-    def _hand_over_soon(self, appends: list[tuple[int, methods.AppendAsk]]) -> None:
+    def _hand_over_soon(self, appends: list[tuple[int, methods.AppendRequest]]) -> None:
         if appends and len(self._tasks) > len(self._credits):  # let earlier requests run their first step
             self._loop.call_soon(self._hand_over, appends)
         else:
             self._hand_over(appends)
 
-    def _hand_over(self, appends: list[tuple[int, methods.AppendAsk]]) -> None:
-        for ask_id, (to, append, riders) in appends:
+    def _hand_over(self, appends: list[tuple[int, methods.AppendRequest]]) -> None:
+        for ask_id, (to, append, append_metadata) in appends:
             try:
-                answered = self._handler.append_soon(self._peer, to, append, riders)
+                answered = self._handler.append_soon(self._peer, to, append, append_metadata)
             except BaseException as error:  # noqa: BLE001 - ``_failed`` classifies it
                 self._failed(ask_id, error)
             else:
@@ -330,7 +332,7 @@ class Serving:
             answering = self._called(ask.id, kind, call, asked)
             self._tasks[ask.id] = self._loop.create_task(self._run(ask.id, answering))
 
-    async def _called(self, ask_id: int, kind: Kind[Any, Any], call: Call, asked: Any) -> None:
+    async def _called(self, ask_id: int, kind: RpcMethod[Any, Any], call: Call, asked: Any) -> None:
         if not kind.bulky:
             self._answer(ask_id, kind.answered.pack(await call(self._handler, self._peer, asked)))
             return
@@ -338,7 +340,7 @@ class Serving:
             await self._channel.room()
             self._answer(ask_id, kind.answered.pack(await call(self._handler, self._peer, asked)))
 
-    async def _push(self, ask_id: int, kind: Kind[Any, Any], pieces: AsyncIterator[Any]) -> None:
+    async def _push(self, ask_id: int, kind: RpcMethod[Any, Any], pieces: AsyncIterator[Any]) -> None:
         allowed = self._credits[ask_id]
         async with aclosing(cast("Any", pieces)):
             async for piece in pieces:
@@ -349,7 +351,7 @@ class Serving:
                 await left.wait()  # a long item uses the ordered lane, so the next could overtake it
         self._answer(ask_id, None)
 
-    async def _tail(self, asked: methods.TailAsk) -> AsyncIterator[Sequence[Entry]]:
+    async def _tail(self, asked: methods.TailRequest) -> AsyncIterator[Sequence[Entry]]:
         """Streams a tail in bounded chunks, so that other traffic can interleave."""
         async with aclosing(cast("Any", self._handler.tail(self._peer, *asked))) as tail:
             async for entries in tail:
@@ -422,7 +424,7 @@ TOLD_MAX = 1024
 CLOSE_ALL_WITHIN_S = 2.0
 
 
-class PeerPort:
+class PeerServer:
     """The server for connections from other sidecars.
 
     Args:
@@ -436,7 +438,7 @@ class PeerPort:
     def __init__(
         self,
         handler: Handler,
-        side: Callable[[], Side],
+        side: Callable[[], HandshakeConfig],
         observer: Observer,
         *,
         ssl_context: ssl.SSLContext | None = None,
@@ -452,7 +454,7 @@ class PeerPort:
         self._fatal: asyncio.Future[None] | None = None
         self._sockets: dict[web.WebSocketResponse, Peer | None] = {}
         self._upgraded: set[object] = set()
-        self._parting: set[asyncio.Task[None]] = set()
+        self._eviction: set[asyncio.Task[None]] = set()
 
     @property
     def peers(self) -> list[Peer]:
@@ -462,8 +464,8 @@ class PeerPort:
     def part(self, voters: Collection[str]) -> None:
         """Close the connections of sidecars with these voters."""
         for ws in [ws for ws, peer in self._sockets.items() if peer and peer.identity.voter in voters]:
-            self._parting.add(parting := asyncio.get_running_loop().create_task(self._say_goodbye(ws)))
-            parting.add_done_callback(self._parting.discard)
+            self._eviction.add(eviction := asyncio.get_running_loop().create_task(self._say_goodbye(ws)))
+            eviction.add_done_callback(self._eviction.discard)
 
     async def run_forever(self, listener: socket.socket) -> None:
         """Accepts connections until cancelled.
@@ -484,7 +486,7 @@ class PeerPort:
     def _protocol(self) -> asyncio.Protocol:
         if len(self._http.connections) >= CONNECTIONS_MAX + STRANGERS_MAX:
             self._observer.count("peers.refused", side="dialled", code=str(Rejection.CROWDED))
-            return _TurnedAway()
+            return _RejectingProtocol()
         handler = self._http()
         asyncio.get_running_loop().call_later(WITHIN_S, self._late, handler)
         return handler
@@ -526,17 +528,17 @@ class PeerPort:
     async def _meet(self, ws: web.WebSocketResponse, request: web.BaseRequest) -> None:
         transport = request.transport
         address = host_of(transport.get_extra_info("peername")) if transport is not None else ""
-        serving: Serving | None = None
+        serving: ServerConnection | None = None
         try:
             self._strangers += 1
             try:
-                peer, channel = await accepted(ws, self._side(), address)
+                peer, channel = await server_handshake(ws, self._side(), address)
             finally:
                 self._strangers -= 1
-            brisk(ws.get_extra_info("socket"))
+            limit_unsent_bytes(ws.get_extra_info("socket"))
             self._sockets[ws] = peer
             news = partial(self._news, f"requests from {address}")
-            serving = Serving(channel, peer, self._handler, self._observer, self._stop, news)
+            serving = ServerConnection(channel, peer, self._handler, self._observer, self._stop, news)
             if self._on_met is not None:
                 self._on_met(peer)
             await channel.run(serving.take, self._observer)
@@ -585,7 +587,7 @@ class PeerPort:
             pass
 
 
-class _TurnedAway(asyncio.Protocol):
+class _RejectingProtocol(asyncio.Protocol):
     """A protocol that closes the connection at once; used above the connection limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -13,13 +13,13 @@ from bridge.journal import Entry, Tip
 from bridge.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.session import Renewal
 from sidecar.cluster.rpc import methods
-from sidecar.cluster.rpc.client import Line
-from sidecar.cluster.rpc.messages import Begun, Page, Stand, TaskCount, TaskQuery, Told
-from sidecar.records import NO_RIDERS, Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
+from sidecar.cluster.rpc.client import RpcClient
+from sidecar.cluster.rpc.messages import Begun, Page, ReportedSession, Stand, TaskCount, TaskQuery
+from sidecar.records import NO_RIDERS, AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
 
 
-class PeerLink(Line):
-    """RPC client for one peer. ``Line`` manages the connection."""
+class PeerLink(RpcClient):
+    """RPC client for one peer. ``RpcClient`` manages the connection."""
 
     def leads_to(self, session: str) -> bool:
         """Returns whether the link is connected to this session."""
@@ -32,27 +32,29 @@ class PeerLink(Line):
 
     async def pre_vote(self, claim: Claim) -> Granted | Refused:
         """Returns the reply that the peer's voter would give to this claim."""
-        return await self.ask(methods.PRE_VOTE, methods.ClaimAsk(self.voter, claim))
+        return await self.ask(methods.PRE_VOTE, methods.ClaimRequest(self.voter, claim))
 
     async def claim(self, claim: Claim) -> Granted | Refused:
         """Claims a handoff at the peer's voter."""
-        return await self.ask(methods.CLAIM, methods.ClaimAsk(self.voter, claim))
+        return await self.ask(methods.CLAIM, methods.ClaimRequest(self.voter, claim))
 
     async def read_prefix(self, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
         """Returns the next chunk of the journal prefix that ends exactly at ``tip``, or None if it is gone."""
-        return await self.ask(methods.READ_PREFIX, methods.PrefixAsk(self.voter, task, tip, after))
+        return await self.ask(methods.READ_PREFIX, methods.PrefixRequest(self.voter, task, tip, after))
 
-    def append_soon(self, append: Append, riders: Riders = NO_RIDERS) -> asyncio.Future[Appended | Refused]:
+    def append_soon(
+        self, append: Append, append_metadata: AppendMetadata = NO_RIDERS
+    ) -> asyncio.Future[Appended | Refused]:
         """Sends an append. It is queued before this returns, so appends keep their order."""
-        return self.ask(methods.APPEND, methods.AppendAsk(self.voter, append, riders))
+        return self.ask(methods.APPEND, methods.AppendRequest(self.voter, append, append_metadata))
 
     async def renew(self, renewal: Renewal, card: SessionCard) -> bool:
         """Renews a session's lease and returns whether the voter accepted the renewal."""
-        return await self.ask(methods.RENEW, methods.RenewAsk(self.voter, renewal, card))
+        return await self.ask(methods.RENEW, methods.RenewRequest(self.voter, renewal, card))
 
     async def release(self, renewal: Renewal) -> None:
         """Releases a session's lease."""
-        await self.ask(methods.RELEASE, methods.ReleaseAsk(self.voter, renewal))
+        await self.ask(methods.RELEASE, methods.ReleaseRequest(self.voter, renewal))
 
     async def deliver(self, task: str, kind: str, body: bytes) -> bytes:
         """Delivers input for a handoff to the peer, which is believed to own it."""
@@ -72,7 +74,7 @@ class PeerLink(Line):
 
     async def entries(self, task: str, after: int = 0, limit: int = 1000, bytes_max: int = 1 << 20) -> list[Entry]:
         """Returns committed entries after a position. Only an empty result, not a short one, marks the end."""
-        return await self.ask(methods.ENTRIES_OF, methods.EntriesAsk(task, after, limit, bytes_max))
+        return await self.ask(methods.ENTRIES_OF, methods.EntriesRequest(task, after, limit, bytes_max))
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
         """Returns one page of a caller's tasks from the peer's store."""
@@ -84,7 +86,7 @@ class PeerLink(Line):
 
     async def card(self, group: str, digest: bytes) -> bytes | None:
         """Returns a group's agent card: None if it matches ``digest``, b"" if the peer has none."""
-        return await self.ask(methods.CARD, methods.CardAsk(group, digest))
+        return await self.ask(methods.CARD, methods.CardRequest(group, digest))
 
     async def behind(self, stands: Sequence[Stand]) -> list[str]:
         """Returns those of the given tasks that the peer has committed further."""
@@ -94,13 +96,13 @@ class PeerLink(Line):
         """Returns one page of the peer's handoffs with a sequence number above ``after``, oldest first."""
         return await self.ask(methods.BEGUN, after)
 
-    async def sessions(self) -> list[Told]:
+    async def sessions(self) -> list[ReportedSession]:
         """Returns the sessions that the peer knows, including its own."""
         return await self.ask(methods.SESSIONS, None)
 
     async def at_work(self, but_of: Sequence[str], promised: str, after: str = "") -> list[HandoffRow]:
         """Returns one page of the peer's ``Reads.handoffs_at_work``, starting after the task id ``after``."""
-        return await self.ask(methods.AT_WORK, methods.WorkAsk(but_of, promised, after))
+        return await self.ask(methods.AT_WORK, methods.ActiveHandoffsRequest(but_of, promised, after))
 
     def tail(self, task: str, after: int) -> AsyncIterator[list[Entry]]:
         """Streams committed entries after a position, existing and future.
@@ -108,7 +110,7 @@ class PeerLink(Line):
         The peer sends only as fast as the caller consumes. Close the iterator (``aclosing``) to unsubscribe. It
         raises if the connection breaks; the caller can resume at another peer from the last position.
         """
-        return self.subscribe(methods.TAIL, methods.TailAsk(task, after))
+        return self.subscribe(methods.TAIL, methods.TailRequest(task, after))
 
     def news(self) -> AsyncIterator[str]:
         """Streams change notifications, starting with every topic. It ends like ``tail``."""
@@ -120,7 +122,7 @@ class PeerLink(Line):
 
     async def call(self, kind: str, payload: bytes, timeout_s: float | None = None) -> bytes:
         """Sends an extension request, which fails if the peer does not know ``kind``."""
-        return await self.ask(methods.OTHER, methods.Other(kind, payload), timeout_s)
+        return await self.ask(methods.OTHER, methods.ExtensionRequest(kind, payload), timeout_s)
 
 
 def by_voter(links: Sequence[PeerLink]) -> dict[str, PeerLink]:

@@ -25,14 +25,14 @@ from msgspec.msgpack import Decoder, Encoder
 
 from sidecar.cluster.transport.framing import (
     FRAME_BYTES_MAX,
-    Inbox,
     Malformed,
     Message,
-    Outbox,
     Plain,
+    Reassembler,
+    SendQueue,
     Text,
     Whole,
-    decoded,
+    decode_or_raise,
 )
 from sidecar.ports import Observer
 
@@ -178,12 +178,12 @@ def read_hello(data: bytes) -> Hello:
     if len(data) > HELLO_BYTES_MAX:
         raise Rejected(Rejection.MALFORMED, f"a hello of {len(data)} bytes")
     try:
-        return decoded(_hello_decoder, data)
+        return decode_or_raise(_hello_decoder, data)
     except Malformed as error:
         raise Rejected(Rejection.MALFORMED, error.detail) from None
 
 
-def agreed(mine: Hello, other: Hello) -> int:
+def negotiate_version(mine: Hello, other: Hello) -> int:
     """Returns the newest protocol version that both sides support.
 
     Raises:
@@ -343,7 +343,7 @@ class Channel:
 
     def __init__(self, ws: Socket, sealer: Sealer, opener: Opener) -> None:
         self._ws, self._sealer, self._opener = ws, sealer, opener
-        self._outbox, self._inbox = Outbox(), Inbox()
+        self._outbox, self._inbox = SendQueue(), Reassembler()
         self._wake, self._moved = asyncio.Event(), asyncio.Event()
         self._heard = self._unanswered = False
         self._observer: Observer | None = None
@@ -359,7 +359,7 @@ class Channel:
         return self._inbox.part_bytes
 
     def send(self, data: bytes, *, urgent: bool = False, sent: Callable[[], None] | None = None) -> None:
-        """Queue a message; see ``Outbox.put``."""
+        """Queue a message; see ``SendQueue.put``."""
         self._outbox.put(data, urgent=urgent, sent=sent)
         self._wake.set()
 
@@ -394,7 +394,7 @@ class Channel:
 
     async def _read(self, take: Callable[[list[Message]], None]) -> None:
         while True:
-            frame = await received(self._ws, self._note)
+            frame = await receive_binary(self._ws, self._note)
             self._carried(frame, "received")
             payload = self._opener.open(frame)
             try:
@@ -449,7 +449,7 @@ class Channel:
                 self._moved.set()
 
 
-async def received(ws: Socket, note: Callable[[], None] | None = None) -> bytes:
+async def receive_binary(ws: Socket, note: Callable[[], None] | None = None) -> bytes:
     """Returns the next binary message, answering pings in the meantime.
 
     Args:
@@ -518,7 +518,7 @@ async def refuse(ws: Socket, why: Rejected) -> None:
         await ws.close(code=REFUSED, message=str(why).encode()[:120].decode(errors="ignore").encode())
 
 
-def brisk(transport_socket: socket.socket | None) -> None:
+def limit_unsent_bytes(transport_socket: socket.socket | None) -> None:
     """Limits the kernel's unsent bytes (``TCP_NOTSENT_LOWAT``), so that urgent messages leave promptly."""
     option = getattr(socket, "TCP_NOTSENT_LOWAT", None)
     if transport_socket is not None and option is not None:

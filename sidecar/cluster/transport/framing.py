@@ -73,10 +73,10 @@ class Codec(Generic[T]):
         Raises:
             Malformed: the data does not match the schema.
         """
-        return self.unpack(decoded(self._decoder, data))
+        return self.unpack(decode_or_raise(self._decoder, data))
 
 
-def decoded(decoder: Decoder[Shape], data: bytes | Raw) -> Shape:
+def decode_or_raise(decoder: Decoder[Shape], data: bytes | Raw) -> Shape:
     """Decodes data, translating every decoder error to ``Malformed``.
 
     Raises:
@@ -88,7 +88,7 @@ def decoded(decoder: Decoder[Shape], data: bytes | Raw) -> Shape:
         raise Malformed("malformed", str(error)) from None
 
 
-def as_it_is(record: T) -> T:
+def unchanged(record: T) -> T:
     """Returns its argument; for types that need no packing or unpacking."""
     return record
 
@@ -97,7 +97,7 @@ class Packed(Struct, array_like=True, gc=False):
     """Base class of the wire structs, which are encoded as arrays."""
 
 
-NAME: Codec[str] = Codec(Text, as_it_is, as_it_is)
+NAME: Codec[str] = Codec(Text, unchanged, unchanged)
 """A task id, or another name."""
 
 
@@ -220,7 +220,7 @@ def stop(ask_id: int) -> bytes:
     return _encode((6, ask_id))
 
 
-class Queued(NamedTuple):
+class QueuedMessage(NamedTuple):
     """A message waiting to be sent.
 
     Attributes:
@@ -232,7 +232,7 @@ class Queued(NamedTuple):
     sent: Callable[[], None] | None
 
 
-class Outbox:
+class SendQueue:
     """The send queue, with an urgent and an ordered lane.
 
     Attributes:
@@ -240,8 +240,8 @@ class Outbox:
     """
 
     def __init__(self) -> None:
-        self._urgent: deque[Queued] = deque()
-        self._ordered: deque[Queued] = deque()
+        self._urgent: deque[QueuedMessage] = deque()
+        self._ordered: deque[QueuedMessage] = deque()
         self._offset = 0  # of the first ordered message, which is being sent in parts
         self.bytes_queued = 0
 
@@ -254,15 +254,15 @@ class Outbox:
             sent: called once the whole message has been handed to the connection.
         """
         lane = self._urgent if urgent and len(data) <= PART_BYTES else self._ordered
-        lane.append(Queued(data, sent))
+        lane.append(QueuedMessage(data, sent))
         self.bytes_queued += len(data)
 
-    def frame(self) -> tuple[bytes, list[Queued]] | None:
+    def frame(self) -> tuple[bytes, list[QueuedMessage]] | None:
         """Returns the next frame's payload and the messages that it completes, or None if nothing is queued."""
         if not self._urgent and not self._ordered:
             return None
         picked: list[bytes] = []
-        whole: list[Queued] = []
+        whole: list[QueuedMessage] = []
         for lane in (self._urgent, self._ordered):
             size = 0
             while lane and size < PART_BYTES and len(picked) < MESSAGES_MAX:
@@ -275,7 +275,7 @@ class Outbox:
                 size += len(picked[-1])
         return _array_head(len(picked)) + b"".join(picked), whole
 
-    def _part(self, whole: list[Queued], room: int) -> bytes:
+    def _part(self, whole: list[QueuedMessage], room: int) -> bytes:
         data, begin = self._ordered[0].data, self._offset
         piece = memoryview(data)[begin : begin + room]
         self.bytes_queued -= len(piece)
@@ -287,7 +287,7 @@ class Outbox:
         return _encode((7, more, piece))
 
 
-class Inbox:
+class Reassembler:
     """Decodes frame payloads and reassembles long messages.
 
     Attributes:
@@ -307,7 +307,7 @@ class Inbox:
             Malformed: the payload is invalid, or a message exceeds the size limit.
         """
         complete: list[Message] = []
-        for each in decoded(_frame_decoder, payload):
+        for each in decode_or_raise(_frame_decoder, payload):
             if isinstance(each, Part):
                 self._size += len(each.data)
                 self.part_bytes += len(each.data)
@@ -316,7 +316,7 @@ class Inbox:
                 self._parts.append(each.data)
                 if not each.more:
                     data, self._parts, self._size = b"".join(self._parts), [], 0
-                    complete.append(decoded(_message_decoder, data))
+                    complete.append(decode_or_raise(_message_decoder, data))
             else:
                 complete.append(each)
         return complete

@@ -29,13 +29,13 @@ from sidecar.cluster.transport.channel import (
     Rejection,
     Socket,
     Transcript,
-    agreed,
     hello_bytes,
+    negotiate_version,
     read_hello,
-    received,
+    receive_binary,
     send,
 )
-from sidecar.cluster.transport.framing import Digest, Malformed, decoded
+from sidecar.cluster.transport.framing import Digest, Malformed, decode_or_raise
 from sidecar.errors import StoreError
 
 log = logging.getLogger(__name__)
@@ -54,7 +54,7 @@ PREFIX = "life of "
 AGAIN_S = 1.0
 
 
-class Keeping(Protocol):
+class IncarnationStore(Protocol):
     """A durable store of small values (``store.sqlite.operations``)."""
 
     async def keep(self, name: str, value: str) -> None:
@@ -70,14 +70,14 @@ class Keeping(Protocol):
         ...
 
 
-class Lives:
+class Incarnations:
     """The newest incarnation in which this sidecar has met each voter.
 
     Args:
         keeping: the local store.
     """
 
-    def __init__(self, keeping: Keeping) -> None:
+    def __init__(self, keeping: IncarnationStore) -> None:
         self._keeping = keeping
         self._newest: dict[str, tuple[int, str]] = {}
         self._unkept: set[str] = set()
@@ -161,7 +161,7 @@ _encode = Encoder().encode
 
 
 @dataclass(frozen=True, slots=True)
-class Side:
+class HandshakeConfig:
     """One end's inputs to a handshake.
 
     Attributes:
@@ -175,7 +175,7 @@ class Side:
     identity: Identity
     secret: bytes
     versions: tuple[int, int] = VERSIONS
-    lives: Lives | None = None
+    lives: Incarnations | None = None
     stops: Callable[[str], None] = _nothing
 
     def hears(self, other: Hello) -> None:
@@ -216,7 +216,7 @@ class Peer:
     address: str
 
 
-async def dialled(ws: Socket, side: Side) -> tuple[Peer, Channel]:
+async def client_handshake(ws: Socket, side: HandshakeConfig) -> tuple[Peer, Channel]:
     """Performs the client side of the handshake.
 
     Raises:
@@ -232,7 +232,7 @@ async def dialled(ws: Socket, side: Side) -> tuple[Peer, Channel]:
         raise Rejected(Rejection.MALFORMED, error.detail) from None
 
 
-async def accepted(ws: Socket, side: Side, address: str) -> tuple[Peer, Channel]:
+async def server_handshake(ws: Socket, side: HandshakeConfig, address: str) -> tuple[Peer, Channel]:
     """Performs the server side of the handshake with a client at ``address``.
 
     Raises:
@@ -248,37 +248,37 @@ async def accepted(ws: Socket, side: Side, address: str) -> tuple[Peer, Channel]
         raise Rejected(Rejection.MALFORMED, error.detail) from None
 
 
-async def _dialled(ws: Socket, side: Side) -> tuple[Peer, Channel]:
+async def _dialled(ws: Socket, side: HandshakeConfig) -> tuple[Peer, Channel]:
     address = host_of(ws.get_extra_info("peername"))
     _only_loopback(side, address)
     mine = Hello.of(side.identity, secrets.token_bytes(NONCE_BYTES), side.versions)
     said = hello_bytes(mine)
     await send(ws, said)
-    offer = decoded(_offer, await received(ws))
+    offer = decode_or_raise(_offer, await receive_binary(ws))
     other = read_hello(offer.hello)
     with _by(other):
-        version = agreed(mine, other)
+        version = negotiate_version(mine, other)
         transcript = Transcript(side.secret, said, offer.hello)
         transcript.check(offer.proof, of_client=False)
         await send(ws, _encode(_Proof(transcript.proof(of_client=True))))
         side.hears(other)
         sealer, opener = transcript.seals(of_client=True)
-        opener.open(await received(ws))
+        opener.open(await receive_binary(ws))
         side.meets(other)
     return Peer(other.identity(), version, address), Channel(ws, sealer, opener)
 
 
-async def _accepted(ws: Socket, side: Side, address: str) -> tuple[Peer, Channel]:
+async def _accepted(ws: Socket, side: HandshakeConfig, address: str) -> tuple[Peer, Channel]:
     _only_loopback(side, address)
     mine = Hello.of(side.identity, secrets.token_bytes(NONCE_BYTES), side.versions)
-    heard = await received(ws)
+    heard = await receive_binary(ws)
     other = read_hello(heard)
     with _by(other):
-        version = agreed(mine, other)
+        version = negotiate_version(mine, other)
         said = hello_bytes(mine)
         transcript = Transcript(side.secret, heard, said)
         await send(ws, _encode(_Offer(said, transcript.proof(of_client=False))))
-        transcript.check(decoded(_proof, await received(ws)).proof, of_client=True)
+        transcript.check(decode_or_raise(_proof, await receive_binary(ws)).proof, of_client=True)
         side.hears(other)
         side.meets(other)
         sealer, opener = transcript.seals(of_client=False)
@@ -311,7 +311,7 @@ def is_loopback(host: str) -> bool:
     return (mapped or address).is_loopback
 
 
-def _only_loopback(side: Side, address: str) -> None:
+def _only_loopback(side: HandshakeConfig, address: str) -> None:
     if not side.secret and not is_loopback(address):
         raise Rejected(
             Rejection.LOOPBACK_ONLY,

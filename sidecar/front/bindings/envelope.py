@@ -17,7 +17,7 @@ from bridge.a2a.faults import A2AFault
 from bridge.errors import MalformedJson
 from sidecar.front.asgi import JSON
 from sidecar.front.errors import Failure, error_of, refusal, response_of
-from sidecar.front.responses import Wording
+from sidecar.front.responses import ResponseFormat
 from sidecar.records import Json
 
 NO_ID = b"null"
@@ -75,13 +75,15 @@ def parse(body: bytes | bytearray) -> Request:
     return Request(id_text, method, value.get("params", {}))
 
 
-def wording(id_text: bytes) -> Wording:
+def response_format(id_text: bytes) -> ResponseFormat:
     """Returns the encoding of answers to a request with this id. Results are spliced in unparsed."""
     before = b'{"jsonrpc":"2.0","id":%b,"result":' % id_text
-    return Wording(before, b"}", JSON, partial(failed, id_text), b"null")
+    return ResponseFormat(before, b"}", JSON, partial(error_response, id_text), b"null")
 
 
-def failed(id_text: bytes, error: Exception, worded: Callable[[Json], Json] = lambda told: told) -> Failure:
+def error_response(
+    id_text: bytes, error: Exception, worded: Callable[[Json], Json] = lambda told: told
+) -> Failure:
     """Encodes an error response. Its status is 200 unless the agent's own was different.
 
     Args:

@@ -6,13 +6,13 @@ from bridge import jsontext
 from bridge.a2a import fasta2a
 from bridge.a2a.dialect import OPERATIONS
 from bridge.a2a.legacy import METHODS
-from bridge.a2a.shapes import settle_request
+from bridge.a2a.shapes import normalise_request
 from sidecar.front.asgi import ClientGone, Receive, Scope, Send
 from sidecar.front.bindings import envelope
-from sidecar.front.card import CardDesk
+from sidecar.front.card import CardCache
 from sidecar.front.operations import Operations
 from sidecar.front.request import call_of, caller_of
-from sidecar.front.responses import Answers
+from sidecar.front.responses import Responder
 from sidecar.ports import Observer
 
 
@@ -26,7 +26,7 @@ class Fasta2aRpc:
         desk: knows what the agent offers.
     """
 
-    def __init__(self, operations: Operations, answers: Answers, observer: Observer, desk: CardDesk) -> None:
+    def __init__(self, operations: Operations, answers: Responder, observer: Observer, desk: CardCache) -> None:
         self._operations = operations
         self._answers = answers
         self._observer = observer
@@ -49,20 +49,20 @@ class Fasta2aRpc:
             return False
         operation = OPERATIONS[METHODS[request.method]]
         # The client reads nothing but SSE frames from a stream, so errors are framed too.
-        wording = envelope.wording(request.id)._replace(retold=_in_dialect, framed=True)
+        wire_format = envelope.response_format(request.id)._replace(retold=_in_dialect, framed=True)
         try:
-            params = settle_request(operation.name, fasta2a.to_request(request.params))
+            params = normalise_request(operation.name, fasta2a.to_request(request.params))
             caller = caller_of(params, self._desk.tenant("JSONRPC", scope["path"]))
             if about_a_task and not await self._operations.journalled(params.get("id", ""), caller):
                 return False
             self._observer.count("front.requests", method=operation.name)
             await self._answers.give(
-                operation, call_of(scope, params, operation, size, caller), wording, receive, send
+                operation, call_of(scope, params, operation, size, caller), wire_format, receive, send
             )
         except ClientGone:
             pass
         except Exception as error:  # noqa: BLE001 - a client is always answered
-            await self._answers.refuse(error, wording, send)
+            await self._answers.refuse(error, wire_format, send)
         return True
 
 

@@ -9,7 +9,7 @@ from bridge import jsontext
 from bridge.a2a.dialect import OPERATIONS, V03, V10, Operation
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.legacy import METHODS
-from bridge.a2a.shapes import settle_request
+from bridge.a2a.shapes import normalise_request
 from bridge.errors import MalformedJson
 from sidecar.errors import AgentError, RpcError
 from sidecar.front.asgi import (
@@ -19,17 +19,17 @@ from sidecar.front.asgi import (
     Receive,
     Scope,
     Send,
-    encoded,
+    encode_headers,
     header,
     read_body,
     respond,
 )
 from sidecar.front.bindings import envelope, legacy
 from sidecar.front.bindings.fasta2a import Fasta2aRpc, is_marked
-from sidecar.front.card import CardDesk
-from sidecar.front.errors import too_large, unusable
+from sidecar.front.card import CardCache
+from sidecar.front.errors import too_large, unusable_card_error
 from sidecar.front.request import call_of, caller_of, check_version, names_version
-from sidecar.front.responses import Answers
+from sidecar.front.responses import Responder
 from sidecar.front.settings import FrontSettings
 from sidecar.ports import Observer
 from sidecar.records import Json
@@ -47,7 +47,7 @@ class JsonRpc:
     """
 
     def __init__(
-        self, answers: Answers, settings: FrontSettings, observer: Observer, desk: CardDesk, fasta2a: Fasta2aRpc
+        self, answers: Responder, settings: FrontSettings, observer: Observer, desk: CardCache, fasta2a: Fasta2aRpc
     ) -> None:
         self._answers = answers
         self._bytes_max = settings.request_bytes_max
@@ -86,7 +86,9 @@ class JsonRpc:
         self._observer.count("front.requests", method=operation.name if operation else "unknown")
         if operation is None:
             return bytes(body)
-        wording = legacy.rpc_wording(request.id, operation) if name else envelope.wording(request.id)
+        wire_format = (
+            legacy.rpc_response_format(request.id, operation) if name else envelope.response_format(request.id)
+        )
         try:
             params = await _params(operation, request, version, body)
             await self._check_version(version, scope, receive)
@@ -95,17 +97,17 @@ class JsonRpc:
                     scope, "JSONRPC", params.get("tenant", "")
                 )
                 if translated:
-                    await respond(send, 200, wording.before + translated + wording.after)
+                    await respond(send, 200, wire_format.before + translated + wire_format.after)
                 else:
                     await self._extended(scope, receive, body, request.id, send)
             else:
                 caller = caller_of(params, self._desk.tenant("JSONRPC", scope["path"]))
                 call = call_of(scope, params, operation, len(body), caller)
-                await self._answers.give(operation, replace(call, protocol=version), wording, receive, send)
+                await self._answers.give(operation, replace(call, protocol=version), wire_format, receive, send)
         except ClientGone:
             pass
         except Exception as error:  # noqa: BLE001 - a client is always answered
-            await self._answers.refuse(error, wording, send)
+            await self._answers.refuse(error, wire_format, send)
         return None
 
     async def _check_version(self, version: str, scope: Scope, receive: Receive) -> None:
@@ -120,12 +122,12 @@ class JsonRpc:
     ) -> None:
         answer, value = await self._desk.extended(scope, receive, bytes(body))
         if not isinstance(value, dict) or not {"result", "error"} & value.keys():
-            raise unusable(answer.status)
+            raise unusable_card_error(answer.status)
         text = answer.body or b""
         if isinstance(value.get("result"), dict):
-            wording = envelope.wording(id_text)
-            text = wording.before + self._desk.rewritten(value["result"], scope) + wording.after
-        await respond(send, answer.status, text, (JSON, *encoded(answer.without_body().headers)))
+            wire_format = envelope.response_format(id_text)
+            text = wire_format.before + self._desk.rewritten(value["result"], scope) + wire_format.after
+        await respond(send, answer.status, text, (JSON, *encode_headers(answer.without_body().headers)))
 
 
 def _is_foreign(scope: Scope, body: bytes | bytearray) -> bool:
@@ -157,4 +159,4 @@ async def _params(operation: Operation, request: envelope.Request, version: str,
         return await legacy.params_of_rpc(body)
     if type(request.params) is not dict:
         raise A2AFault("InvalidParams", "params must be an object")
-    return settle_request(operation.name, request.params)
+    return normalise_request(operation.name, request.params)

@@ -14,14 +14,14 @@ from bridge.a2a import legacy as names
 from bridge.a2a.dialect import V03, Operation
 from bridge.a2a.params import with_path
 from bridge.a2a.query import params_of_query
-from bridge.a2a.routes import Match
-from bridge.a2a.shapes import settle_request
+from bridge.a2a.routes import RouteMatch
+from bridge.a2a.shapes import normalise_request
 from sidecar import legacy
 from sidecar.front.asgi import JSON, Scope
 from sidecar.front.bindings import envelope
 from sidecar.front.bindings.rest import WORDING, Rest
 from sidecar.front.request import query_of
-from sidecar.front.responses import Wording
+from sidecar.front.responses import ResponseFormat
 from sidecar.records import Json
 
 
@@ -42,10 +42,10 @@ async def params_of_rpc(body: bytes | bytearray) -> Json:
     )
 
 
-def rpc_wording(id_text: bytes, operation: Operation) -> Wording:
+def rpc_response_format(id_text: bytes, operation: Operation) -> ResponseFormat:
     """Returns the encoding of answers to a 0.3 JSON-RPC request with this id."""
-    failure = partial(envelope.failed, id_text, worded=names.error_of)
-    worded = envelope.wording(id_text)
+    failure = partial(envelope.error_response, id_text, worded=names.error_of)
+    worded = envelope.response_format(id_text)
     return worded._replace(failure=failure, retold=partial(_for_rpc, operation.name), framed=True)
 
 
@@ -54,10 +54,10 @@ class LegacyRest(Rest):
 
     version = V03
 
-    def _wording(self, operation: Operation) -> Wording:
+    def _wire_format(self, operation: Operation) -> ResponseFormat:
         return WORDING._replace(media=JSON, retold=partial(_for_rest, operation.name))
 
-    async def _params(self, match: Match, scope: Scope, body: bytes | bytearray) -> Json:
+    async def _params(self, match: RouteMatch, scope: Scope, body: bytes | bytearray) -> Json:
         await legacy.prepare()
         from sidecar.legacy import requests  # noqa: PLC0415 - the SDK
 
@@ -66,7 +66,7 @@ class LegacyRest(Rest):
             return await asyncio.to_thread(requests.of_message, bytes(body))
         if operation.kind == "push" and scope["method"] == "POST":
             return requests.of_receiver(bytes(body), match.variables["taskId"])
-        params = settle_request(operation.name, params_of_query(operation.name, query_of(scope)))
+        params = normalise_request(operation.name, params_of_query(operation.name, query_of(scope)))
         if not params.get("historyLength"):
             params.pop("historyLength", None)  # in 0.3, both 0 and absent mean the whole history
         return with_path(params, match.variables)

@@ -13,15 +13,25 @@ from bridge.a2a.dialect import V10, Operation
 from bridge.a2a.faults import A2AFault, grpc_status_of, status_object
 from bridge.a2a.params import with_path
 from bridge.a2a.query import params_of_query
-from bridge.a2a.routes import Match
-from bridge.a2a.shapes import settle_request
+from bridge.a2a.routes import RouteMatch
+from bridge.a2a.shapes import normalise_request
 from bridge.errors import MalformedJson
 from sidecar.errors import StoreError
-from sidecar.front.asgi import JSON, BodyTooLarge, ClientGone, Receive, Scope, Send, encoded, read_body, respond
-from sidecar.front.card import CardDesk
-from sidecar.front.errors import Failure, error_of, refusal, response_of, too_large, unusable
+from sidecar.front.asgi import (
+    JSON,
+    BodyTooLarge,
+    ClientGone,
+    Receive,
+    Scope,
+    Send,
+    encode_headers,
+    read_body,
+    respond,
+)
+from sidecar.front.card import CardCache
+from sidecar.front.errors import Failure, error_of, refusal, response_of, too_large, unusable_card_error
 from sidecar.front.request import call_of, caller_of, check_version, query_of
-from sidecar.front.responses import Answers, Wording
+from sidecar.front.responses import Responder, ResponseFormat
 from sidecar.front.settings import FrontSettings
 from sidecar.ports import Observer
 from sidecar.records import Json
@@ -46,7 +56,7 @@ def failure(error: Exception, status: int | None = None) -> Failure:
     return Failure(code, jsontext.write(told), refusal(found)[1], agent=agent)
 
 
-WORDING = Wording(b"", b"", A2A_JSON, failure, b"{}")
+WORDING = ResponseFormat(b"", b"", A2A_JSON, failure, b"{}")
 
 
 class Rest:
@@ -64,13 +74,13 @@ class Rest:
 
     version = V10
 
-    def __init__(self, answers: Answers, settings: FrontSettings, observer: Observer, desk: CardDesk) -> None:
+    def __init__(self, answers: Responder, settings: FrontSettings, observer: Observer, desk: CardCache) -> None:
         self._answers = answers
         self._bytes_max = settings.request_bytes_max
         self._observer = observer
         self._desk = desk
 
-    async def __call__(self, match: Match, scope: Scope, receive: Receive, send: Send) -> None:
+    async def __call__(self, match: RouteMatch, scope: Scope, receive: Receive, send: Send) -> None:
         """Answers one request, whose method and path have been matched to an operation."""
         operation = match.operation
         self._observer.count("front.requests", method=operation.name)
@@ -82,7 +92,7 @@ class Rest:
             answer = failure(too_large(self._bytes_max), 413).body
             await respond(send, 413, answer, (JSON, (b"connection", b"close")))
             return
-        wording = self._wording(operation)
+        wire_format = self._wire_format(operation)
         try:
             check_version(scope, self.version)
             if operation.kind == "card":
@@ -91,21 +101,21 @@ class Rest:
             params = await self._params(match, scope, body)
             caller = caller_of(params, self._desk.tenant("HTTP+JSON", scope["path"]))
             call = replace(call_of(scope, params, operation, len(body), caller), protocol=self.version)
-            await self._answers.give(operation, call, wording, receive, send)
+            await self._answers.give(operation, call, wire_format, receive, send)
         except ClientGone:
             return
         except Exception as error:  # noqa: BLE001 - a client is always answered
-            await self._answers.refuse(error, wording, send)
+            await self._answers.refuse(error, wire_format, send)
 
-    def _wording(self, operation: Operation) -> Wording:  # noqa: ARG002 - used by the 0.3 subclass
+    def _wire_format(self, operation: Operation) -> ResponseFormat:  # noqa: ARG002 - used by the 0.3 subclass
         """Returns the encoding of the answers."""
         return WORDING
 
-    async def _params(self, match: Match, scope: Scope, body: bytes | bytearray) -> Json:
+    async def _params(self, match: RouteMatch, scope: Scope, body: bytes | bytearray) -> Json:
         """Returns a request's parameters in A2A 1.0."""
         return with_path(_params(match.operation, scope, body), match.variables)
 
-    async def _extended(self, match: Match, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _extended(self, match: RouteMatch, scope: Scope, receive: Receive, send: Send) -> None:
         if self.version == V10:
             translated = await self._desk.translated(scope, "HTTP+JSON", match.variables.get("tenant", ""))
             if translated is not None:
@@ -113,8 +123,8 @@ class Rest:
                 return
         answer, value = await self._desk.extended(scope, receive, b"")
         if not isinstance(value, dict) or (answer.status != 200 and "error" not in value):
-            raise unusable(answer.status)
-        headers = encoded(answer.without_body().headers)
+            raise unusable_card_error(answer.status)
+        headers = encode_headers(answer.without_body().headers)
         if answer.status == 200:
             await respond(send, 200, self._desk.rewritten(value, scope), (A2A_JSON, *headers))
         else:
@@ -137,7 +147,7 @@ def _params(operation: Operation, scope: Scope, body: bytes | bytearray) -> Json
             params = {}
         if type(params) is not dict:
             raise A2AFault("InvalidRequest", "Invalid request: not an object")
-        return settle_request(operation.name, params)
+        return normalise_request(operation.name, params)
     except MalformedJson as error:
         raise A2AFault("JsonParse", f"Invalid JSON payload: {error}") from error
     except A2AFault as fault:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from bridge.a2a.dialect import AUTH_REQUIRED, EXTENSIONS_HEADER, TERMINAL_STATES
 from bridge.a2a.ids import IdMap
-from bridge.a2a.reconcile import Run
+from bridge.a2a.reconcile import RunReconciler
 from bridge.a2a.resume import (
     Attempt,
     Progress,
@@ -23,7 +23,7 @@ from bridge.a2a.resume import (
     resume_message,
     unary_message,
 )
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.envelope import MessageKey, digest_of_message, key_hash
 from bridge.handoff import Handoff
 from bridge.jsontext import write
@@ -37,7 +37,7 @@ from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.execution.responses import TaskResponses
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.node import Node
-from sidecar.runtime.views import Viewer
+from sidecar.runtime.views import ViewBuilder
 
 log = logging.getLogger(__name__)
 
@@ -48,7 +48,7 @@ log = logging.getLogger(__name__)
 # Applies ``bridge.a2a.resume`` to the handoff's journal.
 
 
-class Ask(StrEnum):
+class RequestKind(StrEnum):
     """The kind of the next request to the agent."""
 
     BEGIN = "begin"  # the client's message, for the first time
@@ -58,7 +58,7 @@ class Ask(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class AgentRequest:
     """The next request to the agent.
 
     Attributes:
@@ -70,7 +70,7 @@ class Request:
         unasked: it replays a message that the client sent to an earlier run unprompted.
     """
 
-    ask: Ask
+    ask: RequestKind
     input: Json = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     position: int = 0
@@ -78,7 +78,7 @@ class Request:
     unasked: bool = False
 
 
-def asked_by(relay: Relay, *, waited: bool) -> Ask:
+def request_for_input(relay: Relay, *, waited: bool) -> RequestKind:
     """Returns the kind of request to make for a client's later message.
 
     Args:
@@ -87,11 +87,11 @@ def asked_by(relay: Relay, *, waited: bool) -> Ask:
     """
     if waited and relay.viewer.fold.state == AUTH_REQUIRED:
         # The task needed only the credentials that this message brought: reattach or rerun.
-        return Ask.REATTACH if relay.ids.agent_task else Ask.RESUME
-    return Ask.FOLLOW
+        return RequestKind.REATTACH if relay.ids.agent_task else RequestKind.RESUME
+    return RequestKind.FOLLOW
 
 
-class Requests:
+class RequestBuilder:
     """Builds the messages for the agent.
 
     Args:
@@ -99,10 +99,10 @@ class Requests:
         shown: the output that clients have seen so far.
     """
 
-    def __init__(self, node: Node, shown: Shown) -> None:
+    def __init__(self, node: Node, shown: ShownOutput) -> None:
         self._node, self._shown = node, shown
 
-    def relay(self, journal: OwnedJournal, viewer: Viewer, *, again: bool = False) -> Relay:
+    def relay(self, journal: OwnedJournal, viewer: ViewBuilder, *, again: bool = False) -> Relay:
         """Returns a relay for the existing run or, with ``again``, for a new run from the last checkpoint."""
         handoff = journal.handoff
         bound = handoff.bound or {}
@@ -110,7 +110,7 @@ class Requests:
         ids = IdMap(handoff.task_id, viewer.context_id, *known)
         seed = self._seed(journal, viewer)
         fresh = not again and handoff.attempts <= 1
-        run = Run(self._shown, fresh=fresh, reattached=not again, seed=seed)
+        run = RunReconciler(self._shown, fresh=fresh, reattached=not again, seed=seed)
         return Relay(journal, run, ids, viewer, self._node.endpoint, self._node.observer)
 
     def opening(self, journal: OwnedJournal, relay: Relay, *, again: bool) -> Json:
@@ -128,17 +128,21 @@ class Requests:
         relay.run.answer_sent()
         return _in_tenant(message, relay)
 
-    def again(self, journal: OwnedJournal) -> Request | None:
+    def again(self, journal: OwnedJournal) -> AgentRequest | None:
         """Returns the request for a rerun, or None if reruns are not allowed or the attempts are used up."""
         handoff, most = journal.handoff, self._node.config.takeover.attempts_max
-        return Request(Ask.RESUME) if self._node.may_repeat(handoff) and handoff.charged < most else None
+        return (
+            AgentRequest(RequestKind.RESUME) if self._node.may_repeat(handoff) and handoff.charged < most else None
+        )
 
-    def recorded(self, journal: OwnedJournal, ask: Ask) -> bool:
+    def recorded(self, journal: OwnedJournal, ask: RequestKind) -> bool:
         """Returns whether the request's binding was committed with the dispatch or claim. Call it only once."""
         ahead = journal.use_binding()
-        return journal.handoff.state is State.RUNNING and (ask is Ask.BEGIN or (ask is Ask.RESUME and ahead))
+        return journal.handoff.state is State.RUNNING and (
+            ask is RequestKind.BEGIN or (ask is RequestKind.RESUME and ahead)
+        )
 
-    def going(self, journal: OwnedJournal, request: Request) -> None:
+    def going(self, journal: OwnedJournal, request: AgentRequest) -> None:
         """Records the takeover metrics if this is the first request after a claim."""
         if journal.claim:
             self._node.observer.count("takeovers", reason=journal.claim)
@@ -158,7 +162,7 @@ class Requests:
             answer=relay.run.owed,
         )
 
-    def _seed(self, journal: OwnedJournal, viewer: Viewer) -> Json:
+    def _seed(self, journal: OwnedJournal, viewer: ViewBuilder) -> Json:
         message = journal.handoff.dispatched["intent"]["inputs"].get("message") or {}
         return {
             "id": journal.task_id,
@@ -192,7 +196,7 @@ _OF_EVERY_CLIENT = frozenset({"user-agent", "a2a-extensions", "x-a2a-extensions"
 """Headers that do not identify the caller. If a request has no others, nothing is stored."""
 
 
-def kept(node: Node, headers: Mapping[str, str]) -> Json:
+def headers_to_store(node: Node, headers: Mapping[str, str]) -> Json:
     """Returns the entry field with a request's encrypted headers, or {} if none need storing.
 
     Args:
@@ -201,10 +205,10 @@ def kept(node: Node, headers: Mapping[str, str]) -> Json:
     """
     if not node.config.agent.keep_credentials or headers.keys() <= _OF_EVERY_CLIENT:
         return {}
-    return {HEADERS: node.courier.seal({**headers})}
+    return {HEADERS: node.push_sender.seal({**headers})}
 
 
-class KeptHeaders:
+class StoredHeaders:
     """Reads the client's headers back from a handoff's journal.
 
     Args:
@@ -234,7 +238,7 @@ class KeptHeaders:
     def _unsealed(self, sealed: str) -> Mapping[str, str]:
         if sealed not in self._read:
             try:
-                self._read[sealed] = self._node.courier.unseal(sealed)
+                self._read[sealed] = self._node.push_sender.unseal(sealed)
             except SecretUnreadable as error:
                 told = "task %s: calling the agent without the client's credentials: %s"
                 log.warning(told, self._handoff.task_id, error, extra={"task": self._handoff.task_id})
@@ -242,7 +246,7 @@ class KeptHeaders:
         return self._read[sealed]
 
 
-class OnBehalf(KeptHeaders):
+class TaskAgentClient(StoredHeaders):
     """Calls the agent for one handoff, with its client's credentials.
 
     Args:
@@ -257,7 +261,7 @@ class OnBehalf(KeptHeaders):
         self._responses = TaskResponses(node, journal)
         self._busy_until = 0.0
 
-    async def start(self, params: Json, request: Request, *, begun: bool = True) -> AgentRun:
+    async def start(self, params: Json, request: AgentRequest, *, begun: bool = True) -> AgentRun:
         """Sends a message to the agent.
 
         Args:
@@ -267,14 +271,14 @@ class OnBehalf(KeptHeaders):
         """
         # A message that no agent has accepted yet goes out with its own headers only. Otherwise any caller could
         # get in with another caller's credentials.
-        later = request.ask is Ask.FOLLOW and (request.position or request.unasked)
+        later = request.ask is RequestKind.FOLLOW and (request.position or request.unasked)
         new = request.input if later else None if begun else self._handoff.dispatched
         position = request.position or (None if begun else 0)
         headers = self._responses.for_message(
-            request.headers or self.headers(new), position, new_run=request.ask is not Ask.FOLLOW
+            request.headers or self.headers(new), position, new_run=request.ask is not RequestKind.FOLLOW
         )
         dispatched = self._handoff.dispatched
-        source = request.input if request.ask is Ask.FOLLOW else dispatched["intent"]["inputs"]
+        source = request.input if request.ask is RequestKind.FOLLOW else dispatched["intent"]["inputs"]
         unary = unary_message(params, source) if dispatched.get("unary") else None
         return await self._node.link.start(params, headers, unary)
 
@@ -328,7 +332,7 @@ LOOK_S = 5.0
 """Timeout of a lookup. Only an overloaded machine reaches it, and even there a wrong id is worse than a wait."""
 
 
-class Context(NamedTuple):
+class AgentContext(NamedTuple):
     """The local agent's view of a client's context.
 
     Attributes:
@@ -344,11 +348,11 @@ class Context(NamedTuple):
     views: Sequence[TaskView] | None = ()
 
 
-async def context_of(node: Node, handoff: Handoff, caller: Caller) -> Context:
+async def context_of(node: Node, handoff: Handoff, caller: Caller) -> AgentContext:
     """Looks up the other tasks in the first message's context. Returns an empty result on a timeout or error."""
     named = handoff.dispatched.get("context")
     if not named:
-        return Context()
+        return AgentContext()
     try:
         async with asyncio.timeout(LOOK_S):
             views, _, _ = await node.store.list_tasks(ListQuery(named, page_size=KNOWN_MOST), caller, 0)
@@ -362,12 +366,12 @@ async def context_of(node: Node, handoff: Handoff, caller: Caller) -> Context:
                     name, known[view.task_id] = name or bound.context, bound.task
                     if not ended:
                         tasks[bound.task] = view.task_id
-            return Context(name, tasks, known, views)
+            return AgentContext(name, tasks, known, views)
     except (StoreError, TimeoutError):
-        return Context(views=None)
+        return AgentContext(views=None)
 
 
-async def home_of(node: Node, context: str | None, caller: Caller) -> str:
+async def context_home(node: Node, context: str | None, caller: Caller) -> str:
     """Returns the name of the other ready sidecar whose agent ran the context's newest task.
 
     An agent may keep a conversation in memory, so it should get the next task too. Returns "" if that sidecar is
@@ -393,7 +397,7 @@ async def home_of(node: Node, context: str | None, caller: Caller) -> str:
     return ""
 
 
-async def referred(node: Node, handoff: Handoff, caller: Caller) -> Mapping[str, str]:
+async def referenced_tasks(node: Node, handoff: Handoff, caller: Caller) -> Mapping[str, str]:
     """Maps the public ids in the messages' ``referenceTaskIds`` to the local agent's ids.
 
     Omits tasks that this agent did not run, tasks of other callers, and lookups that time out.
@@ -418,7 +422,7 @@ async def _here(node: Node, task: str, caller: Caller) -> Mapping[str, str]:
     return {task: bound.task} if bound.task and bound.endpoint == node.endpoint else {}
 
 
-async def hand_on(node: Node, handoff: Handoff, caller: Caller, task: str) -> Json:
+async def redirect_first_message(node: Node, handoff: Handoff, caller: Caller, task: str) -> Json:
     """Moves a handoff's first message to another task, whose run at the agent has already received it.
 
     Returns:

@@ -12,25 +12,33 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
-from bridge.a2a.aside import Aside
+from bridge.a2a.aside import SideResponse
 from bridge.a2a.dialect import AUTH_REQUIRED, ENDS_STREAM, FAILED, INPUT_REQUIRED, state_of, task_id_of
 from bridge.a2a.faults import ERRORS
-from bridge.a2a.overlap import Overlap
-from bridge.a2a.shown import tells_of
+from bridge.a2a.overlap import OverlapFilter
+from bridge.a2a.shown import history_contains
 from bridge.a2a.stored import take_status_message
 from bridge.a2a.turn_end import INTERIM, TurnEnd
 from sidecar.errors import AgentError, AgentLacksOperation, AgentRefuses, AgentTooLarge, AgentUnavailable
 from sidecar.failpoints import reach
 from sidecar.ports import AgentRun, EndKind, Probe, RunEnd
 from sidecar.records import Json
-from sidecar.runtime.concurrency import Asides
-from sidecar.runtime.execution.calls import Ask, OnBehalf, Request, Requests, context_of, hand_on, referred
-from sidecar.runtime.execution.endings import LATE_EVENTS_S, Endings, read_out
+from sidecar.runtime.concurrency import BackgroundTasks
+from sidecar.runtime.execution.calls import (
+    AgentRequest,
+    RequestBuilder,
+    RequestKind,
+    TaskAgentClient,
+    context_of,
+    redirect_first_message,
+    referenced_tasks,
+)
+from sidecar.runtime.execution.endings import LATE_EVENTS_S, RunFinisher, drain_stream
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.execution.turns import ConversationCheck, TurnReader, stored_task
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.node import Node
-from sidecar.runtime.views import Viewer
+from sidecar.runtime.views import ViewBuilder
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +55,7 @@ AGAIN_FIRST_S = 0.1
 AGAIN_MOST_S = 2.0
 
 
-class Patience:
+class RetryWaits:
     """The wait deadline and backoff of one handoff."""
 
     def __init__(self, node: Node, journal: OwnedJournal) -> None:
@@ -68,7 +76,7 @@ class Patience:
             await asyncio.sleep(AGENT_POLL_S)
         return link.ready
 
-    async def before_again(self, end: RunEnd) -> None:
+    async def before_retry(self, end: RunEnd) -> None:
         """Backs off after the agent refused a request. Other sidecars may try at once."""
         # Refusals of a busy agent use no attempts; each claim raises the fence, which counts them instead.
         tries = self._journal.fence.n if end.busy else self._journal.handoff.charged
@@ -86,28 +94,32 @@ LATER_POLL_S = 1.0
 ANSWER_BEGINS_S = 1.0
 
 
-class LaterMessages:
+class FollowUps:
     """Forwards the later messages of one handoff.
 
     Args:
         agent: calls the agent with the client's credentials.
         journal: the handoff's journal, owned by this session.
         endings: records a message that the agent refuses.
-        asides: holds the background tasks.
+        background: holds the background tasks.
     """
 
-    def __init__(self, agent: OnBehalf, journal: OwnedJournal, endings: Endings, asides: Asides) -> None:
-        self._agent, self._journal, self._endings, self._asides = agent, journal, endings, asides
+    def __init__(
+        self, agent: TaskAgentClient, journal: OwnedJournal, endings: RunFinisher, background: BackgroundTasks
+    ) -> None:
+        self._agent, self._journal, self._endings, self._background = agent, journal, endings, background
         self._forwarded: set[int] = set()
         self._unanswered: set[asyncio.Event] = set()
         self._given: list[Json] = []
 
-    def owed_to(self, relay: Relay) -> list[Request]:
+    def queue_for_run(self, relay: Relay) -> list[AgentRequest]:
         """Returns the client's unprompted messages that a new run must be sent again, oldest first."""
         self._given = []
-        return [Request(Ask.FOLLOW, body, unasked=True) for body in relay.run.shown.unasked]
+        return [AgentRequest(RequestKind.FOLLOW, body, unasked=True) for body in relay.run.shown.unasked]
 
-    async def forward(self, request: Request, relay: Relay, message: Callable[[Request], Awaitable[Json]]) -> None:
+    async def forward(
+        self, request: AgentRequest, relay: Relay, message: Callable[[AgentRequest], Awaitable[Json]]
+    ) -> None:
         """Sends one message to the agent and journals the answer."""
         if any(each is request.input for each in self._given):
             return  # it arrived while this run was starting, and was also queued for replay
@@ -121,7 +133,7 @@ class LaterMessages:
             if earlier and (relay.over or relay.suspended):
                 return  # the run has ended, or would mistake this message for an answer
             agent_run = await self._agent.start(await message(request), request)
-            reading = self._asides.start(_read(agent_run, relay, aside, answered))
+            reading = self._background.start(_read(agent_run, relay, aside, answered))
             await self._read_out(reading, relay)
         finally:
             answered.set()
@@ -141,16 +153,16 @@ class LaterMessages:
             await asyncio.wait([reading], timeout=LATER_POLL_S)
         await asyncio.wait([reading], timeout=LATE_EVENTS_S)
 
-    def unheard(self, task: Json, due: Mapping[int, Json]) -> list[Request]:
+    def unheard(self, task: Json, due: Mapping[int, Json]) -> list[AgentRequest]:
         """Returns the due messages that the agent's Task does not show: the last owner may not have sent them."""
         return [
-            Request(Ask.FOLLOW, body, {}, position)
+            AgentRequest(RequestKind.FOLLOW, body, {}, position)
             for position, body in due.items()
-            if position not in self._forwarded and not tells_of(task, body)
+            if position not in self._forwarded and not history_contains(task, body)
         ]
 
 
-def may_hear(relay: Relay, request: Request) -> bool:
+def accepts_follow_up(relay: Relay, request: AgentRequest) -> bool:
     """Returns whether a later message can be sent to the run now."""
     # Without the agent's task id, the message would start another task. A run that is still repeating an earlier
     # one would mistake the message for a recorded answer.
@@ -167,10 +179,10 @@ async def _begin(answers: Sequence[asyncio.Event]) -> None:
                 await each.wait()
 
 
-async def _read(agent_run: AgentRun, relay: Relay, aside: Aside, answered: asyncio.Event) -> None:
+async def _read(agent_run: AgentRun, relay: Relay, aside: SideResponse, answered: asyncio.Event) -> None:
     try:
         async for batch in agent_run.batches():
-            relay.take_aside(aside, batch)
+            relay.take_side_response(aside, batch)
             answered.set()
     finally:
         answered.set()
@@ -195,7 +207,7 @@ IDLE_AFTER_RESULT_S = 3.0
 _TASK_NOT_FOUND = ERRORS["TaskNotFound"].jsonrpc
 
 
-class Pursuit:
+class AgentDriver:
     """Drives the agent for one handoff.
 
     Args:
@@ -203,7 +215,7 @@ class Pursuit:
         journal: the handoff's journal, owned by this session.
         requests: builds the messages for the agent.
         viewer: builds the task's view row.
-        asides: holds the background tasks.
+        background: holds the background tasks.
 
     Attributes:
         agent: calls the agent with the client's credentials.
@@ -213,24 +225,29 @@ class Pursuit:
     """
 
     def __init__(
-        self, node: Node, journal: OwnedJournal, requests: Requests, viewer: Viewer, asides: Asides
+        self,
+        node: Node,
+        journal: OwnedJournal,
+        requests: RequestBuilder,
+        viewer: ViewBuilder,
+        background: BackgroundTasks,
     ) -> None:
         self._node, self._journal, self._requests, self._viewer = node, journal, requests, viewer
-        self._asides, self.agent = asides, OnBehalf(node, journal, viewer.caller.tenant)
-        self._endings = Endings(node, journal, viewer)
+        self._background, self.agent = background, TaskAgentClient(node, journal, viewer.caller.tenant)
+        self._endings = RunFinisher(node, journal, viewer)
         self._agent_run: AgentRun | None = None
         self._interrupt: Callable[[], None] | None = None
         self.relay: Relay = requests.relay(journal, viewer)
         self.progress_at = node.clock.monotonic()
-        self.on_rerun: Callable[[list[Request]], object] = lambda _: None
-        self._patience = Patience(node, journal)
-        self._later = LaterMessages(self.agent, journal, self._endings, asides)
+        self.on_rerun: Callable[[list[AgentRequest]], object] = lambda _: None
+        self._patience = RetryWaits(node, journal)
+        self._later = FollowUps(self.agent, journal, self._endings, background)
         self._broken = 0
         self._turn: TurnEnd | None = None
         self._closed_early = False
         self._conversation: ConversationCheck | None = None
 
-    async def run(self, request: Request | None) -> None:
+    async def run(self, request: AgentRequest | None) -> None:
         """Carries out a request and all requests that follow from it."""
         self._interrupt = None
         self._patience.renew()
@@ -244,7 +261,7 @@ class Pursuit:
             # Other sidecars may try at once. This one pauses, or it would hit the same fault in a tight loop.
             await asyncio.sleep(FAULT_PAUSE_S)
 
-    def interrupt(self, ending: Callable[[Endings], None]) -> None:
+    def interrupt(self, ending: Callable[[RunFinisher], None]) -> None:
         """Stops following the run, and then applies ``ending``."""
         self._interrupt = lambda: ending(self._endings)
         self.stop_following()
@@ -252,9 +269,9 @@ class Pursuit:
     def stop_following(self) -> None:
         """Closes the connection to the run without cancelling it."""
         if self._agent_run is not None:
-            self._asides.start(self._agent_run.close())
+            self._background.start(self._agent_run.close())
 
-    async def tell_to_stop(self) -> None:
+    async def cancel_last_run(self) -> None:
         """Asks the agent to cancel the run. A failure is only logged."""
         try:
             for agent_task in self.relay.at_work:
@@ -263,23 +280,23 @@ class Pursuit:
             told = "task %s: could not cancel its run at the agent: %s"
             log.info(told, self._journal.task_id, error, extra=self._extra())
 
-    async def forward(self, request: Request) -> None:
+    async def forward(self, request: AgentRequest) -> None:
         """Sends a message to the running task, separately from the stream being followed."""
         await self._later.forward(request, self.relay, self._message)
 
-    async def _carry_out(self, request: Request) -> Request | None:
+    async def _carry_out(self, request: AgentRequest) -> AgentRequest | None:
         ask = request.ask
-        if ask is Ask.RESUME:
+        if ask is RequestKind.RESUME:
             self.relay = self._requests.relay(self._journal, self._viewer, again=True)
-            self.on_rerun(self._later.owed_to(self.relay))
-        begins = ask in (Ask.BEGIN, Ask.RESUME)
+            self.on_rerun(self._later.queue_for_run(self.relay))
+        begins = ask in (RequestKind.BEGIN, RequestKind.RESUME)
         absent = begins and not self._node.link.ready and not await self._patience.agent()
-        if absent and await self._endings.elsewhere(self.relay, first=ask is Ask.BEGIN):
+        if absent and await self._endings.elsewhere(self.relay, first=ask is RequestKind.BEGIN):
             return None
         # Read the due messages before the binding is written, because it marks them as delivered.
         due = {at: body for at, body in self._journal.handoff.due.items() if at != request.position}
         recorded = self._requests.recorded(self._journal, ask)
-        if ask is Ask.FOLLOW:
+        if ask is RequestKind.FOLLOW:
             self.relay.ids.rebind()
         bound = self.relay.expect(fresh=begins)
         if not recorded:
@@ -292,7 +309,7 @@ class Pursuit:
         self._requests.going(self._journal, request)
         reach("request.before_send")
         self.progress_at = self._node.clock.monotonic()
-        if ask is Ask.REATTACH:
+        if ask is RequestKind.REATTACH:
             return await self._reattach(due)
         message = await self._message(request)
         end = await self._follow(await self.agent.start(message, request, begun=self.relay.run.shown.begun))
@@ -306,14 +323,14 @@ class Pursuit:
         self._broken = 0
         return await self._ended_early(end)
 
-    async def _ended_early(self, end: RunEnd) -> Request | None:
+    async def _ended_early(self, end: RunEnd) -> AgentRequest | None:
         """Handles a stream that carried events and ended before the task did."""
         if not self.relay.ids.agent_task or not self.relay.run.shown.begun:
             return await self._unnamed_run_ended(end)
         complete = self._turn is not None and self._turn.looks_complete
         if end.kind is not EndKind.CLEAN or not (complete or self._viewer.fold.state == AUTH_REQUIRED):
             return await self._reattach(end=end)
-        releasing = self._asides.start(self._release_clients_if_idle())
+        releasing = self._background.start(self._release_clients_if_idle())
         try:
             return await self._reattach(end=end)
         finally:
@@ -328,26 +345,26 @@ class Pursuit:
 
     def _too_large(self, excess: str) -> None:
         """Fails the task, because a retry or rerun would hit the same size limit."""
-        self._asides.start(self.tell_to_stop())
+        self._background.start(self.cancel_last_run())
         self.relay.say(FAILED, f"The agent's output is above the limit: {excess}")
 
-    async def _open_context(self, request: Request) -> None:
+    async def _open_context(self, request: AgentRequest) -> None:
         """Finds out what the agent knows of the context that the first message names, if it names one."""
         if not self._journal.handoff.dispatched.get("context"):
             return
         context = await context_of(self._node, self._journal.handoff, self._viewer.caller)
         self.relay.opens_in(context.name, context.tasks, context.known)
         self._conversation = ConversationCheck(self._node, self.relay, request.headers or self.agent.headers())
-        await self._conversation.before_run(context.views, rerun=request.ask is Ask.RESUME)
+        await self._conversation.before_run(context.views, rerun=request.ask is RequestKind.RESUME)
 
-    async def _unnamed_run_ended(self, end: RunEnd) -> Request | None:
+    async def _unnamed_run_ended(self, end: RunEnd) -> AgentRequest | None:
         """Handles a stream that ended early without naming a task that the agent could be asked about."""
         if end.error is None and await self._node.link.probe() is Probe.REFUSED:
             self._endings.orphan("agent_gone")
             return None
         return await self._run_is_gone(end, keeps_tasks=False)
 
-    async def _run_is_gone(self, end: RunEnd | None, *, keeps_tasks: bool) -> Request | None:
+    async def _run_is_gone(self, end: RunEnd | None, *, keeps_tasks: bool) -> AgentRequest | None:
         """The agent lives but cannot show the run: ends the task as its stream ended, or else runs it again.
 
         Args:
@@ -369,18 +386,18 @@ class Pursuit:
             self._closed_early = True  # if the next run ends the same way, that is how this agent ends
         return await self._again()
 
-    async def _message(self, request: Request) -> Json:
+    async def _message(self, request: AgentRequest) -> Json:
         await self._look_around()
-        if request.ask is Ask.FOLLOW:
+        if request.ask is RequestKind.FOLLOW:
             return self._requests.follow_up(request.input, self._journal, self.relay)
-        return self._requests.opening(self._journal, self.relay, again=request.ask is Ask.RESUME)
+        return self._requests.opening(self._journal, self.relay, again=request.ask is RequestKind.RESUME)
 
     async def _look_around(self) -> None:
         """Looks up the agent's ids for the tasks that the messages refer to."""
-        known = await referred(self._node, self._journal.handoff, self._viewer.caller)
+        known = await referenced_tasks(self._node, self._journal.handoff, self._viewer.caller)
         self.relay.ids.others.update(known)
 
-    async def _follow(self, agent_run: AgentRun, overlap: Overlap | None = None) -> RunEnd:
+    async def _follow(self, agent_run: AgentRun, overlap: OverlapFilter | None = None) -> RunEnd:
         relay = self.relay
         self._agent_run = agent_run
         if self._journal.lost.is_set() or self._interrupt is not None:
@@ -406,7 +423,7 @@ class Pursuit:
                     self.progress_at = self._node.clock.monotonic()
                 if relay.over or relay.unsure is not None or relay.replay is not None or relay.next is not None:
                     if not reader.done:  # drain the stream, so that the connection can be reused
-                        self._asides.start(read_out(agent_run, reader.rest(), self._node.observer))
+                        self._background.start(drain_stream(agent_run, reader.rest(), self._node.observer))
                     return RunEnd(EndKind.CLEAN)
                 await self._journal.room()
         except BaseException:
@@ -457,46 +474,50 @@ class Pursuit:
         """Returns whether the request's outcome is known, so that the agent need not be asked."""
         return self.relay.settled or self._interrupt is not None or self._journal.lost.is_set()
 
-    async def _after_settling(self) -> Request | None:
+    async def _after_settling(self) -> AgentRequest | None:
         if self.relay.elsewhere and not self.relay.over:
             to = self.relay.elsewhere
-            self.relay.go_on_elsewhere(await hand_on(self._node, self._journal.handoff, self._viewer.caller, to))
+            self.relay.redirect_waiters(
+                await redirect_first_message(self._node, self._journal.handoff, self._viewer.caller, to)
+            )
         elif self._interrupt is not None and not self.relay.over:
             self._interrupt()
         elif (unsure := self.relay.unsure) is not None and not self._journal.lost.is_set():
             self._endings.review(unsure["reason"], unsure)
         elif self.relay.replay is not None and not self._journal.lost.is_set():
-            return Request(Ask.FOLLOW, self.relay.replay)
+            return AgentRequest(RequestKind.FOLLOW, self.relay.replay)
         elif self.relay.next is not None and not self._journal.lost.is_set():
-            return Request(Ask.REATTACH)
+            return AgentRequest(RequestKind.REATTACH)
         return None
 
-    async def _nothing_heard(self, request: Request, end: RunEnd, due: Mapping[int, Json]) -> Request | None:
+    async def _nothing_heard(
+        self, request: AgentRequest, end: RunEnd, due: Mapping[int, Json]
+    ) -> AgentRequest | None:
         """Handles a request that produced no event."""
         unreachable = end.kind is EndKind.REFUSED
         if unreachable or await self._node.link.probe() is Probe.REFUSED:
-            if request.ask is Ask.BEGIN and unreachable and not await self._node.others_ready():
+            if request.ask is RequestKind.BEGIN and unreachable and not await self._node.others_ready():
                 if await self._patience.agent():
                     return request
                 text = f"The agent of sidecar {self._node.name} is not reachable: send the message again later."
                 self._endings.not_begun(self.relay, text)
                 return None
             # If an earlier try broke its connection, the agent may have received that one.
-            unsent = unreachable and not self._broken and request.ask in (Ask.BEGIN, Ask.RESUME)
+            unsent = unreachable and not self._broken and request.ask in (RequestKind.BEGIN, RequestKind.RESUME)
             self._endings.orphan("agent_gone", said={"unsent": True} if unsent else None)
             return None
-        if end.kind is EndKind.BROKEN and request.ask is not Ask.RESUME and self._broken < BROKEN_MAX:
+        if end.kind is EndKind.BROKEN and request.ask is not RequestKind.RESUME and self._broken < BROKEN_MAX:
             # No response: the process that got the request may have been replaced by a new one.
             self._broken += 1
-            return request if request.ask is Ask.BEGIN else await self._reattach(due)
+            return request if request.ask is RequestKind.BEGIN else await self._reattach(due)
         error = self._endings.error(end)
-        if request.ask is Ask.BEGIN or self._is_first_answer(end):
+        if request.ask is RequestKind.BEGIN or self._is_first_answer(end):
             self.relay.answer_error(error)
-        elif request.ask is Ask.RESUME:
+        elif request.ask is RequestKind.RESUME:
             if self._endings.not_resumed(self.relay, end):
-                await self._patience.before_again(end)
+                await self._patience.before_retry(end)
         elif end.busy and not request.position:  # a recorded answer: no client is there to send it again
-            await self._patience.before_again(end)
+            await self._patience.before_retry(end)
             return request if self._interrupt is None and not self.relay.over else await self._after_settling()
         elif error.get("code") == _TASK_NOT_FOUND and not end.busy:
             return await self._again()
@@ -514,7 +535,9 @@ class Pursuit:
         )
         return answered and not self.relay.run.shown.begun
 
-    async def _reattach(self, due: Mapping[int, Json] | None = None, end: RunEnd | None = None) -> Request | None:
+    async def _reattach(
+        self, due: Mapping[int, Json] | None = None, end: RunEnd | None = None
+    ) -> AgentRequest | None:
         """Asks the agent for a task whose stream ended early, and follows the run if it still exists.
 
         Args:
@@ -538,12 +561,12 @@ class Pursuit:
             else:
                 if task is None or not self.relay.ids.may_name(task):
                     return await self._run_is_gone(end, keeps_tasks=True)
-                end, overlap = None, Overlap(task)
+                end, overlap = None, OverlapFilter(task)
                 await self._snapshot(task)
                 if due is not None and not self._settled():
                     answer = self.relay.run.owes(task)
                     if answer is not None:
-                        return Request(Ask.FOLLOW, answer)
+                        return AgentRequest(RequestKind.FOLLOW, answer)
                     if not self._forward_unheard(task, due) and self.relay.run.shown.awaits(task):
                         self._endings.wait_again()
                         return None
@@ -572,10 +595,10 @@ class Pursuit:
     def _forward_unheard(self, task: Json, due: Mapping[int, Json]) -> bool:
         unheard = self._later.unheard(task, due)
         for request in unheard:
-            self._asides.start(self.forward(request))
+            self._background.start(self.forward(request))
         return bool(unheard)
 
-    async def _again(self) -> Request | None:
+    async def _again(self) -> AgentRequest | None:
         """Returns the request to rerun a task that the agent forgot, or dead-letters it if no rerun is allowed."""
         again = self._requests.again(self._journal)
         if again is None:

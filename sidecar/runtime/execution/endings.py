@@ -21,18 +21,18 @@ from sidecar.ports import AgentRun, Observer, RunEnd
 from sidecar.records import Json
 from sidecar.runtime import notices
 from sidecar.runtime.execution import responses
-from sidecar.runtime.execution.calls import Request
+from sidecar.runtime.execution.calls import AgentRequest
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.node import Node
-from sidecar.runtime.views import Viewer
+from sidecar.runtime.views import ViewBuilder
 
 log = logging.getLogger(__name__)
 
 LATE_EVENTS_S = 5.0
 
 
-class Endings:
+class RunFinisher:
     """Ends the runs of one handoff.
 
     Args:
@@ -41,7 +41,7 @@ class Endings:
         viewer: builds the task's view row.
     """
 
-    def __init__(self, node: Node, journal: OwnedJournal, viewer: Viewer) -> None:
+    def __init__(self, node: Node, journal: OwnedJournal, viewer: ViewBuilder) -> None:
         self._node, self._journal, self._viewer = node, journal, viewer
 
     async def dead_letter(self, relay: Relay, last: str = "") -> None:
@@ -59,10 +59,10 @@ class Endings:
         task, count = self._journal.task_id, self._journal.handoff.attempts
         repeatable = self._node.may_repeat(self._journal.handoff)
         why_not = notices.OBSERVED if self._node.observes else notices.BEGINNING_UNKNOWN
-        relay.say(FAILED, notices.given_up(count, lost) if repeatable else why_not)
+        relay.say(FAILED, notices.dead_letter_message(count, lost) if repeatable else why_not)
         self._node.observer.count("dead_letters")
         why = (
-            f"after {notices.runs(count)} (takeover.attempts_max)"
+            f"after {notices.format_runs(count)} (takeover.attempts_max)"
             if repeatable
             else "because its run was lost and cannot be repeated"
         )
@@ -77,7 +77,7 @@ class Endings:
         with suppress(StoreError):
             while more := await self._node.store.entries(journal.task_id, entries[-1].seq if entries else 0):
                 entries.extend(more)
-        return notices.losses(entries)
+        return notices.loss_reasons(entries)
 
     def orphan(
         self, reason: str, of: Collection[State] = (State.CLAIMED, State.RUNNING), said: Json | None = None
@@ -95,7 +95,7 @@ class Endings:
         unsent = {"unsent": True} if journal.bound_ahead else {}
         self._write(Kind.ORPHANED, {"reason": reason, "by": self._node.name, **unsent, **(said or {})})
         self._node.observer.count("orphaned", reason=reason)
-        log.warning("task %s: %s", *self._about(notices.orphaned(reason)), extra=self._extra())
+        log.warning("task %s: %s", *self._about(notices.orphaned_message(reason)), extra=self._extra())
 
     async def elsewhere(self, relay: Relay, *, first: bool) -> bool:
         """Handles a missing local agent by orphaning or refusing the task. Returns False if it did neither.
@@ -129,7 +129,7 @@ class Endings:
         task, told = self._journal.task_id, "task %s: needs review: %s; see dhp-sidecar review show %s"
         log.error(told, task, reason, task[:8], extra=self._extra())
 
-    def refuse_input(self, relay: Relay, request: Request, error: Json, suspended: str) -> None:
+    def refuse_input(self, relay: Relay, request: AgentRequest, error: Json, suspended: str) -> None:
         """Records that the agent refused a later message. Its sender gets the error; a waiting task keeps waiting.
 
         Args:
@@ -147,7 +147,9 @@ class Endings:
     def error(self, end: RunEnd) -> Json:
         """Returns ``error_of(end)`` for the journal, with the agent's encrypted HTTP response if there is one."""
         error = {name: value for name, value in error_of(end).items() if name != "http"}
-        return error if end.response is None else {**error, "http": responses.sealed(self._node, end.response)}
+        return (
+            error if end.response is None else {**error, "http": responses.seal_response(self._node, end.response)}
+        )
 
     def not_answered(self, relay: Relay, error: AgentError) -> None:
         """Handles a failed read of the agent's Task: asks the client for credentials, or orphans the task."""
@@ -213,7 +215,7 @@ class Endings:
         return {"task": self._journal.task_id, "fence": self._journal.fence.n}
 
 
-async def read_out(agent_run: AgentRun, batches: AsyncIterator[list[Json]], observer: Observer) -> None:
+async def drain_stream(agent_run: AgentRun, batches: AsyncIterator[list[Json]], observer: Observer) -> None:
     """Drains the stream of an ended task for a limited time, so that its connection can be reused."""
     try:
         async with asyncio.timeout(LATE_EVENTS_S):
@@ -233,15 +235,15 @@ def error_of(end: RunEnd) -> Json:
         return end.error
     if end.response is not None and end.status != HTTPStatus.INTERNAL_SERVER_ERROR:
         return http_failure_object(end.status, end.detail, end.response.header("retry-after"))
-    return error_object("InvalidAgentResponse", unusable(end))
+    return error_object("InvalidAgentResponse", unusable_response(end))
 
 
-def unusable(end: RunEnd) -> str:
+def unusable_response(end: RunEnd) -> str:
     """Returns the error text for an unusable answer from the agent."""
     status = f" (HTTP status {end.status})" if end.status else ""
     return f"The agent's answer cannot be used{status}: {end.detail or end.kind.value}"
 
 
-def has_ended(task_id: str, state: str) -> A2AFault:
+def task_ended_error(task_id: str, state: str) -> A2AFault:
     """Returns the error for an operation on a task that has ended."""
     return A2AFault("UnsupportedOperation", f"Task {task_id} is in terminal state {state}", {"taskId": task_id})

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from bridge.a2a import extension
-from bridge.a2a.aside import Aside, on_the_way
+from bridge.a2a.aside import SideResponse, mark_working
 from bridge.a2a.dialect import (
     CANCELED,
     ENDS_STREAM,
@@ -25,8 +25,8 @@ from bridge.a2a.dialect import (
 from bridge.a2a.ids import IdMap
 from bridge.a2a.lenient import FINAL
 from bridge.a2a.notices import ASKED_AGAIN_TEXT, Notices
-from bridge.a2a.reconcile import Finish, Outcome, Replay, Reply, Run, Show, Suspend, drafts
-from bridge.a2a.shapes import settle_task
+from bridge.a2a.reconcile import Finish, Outcome, Replay, Reply, RunReconciler, Show, Suspend, drafts
+from bridge.a2a.shapes import normalise_task
 from bridge.a2a.stored import patch_for
 from bridge.a2a.unnamed import UnnamedArtifacts
 from bridge.errors import BridgeError
@@ -37,7 +37,7 @@ from bridge.states import TRANSITIONS, State
 from sidecar.ports import Observer
 from sidecar.records import Json
 from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.views import Viewer
+from sidecar.runtime.views import ViewBuilder
 
 log = logging.getLogger(__name__)
 
@@ -66,15 +66,21 @@ class Relay:
     """
 
     def __init__(
-        self, journal: OwnedJournal, run: Run, ids: IdMap, viewer: Viewer, endpoint: str, observer: Observer
+        self,
+        journal: OwnedJournal,
+        run: RunReconciler,
+        ids: IdMap,
+        viewer: ViewBuilder,
+        endpoint: str,
+        observer: Observer,
     ) -> None:
         self.journal, self.run, self.ids, self.viewer = journal, run, ids, viewer
         self._endpoint, self._observer = endpoint, observer
         self.over = self.suspended = self._answered = False
         self.replay: Json | None = None
         self.unsure: Json | None = None
-        self.next: Aside | None = None
-        self._asides: list[Aside] = []
+        self.next: SideResponse | None = None
+        self._background: list[SideResponse] = []
         self._context: Mapping[str, str] = {}
         self.elsewhere = ""
         self.moved = self.heard = 0
@@ -114,7 +120,7 @@ class Relay:
         return self._bound(fresh=fresh)
 
     def opens_in(self, name: str, tasks: Mapping[str, str], known: Mapping[str, str]) -> None:
-        """Sets the agent's ids for the context that the first message names (see ``calls.Context``)."""
+        """Sets the agent's ids for the context that the first message names (see ``calls.AgentContext``)."""
         self.ids.agent_context, self._context = name, tasks
         self.ids.others.update(known)
 
@@ -158,12 +164,12 @@ class Relay:
         if not self.over:
             self._journal([], self.run.close_turn())
 
-    def beside(self) -> Aside:
-        """Returns an ``Aside`` for a message sent during the run. Pass it to ``take_aside`` with the answer."""
-        self._asides.append(aside := Aside(self.ids))
+    def beside(self) -> SideResponse:
+        """Returns a ``SideResponse`` for a message sent during the run, to pass to ``take_side_response``."""
+        self._background.append(aside := SideResponse(self.ids))
         return aside
 
-    def take_aside(self, aside: Aside, batch: Sequence[Json]) -> None:
+    def take_side_response(self, aside: SideResponse, batch: Sequence[Json]) -> None:
         """Journals the agent's answer to a message that was sent during the run."""
         outcomes: list[Outcome] = []
         for event in batch if not self.over else ():
@@ -180,7 +186,7 @@ class Relay:
     @property
     def at_work(self) -> list[str]:
         """The ids of all agent tasks that are working for this task, starting with the followed one."""
-        return [each for each in (self.ids.agent_task, *(aside.at_work for aside in self._asides)) if each]
+        return [each for each in (self.ids.agent_task, *(aside.at_work for aside in self._background)) if each]
 
     def snapshot(self, task: Json) -> None:
         """Journals the parts of the agent's Task that clients have not seen yet."""
@@ -188,7 +194,7 @@ class Relay:
             return
         binding: list[Draft] = []
         try:
-            settle_task(task)
+            normalise_task(task)
             self._adopt_context(task.get("contextId") or "")
             self._to_public(task)
             self._settle(binding)
@@ -217,7 +223,7 @@ class Relay:
         self.run.shown.apply(Kind.INPUT, body)
         self.viewer.fold.add_message(body["message"])
 
-    def go_on_elsewhere(self, there: Json) -> None:
+    def redirect_waiters(self, there: Json) -> None:
         """Ends the handoff with a redirect to the task that its first message belonged to."""
         self.over = True
         self._write([Draft(Kind.REPLY, write({"elsewhere": there}))])
@@ -263,11 +269,11 @@ class Relay:
 
     def _ended_first(self, event: Json) -> Json:
         # A later message may have been answered with another task, which is still at work when this one ends.
-        if self._asides and not self.journal.handoff.cancel_pending and state_of(event) in ENDS_STREAM:
-            self.next = next((each for each in self._asides if each.at_work), None)
+        if self._background and not self.journal.handoff.cancel_pending and state_of(event) in ENDS_STREAM:
+            self.next = next((each for each in self._background if each.at_work), None)
         # If the run repeats a question that the client has already answered, that must not end the turn.
         asked = self._answered and state_of(event) == INPUT_REQUIRED
-        return on_the_way(event) if asked or self.next is not None else event
+        return mark_working(event) if asked or self.next is not None else event
 
     def _ended_by_wish(self, event: Json) -> list[Outcome] | None:
         # When the client cancels a rerun, the output already shown stays and nothing is superseded.

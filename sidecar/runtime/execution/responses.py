@@ -18,7 +18,7 @@ from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.states import State
 from sidecar.errors import ConfigError, SecretUnreadable
-from sidecar.ports import Courier
+from sidecar.ports import PushSender
 from sidecar.records import Json
 from sidecar.responses import AgentResponse, CookieJar, TaskHeaders
 from sidecar.runtime.journal import OwnedJournal
@@ -30,16 +30,16 @@ ROTATION_KEPT_S = 5.0
 """Some load balancers renew their cookie with every poll; a new value is journalled at most this often."""
 
 
-def sealed(node: Node, response: AgentResponse) -> Json:
+def seal_response(node: Node, response: AgentResponse) -> Json:
     """A response as the journal holds it: the status in clear, the rest encrypted."""
     if not node.config.agent.keep_credentials:
         response = replace(response, headers=tuple(pair for pair in response.headers if pair[0] != "set-cookie"))
-    return {"status": response.status, "sealed": _seal(node.courier, response.to_json())}
+    return {"status": response.status, "sealed": _seal(node.push_sender, response.to_json())}
 
 
-def unsealed(courier: Courier, kept: Json) -> AgentResponse:
-    """The inverse of ``sealed``; the status alone where this sidecar lacks the key."""
-    return AgentResponse.from_json(_unseal(courier, kept.get("sealed", "")) or kept)
+def unseal_response(push_sender: PushSender, kept: Json) -> AgentResponse:
+    """The inverse of ``seal_response``; the status alone where this sidecar lacks the key."""
+    return AgentResponse.from_json(_unseal(push_sender, kept.get("sealed", "")) or kept)
 
 
 class TaskResponses:
@@ -52,7 +52,7 @@ class TaskResponses:
 
     def __init__(self, node: Node, journal: OwnedJournal) -> None:
         self._node, self._journal = node, journal
-        self._jar = CookieJar(**_unseal(node.courier, journal.handoff.cookies))
+        self._jar = CookieJar(**_unseal(node.push_sender, journal.handoff.cookies))
         self._kept = dict(self._jar.cookies)
         self._kept_at = float("-inf")
 
@@ -82,7 +82,7 @@ class TaskResponses:
         if to_message and jar.cookies:
             self._jar = jar
         if to_message and position is not None and response.headers:
-            body |= {"input": position, "response": sealed(self._node, response)}
+            body |= {"input": position, "response": seal_response(self._node, response)}
         if self._jar.cookies != self._kept and self._node.config.agent.keep_credentials:
             now = self._node.clock.monotonic()
             if (
@@ -91,22 +91,22 @@ class TaskResponses:
                 or now - self._kept_at > ROTATION_KEPT_S
             ):
                 self._kept, self._kept_at = dict(self._jar.cookies), now
-                body["cookies"] = _seal(self._node.courier, asdict(self._jar))
+                body["cookies"] = _seal(self._node.push_sender, asdict(self._jar))
         if body:
             self._journal.write([Draft(Kind.ANSWERED, write({"messageId": "response", **body}))], may_wait=True)
 
 
-def _seal(courier: Courier, value: Json) -> str:
+def _seal(push_sender: PushSender, value: Json) -> str:
     try:
-        return courier.seal(value)
+        return push_sender.seal(value)
     except ConfigError as error:
         log.warning("the agent's response headers cannot be encrypted and are left out: %s", error)
         return ""
 
 
-def _unseal(courier: Courier, text: str) -> Json:
+def _unseal(push_sender: PushSender, text: str) -> Json:
     try:
-        return courier.unseal(text) if text else {}
+        return push_sender.unseal(text) if text else {}
     except (SecretUnreadable, ConfigError) as error:
         log.warning("the agent's response headers cannot be decrypted and are left out: %s", error)
         return {}

@@ -15,7 +15,7 @@ from bridge.a2a.turn_end import TurnEnd
 from sidecar.errors import AgentError, AgentLacksOperation, AgentRefuses, AgentUnavailable, StoreError
 from sidecar.ports import AgentRun, EndKind
 from sidecar.records import Json, TaskView
-from sidecar.runtime.execution.calls import LOOK_S, OnBehalf, context_of
+from sidecar.runtime.execution.calls import LOOK_S, TaskAgentClient, context_of
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.node import Binding, Node
 
@@ -98,7 +98,7 @@ class TurnReader:
             await asyncio.wait({self._pending})
 
 
-async def stored_task(agent: OnBehalf, agent_task: str, end: Json, *, has_result: bool) -> Json | None:
+async def stored_task(agent: TaskAgentClient, agent_task: str, end: Json, *, has_result: bool) -> Json | None:
     """Returns the agent's own Task for a turn that has ended, or None if it has none in the same state.
 
     Args:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.envelope import Intent
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
@@ -16,13 +16,13 @@ from bridge.quorum import Append, Claim, Granted, Refusal, Refused
 from sidecar.failpoints import reach
 from sidecar.records import Json, KeyRow, TaskView
 from sidecar.runtime.node import Node
-from sidecar.runtime.views import Viewer, row_of, told_at, whose
+from sidecar.runtime.views import ViewBuilder, last_activity_ms, row_of, task_identity
 
 # -----------------------------------------------------------------------------------------------------------------
 # Creation of a journal: its first entries and its first fence.
 #
-# A sidecar can die after it was promised a fence and before it wrote anything. ``begin`` then retries with a
-# higher fence, so that the message can still be dispatched.
+# A sidecar can die after it was promised a fence and before it wrote anything. ``begin_journal`` then retries with
+# a higher fence, so that the message can still be dispatched.
 
 
 CLAIM_TRIES = 4
@@ -88,7 +88,7 @@ def first_entries(
     return drafts
 
 
-async def begin(
+async def begin_journal(
     node: Node,
     task: str,
     drafts: Sequence[Draft],
@@ -124,7 +124,7 @@ async def begin(
 # If the journal has advanced since it was read, a binding decided on the old state is not written.
 
 
-class Known(NamedTuple):
+class LoadedHandoff(NamedTuple):
     """A handoff and the complete journal that it was folded from.
 
     Attributes:
@@ -137,16 +137,16 @@ class Known(NamedTuple):
     binding: Draft | None = None
 
 
-class Claimed(NamedTuple):
+class ClaimedHandoff(NamedTuple):
     """A committed claim and the state that its owner needs. ``bound`` is true if the binding was committed too."""
 
     handoff: Handoff
-    shown: Shown
-    viewer: Viewer
+    shown: ShownOutput
+    viewer: ViewBuilder
     bound: bool
 
 
-async def claim(node: Node, known: Known, seen: Fence, reason: str) -> Claimed | None:
+async def claim(node: Node, known: LoadedHandoff, seen: Fence, reason: str) -> ClaimedHandoff | None:
     """Claims a handoff for this session. Returns None if another session has it or it was never accepted.
 
     Args:
@@ -172,18 +172,18 @@ async def claim(node: Node, known: Known, seen: Fence, reason: str) -> Claimed |
     return None
 
 
-async def _adopt(node: Node, known: Known, granted: Granted) -> Known | None:
+async def _adopt(node: Node, known: LoadedHandoff, granted: Granted) -> LoadedHandoff | None:
     """Advances the fold to exactly the granted tip. Returns None if it cannot."""
     handoff, tip = known.handoff, granted.tip
     if tip.seq > handoff.tip.seq:
         more = await node.store.voter.read(handoff.task_id, handoff.tip.seq, tip.seq - handoff.tip.seq)
         for entry in more:
             handoff.apply(entry)
-        known = Known(handoff, [*known.entries, *more])
+        known = LoadedHandoff(handoff, [*known.entries, *more])
     return known if known.entries and (handoff.tip.seq, handoff.tip.hash) == (tip.seq, tip.hash) else None
 
 
-async def _open(node: Node, known: Known, fence: Fence, reason: str) -> Claimed | None:
+async def _open(node: Node, known: LoadedHandoff, fence: Fence, reason: str) -> ClaimedHandoff | None:
     """Commits the ``claimed`` entry. The owner may act only after this commit."""
     handoff, entries, binding = known
     task, tip = handoff.task_id, handoff.tip
@@ -192,14 +192,14 @@ async def _open(node: Node, known: Known, fence: Fence, reason: str) -> Claimed 
     opening = chain(tip, fence, node.clock.wall_ms(), drafts)
     for entry in opening:
         handoff.apply(entry, trusted=True)
-    caller, context, fold = whose(handoff, entries)
-    view = row_of(handoff, fold, caller, context, told_at(entries))
+    caller, context, fold = task_identity(handoff, entries)
+    view = row_of(handoff, fold, caller, context, last_activity_ms(entries))
     reach("claim.before_commit")
     answer = node.store.voter.append_soon(Append(task, fence, tip.seq, tip.hash, opening, tip.seq), view)
     await asyncio.sleep(0)  # lets the append go out to the voters
-    shown = Shown.fold(entries)  # overlaps with the disk writes
+    shown = ShownOutput.fold(entries)  # overlaps with the disk writes
     if isinstance(await answer, Refused):
         return None
     reach("claim.after_commit")
-    viewer = Viewer(fold, caller, context, node.clock, told_at(entries))
-    return Claimed(handoff, shown, viewer, bound=binding is not None)
+    viewer = ViewBuilder(fold, caller, context, node.clock, last_activity_ms(entries))
+    return ClaimedHandoff(handoff, shown, viewer, bound=binding is not None)

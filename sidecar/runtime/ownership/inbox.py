@@ -15,7 +15,7 @@ from sidecar.errors import Fenced
 from sidecar.records import InboxRow, Json, KeyRow
 from sidecar.runtime.node import Node
 from sidecar.runtime.ownership.owner import Owner
-from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.ownership.registry import OwnerRegistry
 
 # -----------------------------------------------------------------------------------------------------------------
 # Execution of an operator's order by the task's owner.
@@ -27,12 +27,12 @@ from sidecar.runtime.ownership.registry import Ownership
 _ENDING = ("cancel", "fail", "settle")
 
 
-def ends(body: bytes) -> bool:
+def needs_no_agent(body: bytes) -> bool:
     """Returns whether an order needs no agent, so that any sidecar may claim the task to carry it out."""
     return parse_stored(body)["action"] in _ENDING
 
 
-async def obey(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> None:
+async def apply_order(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> None:
     """Carries out an order if it still applies.
 
     Args:
@@ -47,7 +47,7 @@ async def obey(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> None:
     by = order["by"]
     match order["action"]:
         case "resolve":
-            await owner.tell_to_stop()
+            await owner.cancel_last_run()
             owner.write([Draft(Kind.RESOLVED, write(order["resolution"]))], (), inbox)
             if await owner.journal.written():
                 owner.journal.abandon()  # any sidecar that can run it claims it again, including this one
@@ -86,7 +86,7 @@ def _stands(handoff: Handoff, order: Json) -> bool:
 async def _end(owner: Owner, state: str, text: str) -> None:
     # End the task first, so that a hung agent cannot delay the client.
     await owner.end(state, text)
-    await owner.tell_to_stop()
+    await owner.cancel_last_run()
 
 
 def _untold(handoff: Handoff) -> list[Draft]:
@@ -111,7 +111,7 @@ def _taken(owner: Owner, inbox: Sequence[int]) -> None:
 WISHES_MAX = 10_000
 
 
-class Mail:
+class InboxConsumer:
     """Moves inbox rows into journals.
 
     Args:
@@ -119,7 +119,7 @@ class Mail:
         ownership: claims handoffs and finds their local owners.
     """
 
-    def __init__(self, node: Node, ownership: Ownership) -> None:
+    def __init__(self, node: Node, ownership: OwnerRegistry) -> None:
         self._node, self._ownership = node, ownership
         self._wishes: OrderedDict[str, InboxRow] = OrderedDict()
 
@@ -128,7 +128,7 @@ class Mail:
         return any(row.kind == "cancel" for row in await self._waiting(task))
 
     @property
-    def wished(self) -> set[str]:
+    def pending_cancels(self) -> set[str]:
         """Tasks with a cancel that another sidecar forwarded while they could not be claimed here."""
         return set(self._wishes)
 
@@ -136,7 +136,7 @@ class Mail:
         wish = self._wishes.get(task)
         return [*await self._node.store.inbox_take(task), *([wish] if wish else [])]
 
-    async def take_in(self, task: str) -> bool:
+    async def consume_inbox(self, task: str) -> bool:
         """Journals the pending rows of a handoff that is owned here or has no live owner.
 
         Returns:
@@ -192,7 +192,7 @@ class Mail:
         if row.kind == "answered":
             owner.note_answered(body["answered"]["messageId"], KeyRow(**body["key"]), inbox)
         elif row.kind == "order":
-            await obey(owner, body, inbox)
+            await apply_order(owner, body, inbox)
         elif row.kind == "push":  # webhooks can be changed after the task's end too
             return self._ownership.outboxes.change(owner.journal, body, inbox)
         elif owner.over:
@@ -212,7 +212,9 @@ class Mail:
         if row is None:
             return None
         at_rest = row.terminal or row.state in (State.SUSPENDED, State.REVIEW)
-        to_cancel = any(each.kind == "cancel" or (each.kind == "order" and ends(each.body)) for each in waiting)
+        to_cancel = any(
+            each.kind == "cancel" or (each.kind == "order" and needs_no_agent(each.body)) for each in waiting
+        )
         # No other sidecar claims a handoff that this session owns, even if it is unloaded from memory.
         mine = self._ownership.has(row)
         if to_cancel or (at_rest and (mine or await self._ownership.may_run())):

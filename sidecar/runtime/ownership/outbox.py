@@ -12,10 +12,10 @@ from typing import NamedTuple, Protocol
 from bridge import push
 from bridge.a2a.fold import TaskFold, task_json
 from bridge.a2a.refold import refold
-from bridge.push import Body, Outbox, Receiver, Standing
+from bridge.push import Body, DeliveryStatus, Outbox, Receiver
 from sidecar.errors import StoreError, StoreUnavailable
 from sidecar.failpoints import reach
-from sidecar.ports import Notice, Posted, Store
+from sidecar.ports import DeliveryResult, Notification, Store
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.node import Node
 from sidecar.runtime.ownership.owner import Owner
@@ -34,7 +34,7 @@ READ_ENTRIES = 500
 READ_BYTES = 1 << 20
 
 
-class Past:
+class TaskReplay:
     """Folds one task's journal incrementally. Requested positions must not decrease.
 
     Args:
@@ -74,7 +74,7 @@ PAUSE_MOST_S = 300.0
 SPREAD = 0.2
 
 
-class Stands(NamedTuple):
+class OwnershipStatus(NamedTuple):
     """This session's relation to a task.
 
     Attributes:
@@ -86,10 +86,10 @@ class Stands(NamedTuple):
     over: bool
 
 
-class Owning(Protocol):
+class DeliveryJournal(Protocol):
     """The operations that a delivery needs on the task's journal."""
 
-    async def stands(self, task: str) -> Stands:
+    async def stands(self, task: str) -> OwnershipStatus:
         """Returns whether this session owns the task, and whether the task has ended."""
         ...
 
@@ -98,7 +98,7 @@ class Owning(Protocol):
         ...
 
 
-class Delivery:
+class WebhookDelivery:
     """Posts all pending events of a task to one receiver.
 
     Args:
@@ -113,12 +113,12 @@ class Delivery:
         pausing: the delivery is waiting to retry.
     """
 
-    def __init__(self, node: Node, owning: Owning, task: str, receiver: Receiver) -> None:
+    def __init__(self, node: Node, owning: DeliveryJournal, task: str, receiver: Receiver) -> None:
         self.receiver = receiver
         self.fence = 0
         self.again = self.pausing = False
         self._node, self._owning, self._task = node, owning, task
-        self._after, self._past = receiver.after, Past(node.store, task)
+        self._after, self._past = receiver.after, TaskReplay(node.store, task)
         self._failing_since: float | None = None
         self._pause_s = PAUSE_FIRST_S
 
@@ -137,7 +137,7 @@ class Delivery:
                 log.warning(told, self._task, error, extra=self._extra())
                 await self._pause()
 
-    async def _post_some(self) -> tuple[bool, Posted | None]:
+    async def _post_some(self) -> tuple[bool, DeliveryResult | None]:
         """Posts the next events. Returns whether more may be pending, and the failed post if there was one."""
         frames, head = await self._node.hub.shown(self._task, self._after)
         if not frames and head > self._after:
@@ -147,8 +147,8 @@ class Delivery:
             if not (await self._owning.stands(self._task)).owned:
                 return False, None
             began = self._node.clock.monotonic()
-            notice = Notice(f"{self._task}/{frame.seq}", frame.event, partial(self._past.task, frame.seq))
-            posted = await self._node.courier.post(self.receiver.sealed, notice)
+            notice = Notification(f"{self._task}/{frame.seq}", frame.event, partial(self._past.task, frame.seq))
+            posted = await self._node.push_sender.post(self.receiver.sealed, notice)
             if posted.problem:
                 return True, posted
             reach("push.after_post")
@@ -159,7 +159,7 @@ class Delivery:
             self._after, self._failing_since, self._pause_s = frame.seq, None, PAUSE_FIRST_S
         return bool(frames) or self.again, None
 
-    async def _failed(self, posted: Posted) -> bool:
+    async def _failed(self, posted: DeliveryResult) -> bool:
         """Waits for the next attempt or gives the receiver up. Returns whether to try again."""
         node, options = self._node, self._node.config.push
         node.observer.count("push.failed")
@@ -182,13 +182,13 @@ class Delivery:
 
     async def _pause(self) -> None:
         self.pausing = True
-        self._past = Past(self._node.store, self._task)  # frees the folded task during the pause
+        self._past = TaskReplay(self._node.store, self._task)  # frees the folded task during the pause
         # Jitter spreads out the retries of receivers that failed together.
         await asyncio.sleep(self._pause_s * random.uniform(1 - SPREAD, 1 + SPREAD))  # noqa: S311
         self.pausing = False
         self._pause_s = min(self._pause_s * 2, PAUSE_MOST_S)
 
-    async def _give_up(self, posted: Posted, *, final: bool) -> None:
+    async def _give_up(self, posted: DeliveryResult, *, final: bool) -> None:
         if await self._owning.note(self._task, push.loss(self.receiver.id, posted.problem, final=final)):
             self._node.observer.count("push.given_up")
             until = "for good" if final else "until the task ends"
@@ -210,7 +210,7 @@ class Delivery:
 # one delivery per receiver, and only while that receiver has pending events.
 
 
-Running = dict[str, tuple[Delivery, asyncio.Task[None]]]
+Running = dict[str, tuple[WebhookDelivery, asyncio.Task[None]]]
 
 
 class Outboxes:
@@ -219,7 +219,7 @@ class Outboxes:
     Args:
         node: the sidecar's shared state.
         owners: the owners in memory, by task id.
-        own: ``Ownership.own``, which loads or claims a task's owner.
+        own: ``OwnerRegistry.own``, which loads or claims a task's owner.
     """
 
     def __init__(
@@ -247,13 +247,13 @@ class Outboxes:
             delivery.again = True
         for receiver in outbox.owed:
             if receiver.id not in running:
-                delivery = Delivery(self._node, self, journal.task_id, receiver)
+                delivery = WebhookDelivery(self._node, self, journal.task_id, receiver)
                 work = asyncio.get_running_loop().create_task(self._deliver(journal.task_id, delivery))
                 running[receiver.id] = delivery, work
             running[receiver.id][0].fence = journal.fence.n
         if not running:
             del self._running[journal.task_id]
-        if not outbox.owed and outbox.standing is Standing.OWED:
+        if not outbox.owed and outbox.standing is DeliveryStatus.OWED:
             # All events were delivered before the task came to rest. Record that for sweeps.
             journal.write([outbox.draft(journal.handoff.tip.seq + 1, {})])
 
@@ -265,18 +265,18 @@ class Outboxes:
         """Returns whether a delivery is actively posting, so that the task's owner should stay in memory."""
         return any(not delivery.pausing for delivery, _ in self._running.get(task, {}).values())
 
-    async def stands(self, task: str) -> Stands:
-        """See ``Owning``."""
+    async def stands(self, task: str) -> OwnershipStatus:
+        """See ``DeliveryJournal``."""
         owner = self._owners.get(task)
         if owner is not None and not owner.journal.lost.is_set():
-            return Stands(owned=True, over=owner.over)
+            return OwnershipStatus(owned=True, over=owner.over)
         row = await self._node.store.handoff_row(task)
         if row is None or row.released or row.owner != self._node.session:
-            return Stands(owned=False, over=False)
-        return Stands(owned=True, over=row.terminal)
+            return OwnershipStatus(owned=False, over=False)
+        return OwnershipStatus(owned=True, over=row.terminal)
 
     async def note(self, task: str, body: Body) -> bool:
-        """See ``Owning``."""
+        """See ``DeliveryJournal``."""
         owner = await self._own(task, "")
         if owner is None and (await self.stands(task)).owned:
             owner = await self._own(task, "push")  # with several voters, an unloaded handoff must be claimed again
@@ -308,7 +308,7 @@ class Outboxes:
             each.cancel()
         await asyncio.gather(*work, return_exceptions=True)
 
-    async def _deliver(self, task: str, delivery: Delivery) -> None:
+    async def _deliver(self, task: str, delivery: WebhookDelivery) -> None:
         try:
             await delivery.run()
         except Exception:

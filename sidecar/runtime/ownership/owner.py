@@ -20,14 +20,14 @@ from sidecar.errors import AgentError, StoreError
 from sidecar.ports import Store
 from sidecar.records import Json, KeyRow
 from sidecar.runtime import notices
-from sidecar.runtime.concurrency import Asides
-from sidecar.runtime.execution.calls import Ask, Request, Requests, asked_by
-from sidecar.runtime.execution.driver import Pursuit, may_hear
-from sidecar.runtime.execution.endings import Endings, has_ended
+from sidecar.runtime.concurrency import BackgroundTasks
+from sidecar.runtime.execution.calls import AgentRequest, RequestBuilder, RequestKind, request_for_input
+from sidecar.runtime.execution.driver import AgentDriver, accepts_follow_up
+from sidecar.runtime.execution.endings import RunFinisher, task_ended_error
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.node import Node
-from sidecar.runtime.views import Viewer
+from sidecar.runtime.views import ViewBuilder
 
 # -----------------------------------------------------------------------------------------------------------------
 # Lookup of the run that a new owner has bound after this session lost the handoff.
@@ -39,7 +39,7 @@ LOOK_FIRST_S = 0.1
 LOOK_MOST_S = 2.0
 
 
-async def bound_after(node: Node, task: str, seq: int) -> Json:
+async def wait_for_new_binding(node: Node, task: str, seq: int) -> Json:
     """Waits for the new owner's ``bound`` entry and returns its body, or {} if the task has ended."""
     pause = LOOK_FIRST_S
     while (bound := await _look(node, task, seq)) is None:
@@ -70,7 +70,7 @@ async def _look(node: Node, task: str, seq: int) -> Json | None:
 READ_CHUNK = 2000
 
 
-def placed(inputs: Sequence[Json], message_id: str, key: KeyRow) -> tuple[int, bool]:
+def input_generation(inputs: Sequence[Json], message_id: str, key: KeyRow) -> tuple[int, bool]:
     """Returns the generation of a later message, and whether the journal already holds it.
 
     Args:
@@ -86,7 +86,7 @@ def placed(inputs: Sequence[Json], message_id: str, key: KeyRow) -> tuple[int, b
     return max(key.generation, len(digests)), False
 
 
-async def position(store: Store, task: str, message_id: str, digest: str) -> int:
+async def input_position(store: Store, task: str, message_id: str, digest: str) -> int:
     """Returns the position of the newest input with this messageId and digest, or 0 if there is none yet."""
     after = found = 0
     while entries := await store.entries(task, after, READ_CHUNK):
@@ -99,7 +99,7 @@ async def position(store: Store, task: str, message_id: str, digest: str) -> int
     return found
 
 
-async def refused(store: Store, row: KeyRow, message_id: str, *, first: bool) -> bool:
+async def input_was_refused(store: Store, row: KeyRow, message_id: str, *, first: bool) -> bool:
     """Returns whether the agent answered a message with an HTTP failure, which makes a repeat a new try.
 
     Args:
@@ -149,18 +149,18 @@ class Owner:
     """
 
     def __init__(
-        self, node: Node, journal: OwnedJournal, requests: Requests, viewer: Viewer,
+        self, node: Node, journal: OwnedJournal, requests: RequestBuilder, viewer: ViewBuilder,
         on_idle: Callable[[Owner], None],
     ) -> None:  # fmt: skip
         self._node, self.journal, self.viewer, self._on_idle = node, journal, viewer, on_idle
-        self._asides = Asides()
-        self._pursuit = Pursuit(node, journal, requests, viewer, self._asides)
+        self._background = BackgroundTasks()
+        self._driver = AgentDriver(node, journal, requests, viewer, self._background)
         self._work: asyncio.Task[None] | None = None
         self.idle_since = node.clock.monotonic()
         self._answered: set[KeyRow] = set()
         self._stopping = False
-        journal.on_lost = self._pursuit.stop_following
-        self._pursuit.on_rerun = lambda owed: [self._asides.start(self._forward(each)) for each in owed]
+        journal.on_lost = self._driver.stop_following
+        self._driver.on_rerun = lambda owed: [self._background.start(self._forward(each)) for each in owed]
 
     @property
     def task_id(self) -> str:
@@ -170,7 +170,7 @@ class Owner:
     @property
     def relay(self) -> Relay:
         """The relay that journals the current run's events."""
-        return self._pursuit.relay
+        return self._driver.relay
 
     @property
     def over(self) -> bool:
@@ -190,7 +190,7 @@ class Owner:
     @property
     def quiet(self) -> bool:
         """Whether nothing is running for the task and all its writes are committed."""
-        return not self.working and not len(self._asides) and self.journal.settled
+        return not self.working and not len(self._background) and self.journal.settled
 
     @property
     def rests(self) -> bool:
@@ -202,9 +202,9 @@ class Owner:
     @property
     def silent_s(self) -> float:
         """Seconds since the run last made progress."""
-        return self._node.clock.monotonic() - self._pursuit.progress_at
+        return self._node.clock.monotonic() - self._driver.progress_at
 
-    def start(self, request: Request) -> None:
+    def start(self, request: AgentRequest) -> None:
         """Starts driving the handoff in the background."""
         self._work = asyncio.get_running_loop().create_task(self._drive(request))
 
@@ -233,17 +233,22 @@ class Owner:
             A2AFault: the task has ended.
         """
         # There is no await between this check and the write, so two copies of a message cannot both pass.
-        generation, stands = placed(self.journal.handoff.inputs, body["id"], key)
+        generation, stands = input_generation(self.journal.handoff.inputs, body["id"], key)
         if stands:
             return await self._stands(body, inbox)
         if self.over:
-            raise has_ended(self.task_id, self.viewer.fold.state)
+            raise task_ended_error(self.task_id, self.viewer.fold.state)
         waited = self.journal.handoff.state is State.SUSPENDED
         position = self.write([Draft(Kind.INPUT, write(body))], [replace(key, generation=generation)], inbox)
         self.relay.note_input(body)
         if not await self.journal.written(position):
             return None
-        request = Request(Ask.REATTACH if given else asked_by(self.relay, waited=waited), body, headers, position)
+        request = AgentRequest(
+            RequestKind.REATTACH if given else request_for_input(self.relay, waited=waited),
+            body,
+            headers,
+            position,
+        )
         if waited:
             await self._settle_down()
             if self._node.draining:
@@ -251,7 +256,7 @@ class Owner:
             elif not self.over:  # an earlier message may have ended the task
                 self.start(request)
         elif self.working and not given:
-            self._asides.start(self._forward(request))
+            self._background.start(self._forward(request))
         return position
 
     async def _stands(self, body: Json, inbox: Sequence[int]) -> int | None:
@@ -259,11 +264,11 @@ class Owner:
             self.write([Draft(Kind.ANSWERED, write({"messageId": "repeated"}))], (), inbox)
         if not await self.journal.written():
             return None
-        return await position(self._node.store, self.task_id, body["id"], body["digest"])
+        return await input_position(self._node.store, self.task_id, body["id"], body["digest"])
 
     def note_answered(self, message_id: str, key: KeyRow, inbox: Sequence[int] = ()) -> None:
         """Records that the response to a message was sent, which frees its messageId for reuse."""
-        generation, stands = placed(self.journal.handoff.inputs, message_id, key)
+        generation, stands = input_generation(self.journal.handoff.inputs, message_id, key)
         done = replace(key, generation=generation if stands else key.generation, answered=True)
         if inbox or done not in self._answered:
             self._answered.add(done)
@@ -283,16 +288,16 @@ class Owner:
             raise A2AFault("TaskNotCancelable", f"Task {self.task_id} has already ended", {"taskId": self.task_id})
         if not await self.journal.written(self.write([Draft(Kind.CANCEL, write(body))], (), inbox)):
             return False
-        await self.carry_out_cancel()
+        await self.execute_cancel()
         return True
 
-    async def carry_out_cancel(self) -> None:
+    async def execute_cancel(self) -> None:
         """Asks the agent to cancel, and ends the task itself if the agent has not done so after a grace period."""
         followed = self.relay.ids.agent_task
         for agent_task in [] if self.over else reversed(self.relay.at_work):  # the followed task comes last
             try:
                 async with asyncio.timeout(CANCEL_GRACE_S):
-                    answer = await self._pursuit.agent.cancel(agent_task)
+                    answer = await self._driver.agent.cancel(agent_task)
                 if answer is not None and agent_task == followed:
                     self.relay.snapshot(answer)
             except (AgentError, TimeoutError):
@@ -309,21 +314,21 @@ class Owner:
         """Ends the task with a status written by the sidecar, and stops following the run."""
         self.relay.say(state, text)
         await self.journal.written()
-        self._pursuit.stop_following()
+        self._driver.stop_following()
 
     def agent_lost(self, reason: str) -> None:
         """Orphans the run because the agent's process is gone or hung."""
         if self.working:
-            self._pursuit.interrupt(lambda endings: endings.orphan(reason))
+            self._driver.interrupt(lambda endings: endings.orphan(reason))
 
     def check(self, limit_s: float, bytes_max: int) -> None:
         """Fails a run whose output exceeds ``bytes_max``; puts one in review that is silent for ``limit_s``."""
         if self.working and self.journal.handoff.output > bytes_max:
             self._node.observer.count("oversized")
-            self._asides.start(self.tell_to_stop())
-            self._pursuit.interrupt(lambda _: self.relay.say(FAILED, notices.ENDLESS))
+            self._background.start(self.cancel_last_run())
+            self._driver.interrupt(lambda _: self.relay.say(FAILED, notices.ENDLESS))
         elif self.working and self.silent_s > limit_s and self.viewer.fold.state != AUTH_REQUIRED:
-            self._pursuit.interrupt(lambda endings: endings.review("no_progress"))
+            self._driver.interrupt(lambda endings: endings.review("no_progress"))
 
     def note_stopping(self) -> None:
         """Records once that this sidecar is shutting down, so that losing the run costs no attempt."""
@@ -336,29 +341,29 @@ class Owner:
         if self.journal.lost.is_set():
             return
         working = self.working
-        Endings(self._node, self.journal, self.viewer).orphan(reason, _TO_HAND_OVER, said)
+        RunFinisher(self._node, self.journal, self.viewer).orphan(reason, _TO_HAND_OVER, said)
         given_up = await self.journal.written()
         self.journal.abandon()
         # If another session claimed first, it may have reattached to the run: see _stop_superseded_run.
         if working and given_up and not self.over:
             with suppress(TimeoutError):  # the agent may hang, and the next owner does not wait for it
                 async with asyncio.timeout(CANCEL_GRACE_S):
-                    await self._pursuit.tell_to_stop()
+                    await self._driver.cancel_last_run()
 
-    async def tell_to_stop(self) -> None:
+    async def cancel_last_run(self) -> None:
         """Asks the agent to cancel the run that was followed last."""
-        await self._pursuit.tell_to_stop()
+        await self._driver.cancel_last_run()
 
     async def close(self) -> None:
         """Stops the owner's background tasks without writing to the journal."""
         if self._work is not None:
             self._work.cancel()
             await asyncio.gather(self._work, return_exceptions=True)
-        await self._asides.cancel()
+        await self._background.cancel()
 
-    async def _drive(self, request: Request) -> None:
+    async def _drive(self, request: AgentRequest) -> None:
         try:
-            await self._pursuit.run(request)
+            await self._driver.run(request)
             if await self.journal.written() and self.over:
                 self._node.bindings.note(self.journal.handoff, self._node.clock.wall_ms())
             if self.journal.lost.is_set() and not self.over:
@@ -369,23 +374,23 @@ class Owner:
             if not self.rests:
                 self._node.kick.set()
 
-    async def _forward(self, request: Request) -> None:
-        while not may_hear(self.relay, request):
+    async def _forward(self, request: AgentRequest) -> None:
+        while not accepts_follow_up(self.relay, request):
             if not self.working or self.journal.lost.is_set():
                 return
             await asyncio.sleep(NAME_LOOK_S)
-        await self._pursuit.forward(request)
+        await self._driver.forward(request)
         if self._work is not None:
             await asyncio.wait([self._work])
         if self.journal.handoff.state is State.SUSPENDED and not self.working and not self.journal.lost.is_set():
             # The followed stream ended at a question, but this message may have moved the task on since.
-            self.start(Request(Ask.REATTACH))
+            self.start(AgentRequest(RequestKind.REATTACH))
 
     async def _settle_down(self) -> None:
         """Lets the stream that asked a question end before the next request starts."""
         while self._work is not None and not self._work.done():  # of several waiting messages, one proceeds
             await asyncio.wait([self._work], timeout=ANSWER_ENDS_S)
-            self._pursuit.stop_following()
+            self._driver.stop_following()
             await asyncio.wait([self._work])
 
     async def _stop_superseded_run(self) -> None:
@@ -394,6 +399,6 @@ class Owner:
         Only the new owner's next binding shows which. The run is left alone until then, because a restarted
         sidecar may need a while before it reattaches.
         """
-        bound = await bound_after(self._node, self.task_id, self.journal.committed)
+        bound = await wait_for_new_binding(self._node, self.task_id, self.journal.committed)
         if (bound.get("endpoint"), bound.get("task")) != (self._node.endpoint, self.relay.ids.agent_task):
-            await self._pursuit.tell_to_stop()
+            await self._driver.cancel_last_run()

@@ -13,28 +13,28 @@ from weakref import WeakSet
 
 from bridge.a2a.fold import TaskFold
 from bridge.a2a.refold import advance
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.handoff import Handoff
 from bridge.journal import Entry, Fence, Kind, Tip
 from bridge.jsontext import write
 from bridge.states import State
 from sidecar.failpoints import reach
-from sidecar.records import HandoffRow, Json, KeyRow, SendCall, Sent
-from sidecar.runtime.concurrency import OneAtATime
-from sidecar.runtime.execution.calls import Ask, Request, Requests, home_of
+from sidecar.records import AcceptedMessage, HandoffRow, Json, KeyRow, SendCall
+from sidecar.runtime.concurrency import KeyedLock
+from sidecar.runtime.execution.calls import AgentRequest, RequestBuilder, RequestKind, context_home
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.node import Node
-from sidecar.runtime.ownership.claim import Known, begin, claim, first_entries
+from sidecar.runtime.ownership.claim import LoadedHandoff, begin_journal, claim, first_entries
 from sidecar.runtime.ownership.outbox import Outboxes
 from sidecar.runtime.ownership.owner import Owner
-from sidecar.runtime.views import Viewer, row_of, told_at, whose
+from sidecar.runtime.views import ViewBuilder, last_activity_ms, row_of, task_identity
 
 READ_CHUNK = 2000
 IDLE_KEPT_S = 5.0
 RESTING_KEPT_S = 1.0
 
 
-class Ownership:
+class OwnerRegistry:
     """The handoffs that this session owns.
 
     Args:
@@ -49,7 +49,7 @@ class Ownership:
         self._node = node
         self.owners: dict[str, Owner] = {}
         self._ever: WeakSet[Owner] = WeakSet()  # includes fenced owners that still wait for their successor
-        self._one_at_a_time = OneAtATime()
+        self._one_at_a_time = KeyedLock()
         self.outboxes = Outboxes(node, self.owners, self.own)
 
     # --- new handoffs -----------------------------------------------------------------------------------------
@@ -64,7 +64,7 @@ class Ownership:
             StoreError: the write failed, and the agent was not called.
         """
         node = self._node
-        home = await home_of(node, body["context"], call.caller)
+        home = await context_home(node, body["context"], call.caller)
         ready = node.link.ready and not node.draining and not home
         given_up = bool(home) or (not ready and await node.others_ready())
         drafts = first_entries(node, body, call.receiver, ready=ready, given_up=given_up, to=home)
@@ -73,7 +73,7 @@ class Ownership:
         reach("accept.before_commit")
         # A sweep may see the commit before this call does. The lock keeps it from finding the handoff ownerless.
         async with self._one_at_a_time(task):
-            handoff = await begin(
+            handoff = await begin_journal(
                 node,
                 task,
                 drafts,
@@ -84,17 +84,17 @@ class Ownership:
                 return False
             reach("accept.after_commit")
             if not given_up:
-                viewer = Viewer(fold, call.caller, context, node.clock, now_ms)
-                owner = self._install(handoff, handoff.fence, Shown(), viewer)
+                viewer = ViewBuilder(fold, call.caller, context, node.clock, now_ms)
+                owner = self._install(handoff, handoff.fence, ShownOutput(), viewer)
                 node.hub.channel(task).base = 0  # no events precede, so the buffer is complete from 0
-                owner.start(Request(Ask.BEGIN, headers=call.headers))
+                owner.start(AgentRequest(RequestKind.BEGIN, headers=call.headers))
             else:
                 node.store.let_go(task)
         return True
 
     # --- handoffs that exist ----------------------------------------------------------------------------------
 
-    async def own(self, task: str, reason: str = "", known: Known | None = None) -> Owner | None:
+    async def own(self, task: str, reason: str = "", known: LoadedHandoff | None = None) -> Owner | None:
         """Returns this session's owner of a handoff, loading or claiming it if needed; None if it is not owned.
 
         Args:
@@ -117,7 +117,7 @@ class Ownership:
                 return None
             if known is None or known.handoff.tip != row.voter.tip:
                 entries = await self.journal(task, row.voter.tip)
-                known = Known(Handoff.fold(task, entries), entries)
+                known = LoadedHandoff(Handoff.fold(task, entries), entries)
             handoff, entries, _ = known
             if not entries and not reason:
                 return None
@@ -125,9 +125,9 @@ class Ownership:
             given_up = row.released or handoff.state is State.ORPHANED
             mine = handoff.tip.fence.session == self._node.session and self._node.store.holds(task)
             if mine and not given_up:
-                caller, context, fold = whose(handoff, entries)
-                viewer = Viewer(fold, caller, context, self._node.clock, told_at(entries))
-                return self._install(handoff, handoff.fence, Shown.fold(entries), viewer)
+                caller, context, fold = task_identity(handoff, entries)
+                viewer = ViewBuilder(fold, caller, context, self._node.clock, last_activity_ms(entries))
+                return self._install(handoff, handoff.fence, ShownOutput.fold(entries), viewer)
             seen = max(handoff.fence, row.voter.tip.fence)
             return await self._claim(known, seen, reason) if reason else None
 
@@ -154,7 +154,7 @@ class Ownership:
         """Abandons handoffs claimed by another session, which an owner that writes nothing would not notice."""
         for task, owner in list(self.owners.items()):
             row = await self._node.store.handoff_row(task)
-            if row is not None and self._node.store.outdone(row, owner.journal.fence):
+            if row is not None and self._node.store.is_outbid(row, owner.journal.fence):
                 owner.journal.abandon()
 
     async def release_all(self, reason: str) -> None:
@@ -166,7 +166,7 @@ class Ownership:
         await self.outboxes.close()
         await asyncio.gather(*(owner.close() for owner in list(self._ever)))
 
-    async def _claim(self, known: Known, seen: Fence, reason: str) -> Owner | None:
+    async def _claim(self, known: LoadedHandoff, seen: Fence, reason: str) -> Owner | None:
         claimed = await claim(self._node, known, seen, reason)
         if claimed is None:
             return None
@@ -174,10 +174,10 @@ class Ownership:
         owner.journal.claimed(reason, bound=claimed.bound)
         return owner
 
-    def _install(self, handoff: Handoff, fence: Fence, shown: Shown, viewer: Viewer) -> Owner:
+    def _install(self, handoff: Handoff, fence: Fence, shown: ShownOutput, viewer: ViewBuilder) -> Owner:
         node = self._node
         journal = OwnedJournal(node, handoff, fence)
-        owner = Owner(node, journal, Requests(node, shown), viewer, self._idle)
+        owner = Owner(node, journal, RequestBuilder(node, shown), viewer, self._idle)
         node.hub.channel(handoff.task_id).open_at(handoff.tip.seq)
         self.owners[handoff.task_id] = owner
         self._ever.add(owner)
@@ -227,7 +227,7 @@ class Ownership:
         await self.leave(task, "cancel", body)
         return False
 
-    async def answered(self, sent: Sent) -> None:
+    async def answered(self, sent: AcceptedMessage) -> None:
         """Records that a response was sent, which frees its messageId for reuse."""
         done = replace(sent.key, answered=True)
         owner = await self.own(sent.task_id)

@@ -11,21 +11,21 @@ from bridge.gist import WORKING, at_work
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
-from bridge.push import Standing
+from bridge.push import DeliveryStatus
 from sidecar.records import HandoffRow
 from sidecar.runtime.node import Node
-from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.ownership.registry import OwnerRegistry
 
 LEARN_AFTER_MS = 1_000
 """Delay before a claim that only settles a journal, so that a sidecar that can run the task claims first."""
 
 
-def untold(row: HandoffRow) -> bool:
+def has_uncommitted_entries(row: HandoffRow) -> bool:
     """Returns whether the journal has entries that are not known here to be committed."""
     return row.voter.committed < row.voter.tip.seq
 
 
-async def learn(ownership: Ownership, task: str, reason: str, orphaned_ms: int) -> int:
+async def claim_to_learn(ownership: OwnerRegistry, task: str, reason: str, orphaned_ms: int) -> int:
     """Claims an orphan in order to settle its journal and announce the commit position to the other voters.
 
     Returns:
@@ -37,7 +37,7 @@ async def learn(ownership: Ownership, task: str, reason: str, orphaned_ms: int) 
     return 0
 
 
-def stepped_back(node: Node, ownership: Ownership) -> list[str]:
+def reclaim_after_promise(node: Node, ownership: OwnerRegistry) -> list[str]:
     """Abandons and returns the tasks that a voter has promised to another session, which has not claimed them.
 
     The caller claims them again above the promised fence and reattaches to their runs. The agent is not affected.
@@ -51,20 +51,20 @@ def stepped_back(node: Node, ownership: Ownership) -> list[str]:
     return tasks
 
 
-async def pass_on(ownership: Ownership, task: str, reason: str) -> None:
+async def release_unrunnable(ownership: OwnerRegistry, task: str, reason: str) -> None:
     """Orphans a task that is owned here but cannot run here, so that another sidecar can claim it."""
     owner = await ownership.own(task, reason)
     if owner is not None and not owner.working:
         await owner.hand_over("no_agent_here")
 
 
-async def tell(ownership: Ownership, row: HandoffRow, handoff: Handoff, reason: str) -> bool:
+async def claim_to_notify(ownership: OwnerRegistry, row: HandoffRow, handoff: Handoff, reason: str) -> bool:
     """Claims a finished or waiting task that has undelivered webhook events, since only the owner delivers.
 
     Returns:
         Whether the task needs nothing but that delivery.
     """
-    owes = handoff.push is not None and handoff.push.standing is Standing.OWED
+    owes = handoff.push is not None and handoff.push.standing is DeliveryStatus.OWED
     word = at_work(handoff.state, due=bool(handoff.due), cancel=handoff.cancel_pending)
     if not owes or word in WORKING:
         return False
@@ -74,7 +74,7 @@ async def tell(ownership: Ownership, row: HandoffRow, handoff: Handoff, reason: 
     return True
 
 
-async def move(ownership: Ownership, node: Node, task: str) -> None:
+async def change_voters(ownership: OwnerRegistry, node: Node, task: str) -> None:
     """Claims a handoff if possible and writes its new voter set, after a membership change."""
     owner = await ownership.own(task, "members")
     body = node.store.moving(task)

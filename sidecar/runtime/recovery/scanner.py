@@ -39,15 +39,23 @@ from bridge.states import FINAL, State
 from sidecar.errors import SidecarError, StoreError
 from sidecar.records import HandoffRow, SessionRow
 from sidecar.runtime import notices
-from sidecar.runtime.execution.calls import Ask, Request
-from sidecar.runtime.execution.endings import Endings
+from sidecar.runtime.execution.calls import AgentRequest, RequestKind
+from sidecar.runtime.execution.endings import RunFinisher
 from sidecar.runtime.node import Node
-from sidecar.runtime.ownership.claim import Known, new_run
-from sidecar.runtime.ownership.inbox import Mail
+from sidecar.runtime.ownership.claim import LoadedHandoff, new_run
+from sidecar.runtime.ownership.inbox import InboxConsumer
 from sidecar.runtime.ownership.owner import Owner
-from sidecar.runtime.ownership.registry import Ownership
-from sidecar.runtime.recovery.reclaim import LEARN_AFTER_MS, learn, move, pass_on, stepped_back, tell, untold
-from sidecar.telemetry.context import Trouble
+from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.recovery.reclaim import (
+    LEARN_AFTER_MS,
+    change_voters,
+    claim_to_learn,
+    claim_to_notify,
+    has_uncommitted_entries,
+    reclaim_after_promise,
+    release_unrunnable,
+)
+from sidecar.telemetry.context import LogThrottle
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +67,7 @@ log = logging.getLogger(__name__)
 # long before its commit would all claim at once.
 
 
-class Orphans:
+class OrphanTracker:
     """The time at which each current orphan was first seen."""
 
     def __init__(self) -> None:
@@ -72,7 +80,9 @@ class Orphans:
             row: the handoff's current row.
             now: the monotonic time in seconds.
         """
-        return int((now - self._since.setdefault((row.task, row.released and untold(row)), now)) * 1000)
+        return int(
+            (now - self._since.setdefault((row.task, row.released and has_uncommitted_entries(row)), now)) * 1000
+        )
 
     def keep(self, tasks: Collection[str]) -> None:
         """Forgets every task not in ``runtime.service``."""
@@ -94,12 +104,12 @@ Errand = Coroutine[Any, Any, None]
 
 
 @dataclass(slots=True)
-class _Failed:
+class _FailedJob:
     not_before: float = 0.0
-    trouble: Trouble = field(default_factory=Trouble)
+    trouble: LogThrottle = field(default_factory=LogThrottle)
 
 
-class Errands:
+class KeyedJobRunner:
     """Runs the recovery jobs of one sidecar.
 
     Args:
@@ -114,7 +124,7 @@ class Errands:
     ) -> None:
         self._node, self._fence_of, self._tell_failed, self._tell_room = node, fence_of, failed, room
         self._running: dict[str, asyncio.Task[None]] = {}
-        self._failed: dict[str, _Failed] = {}
+        self._failed: dict[str, _FailedJob] = {}
 
     def run(self, task: str, errand: Errand) -> None:
         """Starts the job, or drops it if the task has one already, has just failed, or no slot is free."""
@@ -146,10 +156,10 @@ class Errands:
                 if full:
                     self._tell_room()
 
-    def _fails(self, task: str) -> Trouble:
+    def _fails(self, task: str) -> LogThrottle:
         if len(self._failed) >= FAILED_KEPT:
             self._failed.clear()
-        failed = self._failed.setdefault(task, _Failed())
+        failed = self._failed.setdefault(task, _FailedJob())
         failed.not_before = self._node.clock.monotonic() + PAUSE_S
         self._node.observer.count("recovery_failures")
         self._tell_failed()
@@ -163,7 +173,7 @@ class Errands:
 # The facts beyond the journal that ``bridge.recovery`` needs to decide about a handoff.
 
 
-class Facts:
+class SituationBuilder:
     """Builds the ``Situation`` for a recovery decision.
 
     Args:
@@ -270,7 +280,7 @@ LEFT_TO_OTHERS_MS = 5_000
 _NAMED = {Evidence.LOCK_FREED: "lock"}
 
 
-class Supervisor:
+class RecoveryScanner:
     """Watches all handoffs of the store for this sidecar.
 
     Args:
@@ -278,19 +288,19 @@ class Supervisor:
         ownership: claims and drives handoffs.
 
     Attributes:
-        mail: processes the inbox of handoffs owned here.
+        inbox_consumer: processes the inbox of handoffs owned here.
     """
 
-    def __init__(self, node: Node, ownership: Ownership) -> None:
+    def __init__(self, node: Node, ownership: OwnerRegistry) -> None:
         self._node, self._ownership = node, ownership
-        self.mail = Mail(node, ownership)
+        self.inbox_consumer = InboxConsumer(node, ownership)
         self._sessions: dict[str, SessionRow] = {}
-        self._orphans = Orphans()
+        self._orphans = OrphanTracker()
         self._anew: set[str] = set()
         self._own_at = node.clock.monotonic()
         self._looked_at = float("-inf")
         # A dropped job may be for one of this session's own handoffs, so a free slot triggers a full sweep.
-        self._errands = Errands(node, self._fence_of, self._look_again, self.look_at_all)
+        self._job_runner = KeyedJobRunner(node, self._fence_of, self._look_again, self.scan_all)
         config = node.config
         self._limits = Limits(
             attempts_max=config.takeover.attempts_max,
@@ -298,7 +308,7 @@ class Supervisor:
             dispatch_max_ms=int(config.journal.unacknowledged_s * 1000),
             absent_max_ms=int(config.agent.absent_timeout_s * 1000),
         )
-        self._facts = Facts(node, self._limits)
+        self._facts = SituationBuilder(node, self._limits)
 
     async def run_forever(self) -> None:
         """Sweeps until cancelled."""
@@ -322,7 +332,7 @@ class Supervisor:
                 node.observer.count("sweep_failures")
                 self._look_again()
 
-    def look_at_all(self) -> None:
+    def scan_all(self) -> None:
         """Triggers a sweep now that includes this session's own handoffs."""
         self._own_at = float("-inf")
         self._node.kick.set()
@@ -338,9 +348,9 @@ class Supervisor:
         if now - self._looked_at < SWEEP_S:
             return
         self._looked_at = now
-        self._anew.update(stepped_back(node, self._ownership))
+        self._anew.update(reclaim_after_promise(node, self._ownership))
         for task in [*self._anew]:
-            self._errands.run(task, self._claim_anew(task))
+            self._job_runner.run(task, self._claim_anew(task))
         self._ownership.let_go()
         for owner in [] if node.observes else list(self._ownership.owners.values()):
             owner.check(node.config.agent.progress_limit_s, node.config.journal.task_bytes_max)
@@ -352,18 +362,18 @@ class Supervisor:
 
     async def learn(self, task: str) -> None:
         """Starts a job that settles a handoff for which this host has missed entries."""
-        self._errands.run(task, self._settle(task, "behind", LEARN_AFTER_MS))
+        self._job_runner.run(task, self._settle(task, "behind", LEARN_AFTER_MS))
 
     async def move(self, task: str) -> None:
         """Starts a job that moves a handoff to its new voter set."""
-        self._errands.run(task, move(self._ownership, self._node, task))
+        self._job_runner.run(task, change_voters(self._ownership, self._node, task))
 
     async def _settle(self, task: str, reason: str, orphaned_ms: int) -> None:
-        later_ms = await learn(self._ownership, task, reason, orphaned_ms)
+        later_ms = await claim_to_learn(self._ownership, task, reason, orphaned_ms)
         if later_ms:
             self._look_in(later_ms)
         else:
-            self.look_at_all()
+            self.scan_all()
 
     async def sweep(self) -> None:
         """Examines every open handoff once. A failure on one does not block the others."""
@@ -376,8 +386,8 @@ class Supervisor:
         living = {row.session for row in sessions}
         fit = [row for row in sessions if row.ready and not row.draining and row.group == node.group]
         self._facts.note_agents(ready=node.link.ready or bool(fit))
-        mail = set(await node.store.inbox_waiting())
-        mailed = mail | self.mail.wished
+        inbox_consumer = set(await node.store.inbox_waiting())
+        mailed = inbox_consumer | self.inbox_consumer.pending_cancels
         # A sidecar without an agent need not read journals while another sidecar has one.
         stands_by = not (node.link.ready or node.observes) and any(each.session != node.session for each in fit)
         now = node.clock.monotonic()
@@ -396,9 +406,11 @@ class Supervisor:
                 continue
             # The sidecar that just gave it up ranks last, even if its session still reports a ready agent.
             standbys = sorted(each.name for each in fit if not (row.released and each.session == row.owner))
-            self._errands.run(row.task, self._recover(row, standbys, orphaned_ms, mail=row.task in mailed))
-        for task in sorted(mail - orphans):
-            self._errands.run(task, self._take_mail_in(task))
+            self._job_runner.run(
+                row.task, self._recover(row, standbys, orphaned_ms, inbox_consumer=row.task in mailed)
+            )
+        for task in sorted(inbox_consumer - orphans):
+            self._job_runner.run(task, self._take_mail_in(task))
         self._orphans.keep(orphans)
 
     def _claimable(self, row: HandoffRow, living: set[str]) -> bool:
@@ -421,16 +433,18 @@ class Supervisor:
         owner = self._ownership.owners.get(task)
         return owner.journal.fence.n if owner else 0
 
-    async def _recover(self, row: HandoffRow, standbys: list[str], orphaned_ms: int, *, mail: bool) -> None:
+    async def _recover(
+        self, row: HandoffRow, standbys: list[str], orphaned_ms: int, *, inbox_consumer: bool
+    ) -> None:
         """Takes over an orphan if it is this sidecar's turn, and then processes its inbox."""
-        if not (mail and await self.mail.cancels(row.task)):
+        if not (inbox_consumer and await self.inbox_consumer.cancels(row.task)):
             await self._take(row, standbys, orphaned_ms)
-        if mail:
+        if inbox_consumer:
             await self._take_mail_in(row.task)
 
     async def _take_mail_in(self, task: str) -> None:
-        if await self.mail.take_in(task):
-            self.look_at_all()
+        if await self.inbox_consumer.consume_inbox(task):
+            self.scan_all()
 
     async def _take(self, row: HandoffRow, standbys: list[str], orphaned_ms: int) -> None:
         node = self._node
@@ -439,7 +453,7 @@ class Supervisor:
         handoff = Handoff.fold(row.task, entries)
         ours = handoff.dispatched.get("group", node.group) == node.group
         theirs = node.observes and handoff.owner != node.name
-        told = not theirs and ours and await tell(self._ownership, row, handoff, self._reason(row))
+        told = not theirs and ours and await claim_to_notify(self._ownership, row, handoff, self._reason(row))
         if theirs or told or handoff.state in FINAL:
             return
         decision: Decision = Wait("other_group")
@@ -448,20 +462,22 @@ class Supervisor:
         if isinstance(decision, Wait):
             if decision.ms is not None:
                 self._look_in(decision.ms)
-            elif untold(row):
+            elif has_uncommitted_entries(row):
                 await self._settle(row.task, self._reason(row), orphaned_ms)
             elif row.owner == node.session and not row.released and await self._not_here(decision.reason):
-                await pass_on(self._ownership, row.task, self._reason(row))
+                await release_unrunnable(self._ownership, row.task, self._reason(row))
             return
         seq = handoff.tip.seq
-        known = Known(handoff, entries, new_run(node) if binds_with_claim(decision, self._limits) else None)
+        known = LoadedHandoff(
+            handoff, entries, new_run(node) if binds_with_claim(decision, self._limits) else None
+        )
         owner = await self._ownership.own(row.task, self._reason(row), known)
         if owner is None:
             return
         as_decided = owner.journal.handoff is handoff and (owner.journal.bound_ahead or handoff.tip.seq == seq + 1)
         after = () if as_decided else await self._after(owner, seq)
         news = any(entry.kind is not Kind.CLAIMED for entry in after)
-        if news or await self.mail.cancels(row.task):
+        if news or await self.inbox_consumer.cancels(row.task):
             # The journal changed between the decision and the claim: let the next sweep decide again.
             self._own_at = 0.0
             node.kick.set()
@@ -487,18 +503,18 @@ class Supervisor:
             return
         match decision:
             case Reattach():
-                owner.start(Request(Ask.REATTACH, since=since))
+                owner.start(AgentRequest(RequestKind.REATTACH, since=since))
             case Resume(cut=cut):
                 node.observer.count("resumed", cut="checkpoint" if cut else "start")
-                owner.start(Request(Ask.RESUME, since=since))
+                owner.start(AgentRequest(RequestKind.RESUME, since=since))
             case Cancel():
-                await owner.carry_out_cancel()
+                await owner.execute_cancel()
             case Review(reason=reason):
                 owner.write([Draft(Kind.REVIEW, write({"reason": reason, "detail": ""}))])
             case DeadLetter(reason="unacknowledged" | "no_agent" as reason):
-                Endings(node, owner.journal, owner.viewer).not_begun(owner.relay, notices.NOT_BEGUN[reason])
+                RunFinisher(node, owner.journal, owner.viewer).not_begun(owner.relay, notices.NOT_BEGUN[reason])
             case DeadLetter():
-                await Endings(node, owner.journal, owner.viewer).dead_letter(owner.relay)
+                await RunFinisher(node, owner.journal, owner.viewer).dead_letter(owner.relay)
             case Wait():
                 pass
 

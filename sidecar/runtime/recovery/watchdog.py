@@ -11,17 +11,17 @@ import asyncio
 import logging
 
 from sidecar.ports import Probe
-from sidecar.runtime.concurrency import Asides
+from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.node import Node
 from sidecar.runtime.ownership.owner import Owner
-from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.ownership.registry import OwnerRegistry
 
 log = logging.getLogger(__name__)
 
 BACK_LOOK_S = 0.25
 
 
-class HangWatch:
+class AgentWatchdog:
     """Probes the local agent while runs are silent.
 
     Args:
@@ -29,9 +29,9 @@ class HangWatch:
         ownership: lists the runs.
     """
 
-    def __init__(self, node: Node, ownership: Ownership) -> None:
+    def __init__(self, node: Node, ownership: OwnerRegistry) -> None:
         self._node, self._ownership = node, ownership
-        self._asides = Asides()
+        self._background = BackgroundTasks()
 
     async def run_forever(self) -> None:
         """Probes the agent whenever a run has been silent for longer than the probe timeout, until cancelled."""
@@ -64,12 +64,12 @@ class HangWatch:
         self._node.link.hung()
         for owner in runs:
             owner.agent_lost("agent_hangs")
-            self._asides.start(self._stop_when_back(owner))
+            self._background.start(self._stop_when_back(owner))
 
     async def _stop_when_back(self, owner: Owner) -> None:
         while not self._node.link.ready:  # noqa: ASYNC110 - readiness has no event
             await asyncio.sleep(BACK_LOOK_S)
-        await owner.tell_to_stop()
+        await owner.cancel_last_run()
 
     def _owners(self) -> list[Owner]:
         return list(self._ownership.owners.values())

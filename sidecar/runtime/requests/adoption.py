@@ -12,7 +12,7 @@ import logging
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 
-from bridge.a2a.adoption import Adopted, adopted
+from bridge.a2a.adoption import AdoptedTask, adopted
 from bridge.a2a.fold import TaskFold
 from bridge.a2a.refold import FOLDED, advance
 from bridge.envelope import MessageKey, handoff_id, intent_of_adopted, key_hash
@@ -23,14 +23,14 @@ from bridge.jsontext import parse_stored, write
 from bridge.placement import MEMBERS
 from bridge.states import State
 from sidecar.errors import AgentError, AgentTimeout, AgentUnavailable
-from sidecar.limits import Deadlines
+from sidecar.limits import AdaptiveTimeouts
 from sidecar.records import Caller, Json, ListQuery
 from sidecar.responses import QUERY
-from sidecar.runtime.concurrency import OneAtATime
-from sidecar.runtime.execution.calls import Ask, Request, kept
+from sidecar.runtime.concurrency import KeyedLock
+from sidecar.runtime.execution.calls import AgentRequest, RequestKind, headers_to_store
 from sidecar.runtime.node import Node, was_bound
-from sidecar.runtime.ownership.claim import begin, dispatched_body
-from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.ownership.claim import begin_journal, dispatched_body
+from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.views import row_of
 
 log = logging.getLogger(__name__)
@@ -46,7 +46,7 @@ LOOK_S = 0.1
 _Asked = tuple[str, Caller, str]
 
 
-class Adoption:
+class TaskAdopter:
     """Adopts tasks of the local agent.
 
     Args:
@@ -54,11 +54,11 @@ class Adoption:
         ownership: drives the adopted tasks.
     """
 
-    def __init__(self, node: Node, ownership: Ownership) -> None:
+    def __init__(self, node: Node, ownership: OwnerRegistry) -> None:
         self._node, self._ownership = node, ownership
         self._absent: OrderedDict[_Asked, float] = OrderedDict()
-        self._one_at_a_time = OneAtATime()
-        self._deadlines = Deadlines(ASK_S)
+        self._one_at_a_time = KeyedLock()
+        self._deadlines = AdaptiveTimeouts(ASK_S)
 
     async def adopt(self, task: str, caller: Caller, headers: Mapping[str, str]) -> bool:
         """Creates a journal for a task that only the agent knows.
@@ -89,7 +89,7 @@ class Adoption:
             if past is None or await self._journalled(task, past, caller):
                 self._remember_absent(asked)
                 return False
-            return await self._take_in(task, past, caller, kept(node, headers))
+            return await self._consume_inbox(task, past, caller, headers_to_store(node, headers))
 
     async def _ask(self, task: str, headers: Mapping[str, str], tenant: str) -> Json | None:
         """Gets the Task from the agent, waiting up to ``agent.absent_timeout_s`` if the agent is down."""
@@ -118,13 +118,13 @@ class Adoption:
         while len(self._absent) > ABSENT_KEPT or next(iter(self._absent.values())) <= now:
             self._absent.popitem(last=False)
 
-    def _past(self, task: str, found: Json) -> Adopted:
+    def _past(self, task: str, found: Json) -> AdoptedTask:
         try:
             return adopted(task, found, self._node.endpoint)
         except BridgeError as error:
             raise AgentError(f"the agent's answer about task {task} cannot be used: {error}") from error
 
-    async def _journalled(self, task: str, past: Adopted, caller: Caller) -> bool:
+    async def _journalled(self, task: str, past: AdoptedTask, caller: Caller) -> bool:
         """Returns whether the agent's task is a run of a task that is journalled under another id.
 
         A run must not have two owners. The agent's ids are not indexed, so this searches the tasks that began with
@@ -142,7 +142,7 @@ class Adoption:
                 return True
         return False
 
-    async def _take_in(self, task: str, past: Adopted, caller: Caller, said: Json) -> bool:
+    async def _consume_inbox(self, task: str, past: AdoptedTask, caller: Caller, said: Json) -> bool:
         node = self._node
         intent = intent_of_adopted(task, past.message)
         named = {"task": task, "messageId": (past.message or {}).get("messageId") or "", "generation": 0}
@@ -156,7 +156,7 @@ class Adoption:
         fold = _folded(drafts)
 
         for _ in range(BEGIN_TRIES):
-            handoff = await begin(
+            handoff = await begin_journal(
                 node, task, drafts, lambda begun: row_of(begun, fold, caller, past.context, node.clock.wall_ms())
             )
             if handoff is not None:
@@ -176,7 +176,7 @@ class Adoption:
         if handoff.state is State.RUNNING:
             owner = await self._ownership.own(handoff.task_id)
             if owner is not None and not owner.working:
-                owner.start(Request(Ask.REATTACH))
+                owner.start(AgentRequest(RequestKind.REATTACH))
 
 
 def _folded(drafts: Sequence[Draft]) -> TaskFold:

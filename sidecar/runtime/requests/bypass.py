@@ -12,12 +12,12 @@ from bridge.a2a.dialect import TERMINAL_STATES, ends_stream
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.fold import with_history
 from bridge.a2a.holder import NOBODY, Holder
-from bridge.a2a.shapes import settle_event, settle_task
+from bridge.a2a.shapes import normalise_event, normalise_task
 from bridge.jsontext import write
 from sidecar.errors import AgentError, AgentUnavailable, RpcError, StoreError
-from sidecar.ports import AgentLink, AgentRun, EndKind, Receivers, RunEnd
-from sidecar.records import UNKEPT, Caller, Frame, Json, KeyRow, ListPage, ListQuery, SendCall, Sent
-from sidecar.runtime.execution.endings import error_of, has_ended, unusable
+from sidecar.ports import AgentLink, AgentRun, EndKind, PushConfigs, RunEnd
+from sidecar.records import UNKEPT, AcceptedMessage, Caller, Frame, Json, KeyRow, ListPage, ListQuery, SendCall
+from sidecar.runtime.execution.endings import error_of, task_ended_error, unusable_response
 from sidecar.runtime.node import Node
 from sidecar.runtime.requests.reads import not_found
 
@@ -34,7 +34,7 @@ LOOK_S = 1.5
 LOOK_FAILING_S = 0.5
 
 
-class StoreWatch:
+class StoreHealthCheck:
     """Probes the store periodically.
 
     Args:
@@ -83,7 +83,7 @@ class Bypass:
         kept_from_writing: returns why no task can start here although the store is writable, or "".
     """
 
-    def __init__(self, node: Node, watch: StoreWatch, kept_from_writing: Callable[[], str]) -> None:
+    def __init__(self, node: Node, watch: StoreHealthCheck, kept_from_writing: Callable[[], str]) -> None:
         self._node, self._watch, self._kept_from_writing = node, watch, kept_from_writing
         self._allowed = node.config.store.on_failure == "bypass" or node.observes
         self._told = False
@@ -125,7 +125,7 @@ class Bypass:
 # -----------------------------------------------------------------------------------------------------------------
 # Task operations that bypass the journal and go straight to the agent, with the agent's own ids.
 #
-# This is a second implementation of ``ports.Tasks``, so bypass works for every client binding and version,
+# This is a second implementation of ``ports.TaskService``, so bypass works for every client binding and version,
 # whichever the agent speaks. Nothing is stored: such a task lasts only as long as its agent and its client's
 # connection.
 
@@ -133,8 +133,8 @@ class Bypass:
 _NO_KEY = KeyRow("", 0, "", "", False)
 
 
-class Unjournalled:
-    """Implements ``ports.Tasks`` without a journal.
+class UnjournalledTaskService:
+    """Implements ``ports.TaskService`` without a journal.
 
     Args:
         link: the connection to the agent.
@@ -144,13 +144,13 @@ class Unjournalled:
     stale = False
     unjournalled = False
 
-    def __init__(self, link: AgentLink, receivers: Receivers) -> None:
+    def __init__(self, link: AgentLink, receivers: PushConfigs) -> None:
         self._link, self.receivers = link, receivers
         self._runs: dict[str, AgentRun] = {}
         self._numbers = itertools.count()
 
     @property
-    def past(self) -> Unjournalled:
+    def past(self) -> UnjournalledTaskService:
         """This object itself, since it already bypasses the journal."""
         return self
 
@@ -158,12 +158,12 @@ class Unjournalled:
         """Returns False: the request has already bypassed the journal."""
         return False
 
-    async def send(self, call: SendCall) -> Sent:
+    async def send(self, call: SendCall) -> AcceptedMessage:
         """Sends a message to the agent unchanged. ``tail`` reads the answer."""
         params = {**call.params, "tenant": call.caller.tenant} if call.caller.tenant else call.params
         name = f"request {next(self._numbers)}"
         self._runs[name] = await self._link.start(params, call.headers, params if call.unary else None)
-        return Sent(name, 0, False, call.params["message"]["messageId"], _NO_KEY)
+        return AcceptedMessage(name, 0, False, call.params["message"]["messageId"], _NO_KEY)
 
     async def tail(
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
@@ -177,7 +177,7 @@ class Unjournalled:
         try:
             async with aclosing(agent_run.batches()) as batches:  # type: ignore[type-var]
                 async for batch in batches:
-                    events = [settle_event(event) for event in batch]
+                    events = [normalise_event(event) for event in batch]
                     if subscribed and "task" in events[0]:
                         del events[0]  # the caller already has the Task from ``snapshot``
                     subscribed = False
@@ -187,7 +187,7 @@ class Unjournalled:
             await agent_run.close()
         _raise_for(agent_run.end)
 
-    async def answered(self, sent: Sent) -> None:
+    async def answered(self, sent: AcceptedMessage) -> None:
         """Does nothing, since there is no journal to record it in."""
 
     async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
@@ -195,16 +195,16 @@ class Unjournalled:
         task = await self._link.get(task_id, tenant=caller.tenant)
         if task is None:
             raise not_found(task_id)
-        return write(with_history(settle_task(task), history_length))
+        return write(with_history(normalise_task(task), history_length))
 
     async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:
         """Returns the agent's Task as the start of a subscription."""
         task = await self._link.get(task_id, tenant=caller.tenant)
         if task is None:
             raise not_found(task_id)
-        state = (settle_task(task).get("status") or {}).get("state", "")
+        state = (normalise_task(task).get("status") or {}).get("state", "")
         if state in TERMINAL_STATES:
-            raise has_ended(task_id, state)
+            raise task_ended_error(task_id, state)
         return 0, write(task)
 
     async def holder(self, task_id: str) -> Holder:  # noqa: ARG002
@@ -221,7 +221,7 @@ class Unjournalled:
         if task is None:
             await self.get(task_id, caller)
             raise A2AFault("TaskNotCancelable", f"Task {task_id} cannot be canceled", {"taskId": task_id})
-        return write(settle_task(task))
+        return write(normalise_task(task))
 
     async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:  # noqa: ARG002
         """Returns False: no journal can be created now."""
@@ -237,4 +237,4 @@ def _raise_for(end: RunEnd | None) -> None:
         raise told.with_response(end.response)
     if end.kind is EndKind.REFUSED:
         raise AgentUnavailable(end.detail)
-    raise AgentError(unusable(end))
+    raise AgentError(unusable_response(end))

@@ -25,16 +25,16 @@ from bridge.envelope import (
 )
 from bridge.push import named
 from bridge.states import State
-from sidecar.records import HandoffRow, Json, KeyRow, SendCall, Sent
-from sidecar.runtime.concurrency import OneAtATime
-from sidecar.runtime.execution.calls import kept
-from sidecar.runtime.execution.endings import has_ended
+from sidecar.records import AcceptedMessage, HandoffRow, Json, KeyRow, SendCall
+from sidecar.runtime.concurrency import KeyedLock
+from sidecar.runtime.execution.calls import headers_to_store
+from sidecar.runtime.execution.endings import task_ended_error
 from sidecar.runtime.node import Node
 from sidecar.runtime.ownership import owner
 from sidecar.runtime.ownership.claim import dispatched_body
-from sidecar.runtime.ownership.registry import Ownership
-from sidecar.runtime.requests.push_configs import TaskReceivers
-from sidecar.runtime.requests.reads import Reading, not_found
+from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.requests.push_configs import TaskPushConfigs
+from sidecar.runtime.requests.reads import TaskQueries, not_found
 
 DISPATCH_TRIES = 20
 
@@ -55,13 +55,15 @@ class Intake:
         told: keys of messages that were just answered; their rows in the store may not show it yet.
     """
 
-    def __init__(self, node: Node, ownership: Ownership, reading: Reading, receivers: TaskReceivers) -> None:
+    def __init__(
+        self, node: Node, ownership: OwnerRegistry, reading: TaskQueries, receivers: TaskPushConfigs
+    ) -> None:
         self._node, self._ownership, self._reading, self._receivers = node, ownership, reading, receivers
-        self._one_at_a_time = OneAtATime()
+        self._one_at_a_time = KeyedLock()
         self.told: set[KeyRow] = set()
 
-    async def send(self, call: SendCall) -> Sent:
-        """Journals a message; see ``ports.Tasks.send``.
+    async def send(self, call: SendCall) -> AcceptedMessage:
+        """Journals a message; see ``ports.TaskService.send``.
 
         Raises:
             A2AFault: the message is refused.
@@ -76,7 +78,7 @@ class Intake:
                 return await self._new(call, key, digest)
             return await self._later(call, key, digest, public)
 
-    async def _new(self, call: SendCall, key: MessageKey, digest: str) -> Sent:
+    async def _new(self, call: SendCall, key: MessageKey, digest: str) -> AcceptedMessage:
         node = self._node
         if node.superseded:
             text = (
@@ -95,7 +97,7 @@ class Intake:
             known = True
             same = await self._repeated(rows, wanted, key.message_id, durable=durable)
             if same:
-                return Sent(same.task_id, 0, True, key.message_id, same)
+                return AcceptedMessage(same.task_id, 0, True, key.message_id, same)
             generation = rows[-1].generation + 1 if rows else 0
             task = task_id(key, generation) if generation else first
             row = KeyRow(digest, generation, task, wanted, False)
@@ -104,9 +106,9 @@ class Intake:
             body["protocol"] = call.protocol
             body["context"] = call.params["message"].get("contextId") or None
             body["extensions"] = list(call.extensions)
-            body |= kept(node, call.headers) | ({"unary": True} if call.unary else {})
+            body |= headers_to_store(node, call.headers) | ({"unary": True} if call.unary else {})
             if await self._ownership.dispatch(task, body, row, call):
-                return Sent(task, 0, False, key.message_id, row)
+                return AcceptedMessage(task, 0, False, key.message_id, row)
         raise A2AFault("Internal", f"message {key.message_id} could not be dispatched: its key is contended")
 
     async def _repeated(
@@ -129,7 +131,9 @@ class Intake:
         if answered and not (durable and await self._within_window(row.task_id)):
             return False
         first = kept is not None and kept.state == State.REPLY
-        return not ((first or later) and await owner.refused(self._node.store, row, message_id, first=first))
+        return not (
+            (first or later) and await owner.input_was_refused(self._node.store, row, message_id, first=first)
+        )
 
     async def _within_window(self, task: str) -> bool:
         """Returns whether a client with the durability extension may still repeat an answered message."""
@@ -137,7 +141,7 @@ class Intake:
         window_ms = self._node.config.journal.idempotency_window_s * 1000
         return view is not None and self._node.clock.wall_ms() - view.status_at <= window_ms
 
-    async def _later(self, call: SendCall, key: MessageKey, digest: str, public: str) -> Sent:
+    async def _later(self, call: SendCall, key: MessageKey, digest: str, public: str) -> AcceptedMessage:
         node = self._node
         view = await self._reading.visible(public, call.caller)
         context = call.params["message"].get("contextId")
@@ -152,7 +156,7 @@ class Intake:
         same = await self._repeated(rows, wanted, key.message_id, durable=durable, later=True)
         if same:
             # A repeat gets the result of the original message, even if the task has ended since.
-            after = await owner.position(node.store, public, key.message_id, wanted)
+            after = await owner.input_position(node.store, public, key.message_id, wanted)
             return _sent(public, after, before, key, same, attached=True)
         state = view.task_state
         if before.terminal and state not in TERMINAL_STATES:
@@ -160,27 +164,34 @@ class Intake:
             # committed yet.
             _, _, state = await self._reading.snapshot(public, call.caller)
         if state in TERMINAL_STATES:
-            raise has_ended(public, state)
+            raise task_ended_error(public, state)
         generation = rows[-1].generation + 1 if rows else 0
         row = KeyRow(digest, generation, public, wanted, False)
         if call.receiver is not None:
             await self._receivers.set(public, named(call.receiver, public), call.caller, call.headers)
-        body: Json = {**call.params, "id": key.message_id, "digest": wanted, **kept(node, call.headers)}
+        body: Json = {
+            **call.params,
+            "id": key.message_id,
+            "digest": wanted,
+            **headers_to_store(node, call.headers),
+        }
         after = await self._ownership.deliver_input(before, body, row, call.headers)
         return _sent(public, after, before, key, row, attached=False)
 
 
-def _sent(task: str, after: int, before: HandoffRow, key: MessageKey, row: KeyRow, *, attached: bool) -> Sent:
-    """Returns the ``Sent`` for a later message at position ``after``, or at an unknown position if that is 0.
+def _sent(
+    task: str, after: int, before: HandoffRow, key: MessageKey, row: KeyRow, *, attached: bool
+) -> AcceptedMessage:
+    """Returns the ``AcceptedMessage`` for a later message at position ``after`` (0 if unknown).
 
     With an unknown position, the tail searches for the messageId and skips earlier events; otherwise the client
     would see the same question again. An earlier try may already have committed the message, so the search starts
     at the beginning. Only for a reused id does it start at the commit position.
     """
     if after:
-        return Sent(task, after, attached, key.message_id, row)
+        return AcceptedMessage(task, after, attached, key.message_id, row)
     start = before.voter.committed if row.generation else 0
-    return Sent(task, start, attached, key.message_id, row, since=key.message_id)
+    return AcceptedMessage(task, start, attached, key.message_id, row, since=key.message_id)
 
 
 async def _hashed(hash_of: Callable[[Any], str], value: Any, size: int) -> str:

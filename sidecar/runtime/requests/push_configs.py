@@ -1,4 +1,4 @@
-"""Push notification configurations (webhook receivers): the implementation of ``ports.Receivers``.
+"""Push notification configurations (webhook receivers): the implementation of ``ports.PushConfigs``.
 
 The task's owner journals each change, and the client is answered after the commit, so webhooks survive a takeover.
 Each URL is checked first, so that it cannot point into the private network. Webhooks that an agent was given
@@ -24,8 +24,8 @@ from bridge.push import Outbox, Receiver
 from sidecar.errors import AgentError, StoreUnavailable
 from sidecar.records import Caller, Json, SendCall
 from sidecar.runtime.node import Node
-from sidecar.runtime.ownership.registry import Ownership
-from sidecar.runtime.requests.reads import Reading
+from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.requests.reads import TaskQueries
 
 log = logging.getLogger(__name__)
 
@@ -33,7 +33,7 @@ TAKEN_IN_S = 5.0
 LOOK_S = 0.02
 
 
-class TaskReceivers:
+class TaskPushConfigs:
     """Manages the webhook receivers of all tasks.
 
     Args:
@@ -42,20 +42,20 @@ class TaskReceivers:
         reading: checks which tasks a caller may see.
     """
 
-    def __init__(self, node: Node, ownership: Ownership, reading: Reading) -> None:
+    def __init__(self, node: Node, ownership: OwnerRegistry, reading: TaskQueries) -> None:
         self._node, self._ownership, self._reading = node, ownership, reading
 
     async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
-        """See ``ports.Receivers``."""
+        """See ``ports.PushConfigs``."""
         task = required(params, "taskId")
         required(params, "url")
         await self._visible(task, caller)
-        id_, kept = config.kept(params, task, protocol)
+        id_, kept = config.validated_config(params, task, protocol)
         await self.set(task, push.setting(id_, *await self._sealed(kept)), caller, headers)
         return config.answer(kept, id_, task)
 
     async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
-        """See ``ports.Receivers``."""
+        """See ``ports.PushConfigs``."""
         task, id_ = required(params, "taskId"), required(params, "id")
         await self._visible(task, caller)
         found = (await self._known(task, caller, headers)).get(id_)
@@ -64,7 +64,7 @@ class TaskReceivers:
         return self._shown(found, id_, task)
 
     async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
-        """See ``ports.Receivers``."""
+        """See ``ports.PushConfigs``."""
         task = required(params, "taskId")
         size, token = whole(params, "pageSize", 0, PAGE_SIZE_MAX), optional(params, "pageToken")
         await self._visible(task, caller)
@@ -74,7 +74,7 @@ class TaskReceivers:
         return {name: value for name, value in found.items() if value}
 
     async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
-        """See ``ports.Receivers``."""
+        """See ``ports.PushConfigs``."""
         task, id_ = required(params, "taskId"), required(params, "id")
         await self._visible(task, caller)
         handoff = await self._handoff(task)
@@ -96,13 +96,13 @@ class TaskReceivers:
             A2AFault: the URL is not allowed, or push notifications are not offered.
         """
         configuration = call.params.get("configuration") or {}
-        given, without = config.taken_off(configuration)
+        given, without = config.split_push_config(configuration)
         if len(without) < len(configuration):
             call = replace(call, params={**call.params, "configuration": without})
         if given is None:
             return call
         self._offered()
-        _, kept = config.kept(given, "", call.protocol)
+        _, kept = config.validated_config(given, "", call.protocol)
         change = push.setting(given.get("id") or "", *await self._sealed(kept))
         return replace(call, receiver=change)
 
@@ -182,13 +182,13 @@ class TaskReceivers:
         return {**agents, **(handoff.push or Outbox()).receivers}
 
     async def _sealed(self, kept: Json) -> tuple[str, str]:
-        problem = await self._node.courier.examine(kept["url"])
+        problem = await self._node.push_sender.examine(kept["url"])
         host = urlsplit(kept["url"]).hostname or ""
         if problem:
             log.warning("refused a client's push notification URL: %s", problem)
             raise config.not_allowed()
-        return host, self._node.courier.seal(kept)
+        return host, self._node.push_sender.seal(kept)
 
     def _shown(self, receiver: Receiver | Json, id_: str, task: str) -> Json:
-        kept = self._node.courier.unseal(receiver.sealed) if isinstance(receiver, Receiver) else receiver
+        kept = self._node.push_sender.unseal(receiver.sealed) if isinstance(receiver, Receiver) else receiver
         return config.answer(kept, id_, task)

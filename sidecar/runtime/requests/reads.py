@@ -20,9 +20,9 @@ from bridge.jsontext import parse, write
 from bridge.states import FINAL
 from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, Json, ListPage, ListQuery, TaskView
-from sidecar.runtime.concurrency import OneAtATime
+from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.node import Node
-from sidecar.runtime.ownership.registry import READ_CHUNK, Ownership
+from sidecar.runtime.ownership.registry import READ_CHUNK, OwnerRegistry
 
 COMMIT_WAIT_S = 1.0
 AHEAD_S, AHEAD_LOOKS = 0.02, 50
@@ -38,14 +38,14 @@ LISTED_AT_ONCE = 16
 
 
 @dataclass(slots=True)
-class _Followed:
+class _CachedFold:
     fold: TaskFold
     seq: int
     size: int = 0
     holder: Holder = NOBODY
 
 
-class Reading:
+class TaskQueries:
     """Serves GetTask, ListTasks and the snapshot that starts a subscription.
 
     Args:
@@ -53,16 +53,16 @@ class Reading:
         ownership: the handoffs owned here.
     """
 
-    def __init__(self, node: Node, ownership: Ownership) -> None:
+    def __init__(self, node: Node, ownership: OwnerRegistry) -> None:
         self._node, self._ownership = node, ownership
         self._finished: OrderedDict[str, tuple[Caller, bytes, float]] = OrderedDict()
         self._finished_bytes = 0
-        self._folds: OrderedDict[str, _Followed] = OrderedDict()
+        self._folds: OrderedDict[str, _CachedFold] = OrderedDict()
         self._folds_bytes = 0
-        self._folding = OneAtATime()
+        self._folding = KeyedLock()
 
     async def get(self, task: str, caller: Caller, history_length: int | None) -> bytes:
-        """Returns the Task as JSON text; see ``ports.Tasks.get``."""
+        """Returns the Task as JSON text; see ``ports.TaskService.get``."""
         kept = self._finished.get(task)
         if kept is not None and kept[0] == caller and self._node.clock.monotonic() < kept[2]:
             text = kept[1]
@@ -98,7 +98,7 @@ class Reading:
             )
         return followed.seq, task_json(followed.fold), followed.fold.state
 
-    async def _there(self, task: str) -> _Followed:
+    async def _there(self, task: str) -> _CachedFold:
         """Returns the fold of a task that has a row, retrying briefly if the journal lags behind that row."""
         followed = await self._follow(task)
         for _ in range(AHEAD_LOOKS):
@@ -116,7 +116,7 @@ class Reading:
         return (await self._follow(task)).holder
 
     async def list(self, query: ListQuery, caller: Caller) -> ListPage:
-        """See ``ports.Tasks.list``."""
+        """See ``ports.TaskService.list``."""
         views, total, next_after = await self._node.store.list_tasks(query, caller, LISTED_AT_ONCE_BYTES)
         one, several = asyncio.Lock(), asyncio.Semaphore(LISTED_AT_ONCE)
 
@@ -158,15 +158,15 @@ class Reading:
             task = {name: value for name, value in task.items() if name != "artifacts"}
         return task
 
-    async def _follow(self, task: str) -> _Followed:
+    async def _follow(self, task: str) -> _CachedFold:
         """Returns the fold of a task that is owned elsewhere, continuing from the cached position."""
         async with self._folding(task):  # concurrent readers share one fold
-            followed = self._folds.pop(task, None) or _Followed(TaskFold(), 0)
+            followed = self._folds.pop(task, None) or _CachedFold(TaskFold(), 0)
             self._folds_bytes -= followed.size
             while more := await self._node.store.entries(task, followed.seq, READ_CHUNK, READ_BYTES):
                 size = followed.size + sum(len(entry.body or b"") for entry in more)
                 holder = advance(followed.holder, more)
-                followed = _Followed(refold(more, followed.fold), more[-1].seq, size, holder)
+                followed = _CachedFold(refold(more, followed.fold), more[-1].seq, size, holder)
             self._folds[task] = followed
             self._folds_bytes += followed.size
             while len(self._folds) > FOLDS_KEPT or self._folds_bytes > FOLDS_KEPT_BYTES:

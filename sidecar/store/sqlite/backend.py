@@ -9,10 +9,10 @@ from bridge.journal import Entry
 from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
 from sidecar.ports import BlockingStore, Store, StoreInspector, StoreMonitor
 from sidecar.records import Caller
-from sidecar.store.sqlite.blocking import TTL_MS, DirectVoter, Lookout
+from sidecar.store.sqlite.blocking import TTL_MS, DirectVoter, SqliteMonitor
 from sidecar.store.sqlite.queries import callers, ended_work
 from sidecar.store.sqlite.reads import Reads
-from sidecar.store.sqlite.retention import left
+from sidecar.store.sqlite.retention import remaining_entries
 from sidecar.store.sqlite.store import SqliteStore, readable_path
 
 
@@ -31,7 +31,7 @@ class SqliteBackend:
 
     def open_monitor(self, url: str | Path, name: str) -> StoreMonitor:
         """See ``Backend.open_monitor``."""
-        return Lookout(url, name)
+        return SqliteMonitor(url, name)
 
     def open_inspector(self, url: str | Path) -> StoreInspector:
         """See ``Backend.open_inspector``."""
@@ -51,4 +51,4 @@ class SqliteInspector(Reads):
 
     async def erased_entries(self, task: str) -> Sequence[Entry]:
         """See ``StoreInspector.erased_entries``."""
-        return await left(self, task)
+        return await remaining_entries(self, task)

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from bridge.gist import TELLING, Gist, folded
+from bridge.gist import TELLING, HandoffSummary, folded
 from bridge.journal import TERMINAL, Entry, Fence, Kind, Tip
-from bridge.push import Standing
+from bridge.push import DeliveryStatus
 from bridge.quorum import VoterView
 from bridge.states import State
-from sidecar.records import KeyRow, Riders, TaskView
-from sidecar.store.changes import Changes, Done
+from sidecar.records import AppendMetadata, KeyRow, TaskView
+from sidecar.store.changes import Changes, JournalChange
 from sidecar.store.sqlite.entries import journal
 from sidecar.store.sqlite.schema import first_position, last_position
 
@@ -33,11 +33,11 @@ LASTING = ", ".join(_NAMES[_LASTING_FROM:])
 """The trailing columns of a row. They summarise the handoff for sweeps, and most appends do not change them."""
 
 OVER = 2
-NOTHING = Gist()
+NOTHING = HandoffSummary()
 
 
 @dataclass(slots=True)
-class Held:
+class HandoffState:
     """One handoff's state as the current write transaction sees it.
 
     Attributes:
@@ -56,7 +56,7 @@ class Held:
     task: str
     view: VoterView
     terminal_seq: int
-    gist: Gist = NOTHING
+    gist: HandoffSummary = NOTHING
     shown_seq: int = 0
     task_view: TaskView | None = None
     elsewhere: bool = False
@@ -75,7 +75,7 @@ class Held:
     @property
     def over(self) -> bool:
         """Whether the handoff is purged, or has a committed end and no pending push notifications."""
-        ended = 0 < self.terminal_seq <= self.view.committed and self.gist.push is not Standing.OWED
+        ended = 0 < self.terminal_seq <= self.view.committed and self.gist.push is not DeliveryStatus.OWED
         return ended or self.view.purged
 
     @property
@@ -84,8 +84,8 @@ class Held:
         return self.view.committed >= self.view.tip.seq and self.gist.rests
 
 
-def held_of(row: Sequence[Any], boot: str) -> Held:
-    """Builds a ``Held`` from a stored row (all columns, in schema order)."""
+def state_from_row(row: Sequence[Any], boot: str) -> HandoffState:
+    """Builds a ``HandoffState`` from a stored row (all columns, in schema order)."""
     granted = Fence(row[9], row[10]) if row[9] is not None and row[12] == boot else None
     view = VoterView(
         promised=Fence(row[2], row[3]),
@@ -95,15 +95,15 @@ def held_of(row: Sequence[Any], boot: str) -> Held:
         granted_until_ms=row[11] if granted else 0,
         purged=bool(row[14]),
     )
-    gist = Gist(State(row[16]), bool(row[17]), bool(row[18]), bool(row[15]), Standing(row[21]))
-    held = Held(row[0], row[1], view, row[13], gist, row[20])
+    gist = HandoffSummary(State(row[16]), bool(row[17]), bool(row[18]), bool(row[15]), DeliveryStatus(row[21]))
+    held = HandoffState(row[0], row[1], view, row[13], gist, row[20])
     held.elsewhere = bool(row[19]) and not held.rests and not held.over
     held.lasting = tuple(row[_LASTING_FROM : len(_NAMES)])
     return held
 
 
-def row_of(held: Held, boot: str) -> tuple[Any, ...]:
-    """Returns the row to store for a ``Held`` (all columns, in schema order)."""
+def row_from_state(held: HandoffState, boot: str) -> tuple[Any, ...]:
+    """Returns the row to store for a ``HandoffState`` (all columns, in schema order)."""
     view, gist = held.view, held.gist
     granted = view.granted
     return (
@@ -115,13 +115,13 @@ def row_of(held: Held, boot: str) -> tuple[Any, ...]:
     )  # fmt: skip
 
 
-def to_write(held: Held, boot: str) -> tuple[tuple[Any, ...], int]:
+def to_write(held: HandoffState, boot: str) -> tuple[tuple[Any, ...], int]:
     """Returns the row to store and how much of it has changed, and updates ``held.lasting``.
 
     The level is 0 if no ``LASTING`` column changed, 1 if one did, and 2 if the row is new or ``waits`` changed,
     which also affects the sweep's index.
     """
-    row = row_of(held, boot)
+    row = row_from_state(held, boot)
     before, held.lasting = held.lasting, row[_LASTING_FROM:]
     if before == held.lasting:
         return row, 0
@@ -150,7 +150,9 @@ def flatten(base: int, add: Sequence[Entry]) -> tuple[list[Any], list[tuple[int,
     return flat, telling
 
 
-def told(gist: Gist, terminal_seq: int, telling: Sequence[tuple[int, Kind]]) -> tuple[Gist, int]:
+def advance_gist(
+    gist: HandoffSummary, terminal_seq: int, telling: Sequence[tuple[int, Kind]]
+) -> tuple[HandoffSummary, int]:
     """Returns the gist and the terminal position after applying more entries."""
     ends = (seq for seq, kind in telling if kind in TERMINAL)
     return folded(gist, [kind for _, kind in telling]), terminal_seq or next(ends, 0)
@@ -176,7 +178,7 @@ BYTES_MAX = 64 << 20
 EACH_MAX = 8
 
 
-class Later(NamedTuple):
+class DeferredWrite(NamedTuple):
     """A task view or inbox deletion that waits for a journal position to be committed.
 
     Attributes:
@@ -190,17 +192,17 @@ class Later(NamedTuple):
     inbox: tuple[int, ...] = ()
 
 
-class HeldBack:
+class DeferredWrites:
     """The buffered items of all tasks."""
 
     def __init__(self) -> None:
-        self._waiting: dict[str, tuple[Fence, list[Later]]] = {}
+        self._waiting: dict[str, tuple[Fence, list[DeferredWrite]]] = {}
         self._bytes = 0
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def add(self, task: str, fence: Fence, later: Later) -> None:
+    def add(self, task: str, fence: Fence, later: DeferredWrite) -> None:
         """Buffers an item that arrived under a fence.
 
         If a task's view changes faster than its entries commit, the buffer keeps the oldest views, which are due
@@ -222,7 +224,7 @@ class HeldBack:
         if held is not None and held[0] != fence:
             self._drop(task)
 
-    def due(self, task: str, committed: int) -> list[Later]:
+    def due(self, task: str, committed: int) -> list[DeferredWrite]:
         """Returns the items whose position is committed, oldest first. They stay buffered until ``forget``."""
         held = self._waiting.get(task)
         return [later for later in held[1] if later.seq <= committed] if held else []
@@ -245,7 +247,7 @@ class HeldBack:
         self._bytes -= sum(_size(later) for later in waiting)
 
 
-def _size(later: Later) -> int:
+def _size(later: DeferredWrite) -> int:
     view = later.view
     return 512 + (len(view.finished or b"") if view is not None else 0)
 
@@ -261,7 +263,7 @@ def _size(later: Later) -> int:
 ROWS_MAX = 256
 
 
-class Bulk:
+class BulkInsert:
     """A prepared multi-row insert or upsert for one table.
 
     Args:
@@ -315,22 +317,24 @@ class Bulk:
 HELD_MAX = 4_000
 
 _READ_HANDOFF = f"SELECT {COLUMNS} FROM handoffs WHERE task = ?"  # noqa: S608
-_ENTRIES = Bulk("entries", "position, fence_n, fence_session, kind, at, body_hash, prev, hash, body")
+_ENTRIES = BulkInsert("entries", "position, fence_n, fence_session, kind, at, body_hash, prev, hash, body")
 _KINDS = {kind.value: kind for kind in TELLING}
 _TELLING = f"""
 SELECT position, kind FROM entries WHERE position BETWEEN ? AND ?
 AND kind IN ({", ".join(f"'{name}'" for name in sorted(_KINDS))}) ORDER BY position
 """  # noqa: S608
-_HANDOFFS = [Bulk("handoffs", COLUMNS, key="id", fixed=f"task{same}") for same in (f", {LASTING}", ", waits", "")]
+_HANDOFFS = [
+    BulkInsert("handoffs", COLUMNS, key="id", fixed=f"task{same}") for same in (f", {LASTING}", ", waits", "")
+]
 """Upserts indexed by the change level from ``to_write``. Omitting unchanged columns avoids index updates."""
-_TASKS = Bulk(
+_TASKS = BulkInsert(
     "tasks", "handoff, task, tenant, principal, context_id, state, task_state, status_at, listed", key="handoff"
 )
-_FINISHED = Bulk("finished", "handoff, body", key="handoff")
-_KEYS = Bulk("keys", "key_hash, generation, task, intent, answered", key="key_hash, generation")
+_FINISHED = BulkInsert("finished", "handoff, body", key="handoff")
+_KEYS = BulkInsert("keys", "key_hash, generation, task, intent, answered", key="key_hash, generation")
 
 
-class Rows:
+class RowCache:
     """The writer's cache of handoff rows and the pending writes of its current transaction.
 
     Args:
@@ -341,13 +345,13 @@ class Rows:
         self._boot = boot
         self._connection: sqlite3.Connection | None = None
         self._version: int | None = None
-        self._held: dict[str, Held] = {}
+        self._held: dict[str, HandoffState] = {}
         self._next_id = 0
-        self._held_back = HeldBack()
+        self._held_back = DeferredWrites()
         self._clear()
 
     def _clear(self) -> None:
-        self._dirty: dict[int, Held] = {}
+        self._dirty: dict[int, HandoffState] = {}
         self._entries: list[Any] = []
         self._pending: dict[int, list[Entry]] = {}
         self._views: dict[int, TaskView] = {}
@@ -357,7 +361,7 @@ class Rows:
         self._due: dict[str, int] = {}
         self._touched: dict[str, None] = {}
         self._moved: dict[str, None] = {}
-        self._done: list[tuple[str, Done]] = []
+        self._done: list[tuple[str, JournalChange]] = []
         self._urgent = False
 
     def begin(self, connection: sqlite3.Connection) -> bool:
@@ -395,17 +399,17 @@ class Rows:
         assert self._connection is not None, "outside of a transaction"
         return self._connection
 
-    def held(self, task: str) -> Held:
+    def held(self, task: str) -> HandoffState:
         """Returns a handoff's state. An unknown handoff has an empty journal and row id 0."""
         held = self._held.get(task)
         if held is None:
             row = self.connection.execute(_READ_HANDOFF, (task,)).fetchone()
             if row is None:
-                return Held(0, task, VoterView.empty(task), 0)
-            held = self._held[task] = held_of(row, self._boot)
+                return HandoffState(0, task, VoterView.empty(task), 0)
+            held = self._held[task] = state_from_row(row, self._boot)
         return held
 
-    def stored_hash(self, held: Held, seq: int) -> str | None:
+    def stored_hash(self, held: HandoffState, seq: int) -> str | None:
         """Returns the hash of the entry at a position from 1 to the tip, or None if there is no entry."""
         pending = self._pending.get(held.id)
         if pending and seq >= pending[0].seq:
@@ -415,12 +419,14 @@ class Rows:
         ).fetchone()
         return None if row is None else row[0].hex()
 
-    def journal(self, held: Held) -> list[Entry]:
+    def journal(self, held: HandoffState) -> list[Entry]:
         """Returns a whole journal, including the entries added in this transaction."""
         self.flush_entries()
         return journal(self.connection, held.id)
 
-    def put(self, held: Held, view: VoterView, add: Sequence[Entry] = (), cut_from: int | None = None) -> None:
+    def put(
+        self, held: HandoffState, view: VoterView, add: Sequence[Entry] = (), cut_from: int | None = None
+    ) -> None:
         """Applies a voter's decision to a handoff, creating its row if it is new.
 
         Args:
@@ -437,9 +443,9 @@ class Rows:
         gist, terminal_seq = held.gist, held.terminal_seq
         if cut_from is not None:
             self._cut(held, cut_from)
-            gist, terminal_seq = told(NOTHING, 0, self._telling(held))
+            gist, terminal_seq = advance_gist(NOTHING, 0, self._telling(held))
         if telling:
-            gist, terminal_seq = told(gist, terminal_seq, telling)
+            gist, terminal_seq = advance_gist(gist, terminal_seq, telling)
         if held.id == 0:
             held.id = id_
             self._next_id = id_ + 1
@@ -449,7 +455,7 @@ class Rows:
         self._urgent |= held.let_go and not before
         self._dirty[id_] = held
         self._touched[held.task] = None
-        self._done.append((held.task, Done(cut_from, add, view.committed)))
+        self._done.append((held.task, JournalChange(cut_from, add, view.committed)))
         if add:
             self._entries += flat
             self._pending.setdefault(id_, []).extend(add)
@@ -460,40 +466,44 @@ class Rows:
             self._next_id = newest + 1
         return self._next_id
 
-    def _cut(self, held: Held, first: int) -> None:
+    def _cut(self, held: HandoffState, first: int) -> None:
         self.flush_entries()
         self.connection.execute(
             "DELETE FROM entries WHERE position BETWEEN ? AND ?",
             (first_position(held.id, first), last_position(held.id)),
         )
 
-    def _telling(self, held: Held) -> list[tuple[int, Kind]]:
+    def _telling(self, held: HandoffState) -> list[tuple[int, Kind]]:
         bounds = first_position(held.id), last_position(held.id)
         return [
             (position - bounds[0], _KINDS[kind]) for position, kind in self.connection.execute(_TELLING, bounds)
         ]
 
-    def show(self, held: Held, view: TaskView) -> None:
+    def show(self, held: HandoffState, view: TaskView) -> None:
         """Queues a write of the task view, unless it is unchanged."""
         if held.task_view != view:
             # A final Task may be large and is written only once, so it is not cached.
             held.task_view = view if view.finished is None else None
             self._views[held.id] = view
 
-    def ride(self, held: Held, fence: Fence, seq: int, riders: Riders) -> None:
+    def ride(self, held: HandoffState, fence: Fence, seq: int, append_metadata: AppendMetadata) -> None:
         """Applies a replicated append's riders: keys now, the view and inbox deletions once committed.
 
         Args:
             held: the handoff's state after the append.
             fence: the append's fence.
             seq: the position of the append's last entry.
-            riders: the data sent with the append.
+            append_metadata: the data sent with the append.
         """
-        self.key(riders.keys)
+        self.key(append_metadata.keys)
         back, task, committed = self._held_back, held.task, held.view.committed
         back.under(task, fence)
-        later = [Later(riders.view_seq, riders.view)] if riders.view is not None else []
-        later += [Later(seq, None, riders.inbox)] if riders.inbox else []
+        later = (
+            [DeferredWrite(append_metadata.view_seq, append_metadata.view)]
+            if append_metadata.view is not None
+            else []
+        )
+        later += [DeferredWrite(seq, None, append_metadata.inbox)] if append_metadata.inbox else []
         due = back.due(task, committed)
         if due:
             self._due[task] = committed
@@ -507,7 +517,7 @@ class Rows:
                 self._dirty[held.id] = held
                 self.show(held, each.view)
 
-    def bury(self, held: Held, view: VoterView, *, journal: bool = True) -> None:
+    def bury(self, held: HandoffState, view: VoterView, *, journal: bool = True) -> None:
         """Deletes a handoff's task view, final Task and (with ``journal``) entries. The voter's row stays."""
         if journal:
             self._cut(held, 1)
@@ -515,10 +525,10 @@ class Rows:
             self.connection.execute(f"DELETE FROM {table} WHERE handoff = ?", (held.id,))  # noqa: S608
         self._views.pop(held.id, None)
         held.view, held.task_view = view, None
-        self._done.append((held.task, Done(1, (), 0)))
+        self._done.append((held.task, JournalChange(1, (), 0)))
         self._dirty[held.id] = held
 
-    def moved(self, held: Held) -> None:
+    def moved(self, held: HandoffState) -> None:
         """Records that a replicated append advanced the committed position, so that subscribers are notified."""
         self._moved[held.task] = None
 
@@ -549,7 +559,7 @@ class Rows:
         """Executes all pending writes, leaving the transaction ready to commit."""
         self.flush_entries()
         connection = self.connection
-        rows: dict[Bulk, list[Any]] = {}
+        rows: dict[BulkInsert, list[Any]] = {}
         for held in self._dirty.values():
             row, changed = to_write(held, self._boot)
             rows.setdefault(_HANDOFFS[changed], []).extend(row)

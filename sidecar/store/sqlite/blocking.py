@@ -22,13 +22,13 @@ from sidecar.errors import StoreCorrupt, StoreError, StoreUnavailable
 from sidecar.records import DeadlineRow, OrphanRow, RenewalResult, SessionRow, TaskView
 from sidecar.store.changes import Changes
 from sidecar.store.sqlite import entries, retention
-from sidecar.store.sqlite.batch import Rows
+from sidecar.store.sqlite.batch import RowCache
 from sidecar.store.sqlite.connection import boot_id, now_ms, path_of, reading_engine, translated
-from sidecar.store.sqlite.retention import clean_log, erase
+from sidecar.store.sqlite.retention import erase, truncate_wal
 from sidecar.store.sqlite.schema import AT_WORK, ORPHANED, TO_DO
 from sidecar.store.sqlite.sessions import SessionFile
-from sidecar.store.sqlite.store import Opened, opened
-from sidecar.store.sqlite.voter import Decide, continued
+from sidecar.store.sqlite.store import StoreFiles, open_files
+from sidecar.store.sqlite.voter import Decide, apply_append
 from sidecar.store.sqlite.writer import Outcome, Runnable, Transactions
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -63,13 +63,13 @@ class DirectVoter:
         ttl_ms: how long a renewal of the session lasts.
     """
 
-    def __init__(self, path: Path, given: Opened, ttl_ms: int) -> None:
+    def __init__(self, path: Path, given: StoreFiles, ttl_ms: int) -> None:
         self.ttl_ms = ttl_ms
         self._path, self._use, self._files = path, given.use, given.files
         self._transactions = Transactions(path, boot_id())
         self._reading = reading_engine(path, READERS)
         self._doing, self._pid = f"reading from {path}", os.getpid()
-        self._waiting: list[_Asked] = []
+        self._waiting: list[_Request] = []
         self._queue, self._committing = threading.Lock(), threading.Lock()
         self._closed = False
         # The name is random, so no later process registers under it.
@@ -79,7 +79,7 @@ class DirectVoter:
     def open(cls, url: str | Path, *, ttl_ms: int = TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> Self:
         """Opens a store, creating or migrating it. Arguments and errors are those of ``SqliteStore.open``."""
         path = path_of(url)
-        given = opened(path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=True, restored=False)
+        given = open_files(path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=True, restored=False)
         try:
             return cls(path, given, ttl_ms)
         except BaseException:
@@ -108,7 +108,7 @@ class DirectVoter:
         Raises:
             StoreError: the write failed or its outcome is unknown. It is safe to retry.
         """
-        return self._run(_Appending(append, view, _DISPATCH))
+        return self._run(_AppendRequest(append, view, _DISPATCH))
 
     def claim(self, claim: Claim, append: Append, view: TaskView | None = None) -> Appended | Refused:
         """Claims a journal and appends to it in one transaction.
@@ -118,19 +118,19 @@ class DirectVoter:
         Raises:
             StoreError: the write failed or its outcome is unknown.
         """
-        return self._run(_Claiming(claim, append, view, self._files.blocks))
+        return self._run(_ClaimRequest(claim, append, view, self._files.blocks))
 
     def seize(self, made: Callable[[], tuple[Claim, Append, TaskView | None]]) -> Appended | Refused:
         """Claims a journal on an operator's order, even if its owner is alive.
 
         ``made`` builds the claim inside the write transaction, so the journal cannot change in between.
         """
-        return self._run(_Late(lambda: _Claiming(*made(), lambda _: False)))
+        return self._run(_Late(lambda: _ClaimRequest(*made(), lambda _: False)))
 
     def erase(self, stone: Tombstone) -> None:
         """Erases the content of a finished handoff; see ``retention``."""
-        self._run(_Erasing(stone))
-        clean_log(self._path)
+        self._run(_EraseRequest(stone))
+        truncate_wal(self._path)
 
     def purge(self, before_ms: int) -> tuple[int, int]:
         """Deletes worker handoffs that ended before ``before_ms`` (Unix time); see ``retention``.
@@ -144,10 +144,12 @@ class DirectVoter:
         """
         self._check()
         with translated(self._doing), closing(self._reading.raw_connection()) as connection:
-            old = retention.work_over(entries.driver(connection), before_ms)
-        over = [task for task, doubtful in old if not (doubtful and retention.waits(self.read(task)))]
+            old = retention.purgeable_work(entries.driver(connection), before_ms)
+        over = [
+            task for task, doubtful in old if not (doubtful and retention.is_open_dead_letter(self.read(task)))
+        ]
         for task in over:
-            self._run(_Purging(task))
+            self._run(_PurgeRequest(task))
         return len(over), len(old) - len(over)
 
     def append(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
@@ -156,7 +158,7 @@ class DirectVoter:
         Raises:
             StoreError: the write failed or its outcome is unknown. It is safe to retry the same append.
         """
-        return self._run(_Appending(append, view, _APPEND))
+        return self._run(_AppendRequest(append, view, _APPEND))
 
     def gone(self, session: str) -> str:
         """Returns the evidence that a session has ended, or "" while it still blocks claims on its handoffs.
@@ -202,7 +204,7 @@ class DirectVoter:
             raise StoreUnavailable(told, "open the store in the process that uses it")
 
     def _run(self, operation: Runnable) -> Appended | Refused:
-        asked = _Asked(operation)
+        asked = _Request(operation)
         with self._queue:
             self._waiting.append(asked)
         with self._committing:
@@ -216,7 +218,7 @@ class DirectVoter:
         answer: Appended | Refused = asked.outcome.answer
         return answer
 
-    def _commit(self, batch: Sequence[_Asked]) -> None:
+    def _commit(self, batch: Sequence[_Request]) -> None:
         operations, transactions = [each.operation for each in batch], self._transactions
         try:
             self._check()
@@ -232,7 +234,7 @@ class DirectVoter:
             asked.outcome = outcome
 
 
-class _Asked:
+class _Request:
     __slots__ = ("operation", "outcome")
 
     def __init__(self, operation: Runnable) -> None:
@@ -240,33 +242,33 @@ class _Asked:
         self.outcome: Outcome | None = None
 
 
-class _Appending:
+class _AppendRequest:
     __slots__ = ("_append", "_decide", "_view")
 
     def __init__(self, append: Append, view: TaskView | None, decide: Decide) -> None:
         self._append, self._view, self._decide = append, view, decide
 
-    def run(self, rows: Rows) -> Appended | Refused:
-        return continued(rows, self._append, self._decide, self._view)
+    def run(self, rows: RowCache) -> Appended | Refused:
+        return apply_append(rows, self._append, self._decide, self._view)
 
 
-class _Erasing:
+class _EraseRequest:
     __slots__ = ("_stone",)
 
     def __init__(self, stone: Tombstone) -> None:
         self._stone = stone
 
-    def run(self, rows: Rows) -> None:
+    def run(self, rows: RowCache) -> None:
         erase(rows, self._stone)
 
 
-class _Purging:
+class _PurgeRequest:
     __slots__ = ("_task",)
 
     def __init__(self, task: str) -> None:
         self._task = task
 
-    def run(self, rows: Rows) -> None:
+    def run(self, rows: RowCache) -> None:
         retention.delete(rows, self._task)
 
 
@@ -276,22 +278,22 @@ class _Late:
     def __init__(self, made: Callable[[], Runnable]) -> None:
         self._made = made
 
-    def run(self, rows: Rows) -> object:
+    def run(self, rows: RowCache) -> object:
         return self._made().run(rows)
 
 
-class _Claiming:
+class _ClaimRequest:
     __slots__ = ("_append", "_blocks", "_claim", "_view")
 
     def __init__(self, claim: Claim, append: Append, view: TaskView | None, blocks: Callable[[str], bool]) -> None:
         self._claim, self._append, self._view, self._blocks = claim, append, view, blocks
 
-    def run(self, rows: Rows) -> Appended | Refused:
+    def run(self, rows: RowCache) -> Appended | Refused:
         claim, held = self._claim, rows.held(self._claim.task)
         holder = held.view.tip.fence.session
         free = holder in ("", claim.candidate) or held.gist.released or held.gist.state in NOBODY_ACTS
         blocks = not free and self._blocks(holder)
-        return continued(
+        return apply_append(
             rows,
             self._append,
             lambda view, append, stored_hash: decide_takeover(
@@ -334,7 +336,7 @@ WHERE {TO_DO} AND handoffs.state = 'review' AND json_valid(CAST(entries.body AS 
 """
 
 
-class Lookout:
+class SqliteMonitor:
     """One supervisor's view of an existing store. Not thread safe.
 
     Args:

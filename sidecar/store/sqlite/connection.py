@@ -42,7 +42,7 @@ _BUFFER, _FIELDS = ctypes.c_char * 256, struct.Struct("=32xQQ88xII")  # inode, s
 _statx: Final = getattr(ctypes.CDLL(None), "statx", None)
 
 
-class Seen(NamedTuple):
+class FileStat(NamedTuple):
     """A file's identity (device and inode) and its size in bytes."""
 
     device: int
@@ -55,7 +55,7 @@ class Seen(NamedTuple):
         return self.device, self.inode
 
 
-def look(path: Path | bytes) -> Seen:
+def stat_file(path: Path | bytes) -> FileStat:
     """Returns the identity and size of the file at a path. Frequent callers pass bytes to skip the encoding.
 
     Raises:
@@ -65,14 +65,14 @@ def look(path: Path | bytes) -> Seen:
     if _statx is None or _statx(_HERE, bytes(path), 0, _WANTED, buffer):
         # statx failed, or libc or the sandbox lacks it. stat either works or raises the real error.
         found = Path(os.fsdecode(path)).stat()
-        return Seen(found.st_dev, found.st_ino, found.st_size)
+        return FileStat(found.st_dev, found.st_ino, found.st_size)
     inode, size, major, minor = _FIELDS.unpack_from(buffer)
-    return Seen(os.makedev(major, minor), inode, size)
+    return FileStat(os.makedev(major, minor), inode, size)
 
 
-def place_of(path: Path | bytes) -> tuple[int, int]:
+def file_identity(path: Path | bytes) -> tuple[int, int]:
     """Returns (device, inode) of the file at a path. Raises the same errors as ``look``."""
-    return look(path).place
+    return stat_file(path).place
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -112,7 +112,7 @@ def path_of(url: str | Path) -> Path:
     return Path(text).absolute()
 
 
-def beside(path: Path, suffix: str) -> Path:
+def auxiliary_path(path: Path, suffix: str) -> Path:
     """Returns the path of one of the store's auxiliary files: ``<path>-<suffix>``."""
     return path.with_name(f"{path.name}-{suffix}")
 
@@ -166,7 +166,7 @@ def reading_engine(path: Path, threads: int) -> Engine:
     )
 
     def checked_out(_: object, record: ConnectionPoolEntry, __: object) -> None:
-        place = place_of(path)
+        place = file_identity(path)
         if record.info.setdefault("place", place) != place:
             raise DisconnectionError(f"{path} was replaced")
 
@@ -174,7 +174,7 @@ def reading_engine(path: Path, threads: int) -> Engine:
     return engine
 
 
-class ReadingConnections:
+class ReadConnections:
     """A cache of one ``reading_engine`` connection per reader thread.
 
     Checking a connection out of the pool and back in costs more than most reads.
@@ -197,7 +197,7 @@ class ReadingConnections:
         thread = threading.get_ident()
         connection = self._kept.pop(thread, None) or self._engine.connect()
         try:
-            if connection.info["place"] != place_of(self._path):
+            if connection.info["place"] != file_identity(self._path):
                 connection.close()
                 connection = self._engine.connect()
             yield connection
@@ -323,7 +323,7 @@ def create(path: Path) -> None:
         os.close(os.open(path.resolve(), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
 
 
-def through(path: Path, look: Callable[[int], T]) -> T:
+def with_descriptor(path: Path, look: Callable[[int], T]) -> T:
     """Calls ``look`` with one of SQLite's descriptors for the database and returns its result.
 
     ``look`` must not close the descriptor or change its offset.
@@ -332,9 +332,9 @@ def through(path: Path, look: Callable[[int], T]) -> T:
         StoreUnavailable: the file was replaced during the call.
         sqlite3.Error, OSError: the caller must translate them.
     """
-    permitted(path, os.R_OK)
+    check_access(path, os.R_OK)
     with closing(connect(path, readonly=True)):
-        place = place_of(path)
+        place = file_identity(path)
         for link in _OWN.iterdir():
             # Another thread may close a descriptor and reuse its number for a different file.
             with suppress(OSError):
@@ -345,7 +345,7 @@ def through(path: Path, look: Callable[[int], T]) -> T:
     raise StoreUnavailable(f"{path} was replaced while it was being opened", "open it again")
 
 
-def permitted(path: Path, mode: int) -> None:
+def check_access(path: Path, mode: int) -> None:
     """Checks that this process may access the database in the given ``os.access`` mode.
 
     SQLite would only report that it cannot open the file, or would silently open it read-only.
@@ -373,7 +373,7 @@ def _place(descriptor: int) -> tuple[int, int]:
 # sidecars are restarted.
 
 
-class InPlace:
+class FileIdentityGuard:
     """Tracks the identity of one writer's database and WAL files.
 
     Args:
@@ -385,8 +385,8 @@ class InPlace:
     """
 
     def __init__(self, path: Path, *, replaceable: bool = True) -> None:
-        self.log: Seen | None = None
-        self._path, self._log = path, beside(path, "wal")
+        self.log: FileStat | None = None
+        self._path, self._log = path, auxiliary_path(path, "wal")
         self._path_bytes, self._log_bytes = bytes(self._path), bytes(self._log)
         self._replaceable = replaceable
         self._database: tuple[int, int] | None = None
@@ -400,7 +400,7 @@ class InPlace:
             OSError: the database is missing.
             StoreUnavailable: the file was replaced and is not ``replaceable``.
         """
-        place = place_of(self._path_bytes)
+        place = file_identity(self._path_bytes)
         if place == self._database:
             return False
         if self._database is not None and not self._replaceable:
@@ -413,7 +413,7 @@ class InPlace:
         """Records the WAL's identity after a transaction begins. It is fixed until all connections close."""
         if self._opened is None:
             with suppress(FileNotFoundError):
-                self._opened = place_of(self._log)
+                self._opened = file_identity(self._log)
 
     def closed(self) -> None:
         """Forgets the WAL's identity after the connection closes, because the last connection deletes the WAL."""
@@ -442,7 +442,7 @@ class InPlace:
 
     def _there(self) -> tuple[int, int] | None:
         try:
-            self.log = look(self._log_bytes)
+            self.log = stat_file(self._log_bytes)
         except FileNotFoundError:
             self.log = None
         return self.log and self.log.place
@@ -464,7 +464,7 @@ LOG_BYTES: Final = CHECKPOINT_PAGES * (4096 + 24)
 """The WAL size at which SQLite checkpoints it into the database and starts again from the beginning."""
 
 
-def write_ahead(path: Path, log: Seen) -> None:
+def preallocate_wal(path: Path, log: FileStat) -> None:
     """Pads the WAL with zeros to the next chunk boundary if a commit has written past the previous one.
 
     Call this only inside a write transaction, so that no other process extends the WAL at the same time.

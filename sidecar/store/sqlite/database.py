@@ -25,12 +25,12 @@ from sqlalchemy.exc import DBAPIError
 from bridge.voterid import VoterFile, recognised
 from sidecar.errors import NetworkFilesystem, SchemaNewer, StoreCorrupt, StoreError, StoreUnavailable
 from sidecar.store.sqlite.connection import (
-    beside,
+    auxiliary_path,
+    check_access,
     create,
-    permitted,
     reading_engine,
-    through,
     translated,
+    with_descriptor,
     writing_engine,
 )
 from sidecar.store.sqlite.schema import APPLICATION_ID
@@ -55,7 +55,7 @@ _READ = "SELECT value FROM meta WHERE name = ?"
 _WRITE = "INSERT INTO meta (name, value) VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
 
 
-def place_of_file(descriptor: int, machine_id: Path = _MACHINE_ID) -> str:
+def file_location(descriptor: int, machine_id: Path = _MACHINE_ID) -> str:
     """Returns a string that identifies the physical location of an open file.
 
     Args:
@@ -91,7 +91,7 @@ def identify(connection: Connection, place: str, *, restored: bool, alone: bool 
     return found.id
 
 
-class Use:
+class StoreLock:
     """This process's lock on a store: shared normally, exclusive for a voter with peers.
 
     Args:
@@ -104,7 +104,7 @@ class Use:
 
     def __init__(self, path: Path, *, shared: bool) -> None:
         with translated(f"opening the store {path}"):
-            self._descriptor = os.open(beside(path, "use"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._descriptor = os.open(auxiliary_path(path, "use"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(self._descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -172,8 +172,8 @@ def prepare(path: Path, *, restored: bool = False, alone: bool = False) -> str:
     check(path)
     with translated(f"opening the store {path}"), _one_at_a_time(path):
         create(path)
-        permitted(path, os.R_OK | os.W_OK)
-        place = through(path, place_of_file)
+        check_access(path, os.R_OK | os.W_OK)
+        place = with_descriptor(path, file_location)
         engine = writing_engine(path)
         try:
             return _in_time(lambda: _migrate(engine, path, place, restored=restored, alone=alone))
@@ -231,7 +231,7 @@ def check_format(path: Path) -> None:
     if path.is_dir():
         raise StoreCorrupt(f"{path} is a directory", "give the path of a file")
     if path.exists():
-        head = through(path, lambda descriptor: os.pread(descriptor, len(_MAGIC), 0))
+        head = with_descriptor(path, lambda descriptor: os.pread(descriptor, len(_MAGIC), 0))
         if head and head != _MAGIC:
             raise StoreCorrupt(f"{path} is not a database", "choose another file; this one was not changed")
 
@@ -320,7 +320,7 @@ def _knows(revision: str) -> bool:
 
 @contextmanager
 def _one_at_a_time(path: Path) -> Iterator[None]:
-    descriptor = os.open(beside(path, "open"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    descriptor = os.open(auxiliary_path(path, "open"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         deadline = time.monotonic() + OPEN_WAIT_S
         while True:

@@ -83,13 +83,13 @@ def entries(connection: sqlite3.Connection, task: str, after: int, limit: int) -
     found: list[Entry] = []
     more = True
     while more and len(found) < limit:
-        some, more = piece(connection, task, after, limit - len(found), PIECE_BYTES)
+        some, more = entry_chunk(connection, task, after, limit - len(found), PIECE_BYTES)
         found += some
         after = found[-1].seq if found else after
     return found
 
 
-def piece(
+def entry_chunk(
     connection: sqlite3.Connection, task: str, after: int, limit: int, bytes_max: int, *, committed: bool = True
 ) -> tuple[list[Entry], bool]:
     """Returns one chunk of entries, and whether the size limit cut it short.
@@ -110,7 +110,7 @@ def piece(
     return read, bool(read) and fitting < len(sizes)
 
 
-def left(connection: sqlite3.Connection, task: str) -> list[Entry]:
+def erased_entries(connection: sqlite3.Connection, task: str) -> list[Entry]:
     """Returns the entries of an erased journal, most of which have no body."""
     found: list[Entry] = []
     while some := _read(connection, _LEFT, task, found[-1].seq if found else 0, LEFT_AT_ONCE):
@@ -189,13 +189,13 @@ def prefix(
     if limit <= 0:
         return ()
     bytes_max = max(1, bounds.bytes_max - HEADER_BYTES * limit)
-    found, _ = piece(connection, task, after, limit, bytes_max, committed=False)
+    found, _ = entry_chunk(connection, task, after, limit, bytes_max, committed=False)
     return tuple(_whole(connection, task, tip, found))
 
 
 def _whole(connection: sqlite3.Connection, task: str, tip: Tip, found: Sequence[Entry]) -> Sequence[Entry]:
     # A ``rewound`` entry must be in the same chunk as the replacement that follows it.
     while found and found[-1].kind is Kind.REWOUND and found[-1].seq < tip.seq:
-        more, _ = piece(connection, task, found[-1].seq, 1, 1, committed=False)
+        more, _ = entry_chunk(connection, task, found[-1].seq, 1, 1, committed=False)
         found = [*found, *more]
     return found

@@ -53,7 +53,7 @@ class _Timespec(ctypes.Structure):
     _fields_ = (("sec", ctypes.c_long), ("nsec", ctypes.c_long))
 
 
-class Turns:
+class TicketLock:
     """One process's handle on a store's ticket lock. Use it from one thread.
 
     Args:
@@ -148,7 +148,7 @@ def _range(kind: int, start: int, length: int) -> bytes:
 # proves that its holder is dead; a missing or unreadable file proves nothing.
 
 
-class Hold(Enum):
+class LockState(Enum):
     """The state of a session's lock file."""
 
     HELD = "held"  # or the state cannot be determined
@@ -206,24 +206,24 @@ class SessionLocks:
         self.create()
         self.hold(session)
 
-    def look(self, session: str) -> Hold:
+    def look(self, session: str) -> LockState:
         """Returns the state of a session's lock file."""
         if session in self._mine:
-            return Hold.HELD
+            return LockState.HELD
         try:
             descriptor = os.open(self._file(session), os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
-            return Hold.MISSING
+            return LockState.MISSING
         except OSError:  # for example, out of descriptors
-            return Hold.HELD
+            return LockState.HELD
         try:
             # A shared lock, so that two concurrent checks do not mistake each other for the holder.
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except OSError:
-            return Hold.HELD
+            return LockState.HELD
         finally:
             os.close(descriptor)
-        return Hold.FREE
+        return LockState.FREE
 
     def wait(self, session: str) -> None:
         """Blocks until no process holds a session's lock.

@@ -2,7 +2,7 @@
 
 After a commit, a process sends the others a datagram with the ids of the changed tasks. Datagrams may be lost, so
 while a local caller is watching (``watch``) the process also polls every 20 ms. An idle process does not poll. The
-sockets are in ``Mailbox``.
+sockets are in ``NotifySocket``.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from sidecar.store.changes import Changes
 _BESIDE = "beside:"
 
 
-class Mailbox:
+class NotifySocket:
     """One process's socket for sending and receiving notifications.
 
     Args:
@@ -118,7 +118,7 @@ DATAGRAM_BYTES_MAX = 8192
 _GREETING, _URGENT = "+", "!"
 
 
-class Wake:
+class ChangeNotifier:
     """Sends and receives change notifications.
 
     Args:
@@ -140,7 +140,7 @@ class Wake:
         self._urgent = False
         self._told_at = 0.0
         self._later: asyncio.TimerHandle | None = None
-        self._mailbox = Mailbox(directory)
+        self._mailbox = NotifySocket(directory)
         self.address = self._mailbox.address
         self._loop.add_reader(self._mailbox.fileno(), self._receive)
 

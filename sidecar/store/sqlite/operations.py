@@ -9,7 +9,7 @@ from typing import Any
 from sqlalchemy import Connection, bindparam, select
 
 from sidecar.records import IdleTask
-from sidecar.store.sqlite.batch import Rows
+from sidecar.store.sqlite.batch import RowCache
 from sidecar.store.sqlite.reads import Reads
 from sidecar.store.sqlite.schema import IDLING, meta
 from sidecar.store.sqlite.voter import answer
@@ -22,7 +22,7 @@ from sidecar.store.sqlite.writer import OPERATION_BYTES, Writer
 # receiving sidecar may also claim the handoff and do that itself.
 
 
-class Put:
+class InboxPutOp:
     """The writer operation that adds one item to the inbox."""
 
     __slots__ = ("_body", "_kind", "_task", "future", "size")
@@ -32,12 +32,12 @@ class Put:
         self.size = OPERATION_BYTES + len(body)
         self._task, self._kind, self._body = task, kind, body
 
-    def run(self, rows: Rows) -> None:
+    def run(self, rows: RowCache) -> None:
         """Queues the insert."""
         rows.inbox_put(self._task, self._kind, self._body)
 
 
-class Done:
+class InboxDeleteOp:
     """The writer operation that deletes inbox rows."""
 
     __slots__ = ("_ids", "future", "size")
@@ -47,7 +47,7 @@ class Done:
         self.size = OPERATION_BYTES
         self._ids = ids
 
-    def run(self, rows: Rows) -> None:
+    def run(self, rows: RowCache) -> None:
         """Queues the deletions."""
         rows.inbox_done(self._ids)
 
@@ -59,7 +59,7 @@ def put(writer: Writer, task: str, kind: str, body: bytes) -> Coroutine[Any, Any
         StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    writer.submit(Put(future, task, kind, body))
+    writer.submit(InboxPutOp(future, task, kind, body))
     return _waits(future)
 
 
@@ -70,7 +70,7 @@ def done(writer: Writer, ids: Sequence[int]) -> Coroutine[Any, Any, int]:
         StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    writer.submit(Done(future, ids))
+    writer.submit(InboxDeleteOp(future, ids))
     return _waits(future)
 
 
@@ -90,7 +90,7 @@ KEEP = "INSERT INTO meta (name, value) VALUES (?, ?) ON CONFLICT (name) DO UPDAT
 _VALUE = select(meta.c.value).where(meta.c.name == bindparam("name"))
 
 
-class Keep:
+class PutValueOp:
     """The writer operation that stores a value under a name."""
 
     __slots__ = ("_name", "_value", "future", "size")
@@ -100,12 +100,12 @@ class Keep:
         self.size = OPERATION_BYTES + len(value)
         self._name, self._value = name, value
 
-    def run(self, rows: Rows) -> None:
+    def run(self, rows: RowCache) -> None:
         """Inserts or replaces the row."""
         rows.connection.execute(KEEP, (self._name, self._value))
 
 
-class Attempt:
+class WriteProbeOp:
     """The writer operation that tests writability with a write that changes no data."""
 
     __slots__ = ("future", "size")
@@ -114,7 +114,7 @@ class Attempt:
         self.future = future
         self.size = OPERATION_BYTES
 
-    def run(self, rows: Rows) -> None:
+    def run(self, rows: RowCache) -> None:
         """Rewrites the ``meta`` rows unchanged; SQLite still writes the page to the WAL."""
         rows.connection.execute("UPDATE meta SET value = value")
 
@@ -126,7 +126,7 @@ def keep(writer: Writer, name: str, value: str) -> Coroutine[Any, Any, None]:
         StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    writer.submit(Keep(future, name, value))
+    writer.submit(PutValueOp(future, name, value))
     return _answer(future)
 
 
@@ -137,7 +137,7 @@ def attempt(writer: Writer) -> Coroutine[Any, Any, None]:
         StoreError: the write failed.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    writer.submit(Attempt(future))
+    writer.submit(WriteProbeOp(future))
     return _answer(future)
 
 
@@ -174,7 +174,7 @@ UPDATE tasks SET reported = status_at WHERE handoff = ? AND status_at = ? AND re
 """  # noqa: S608
 
 
-class Report:
+class ReportIdleOp:
     """The writer operation that marks idle tasks as reported."""
 
     __slots__ = ("_tasks", "future", "size")
@@ -184,7 +184,7 @@ class Report:
         self.size = OPERATION_BYTES * len(tasks)
         self._tasks = tasks
 
-    def run(self, rows: Rows) -> list[IdleTask]:
+    def run(self, rows: RowCache) -> list[IdleTask]:
         """Marks the tasks and returns those newly marked. A task whose status has since changed is skipped."""
         marked = rows.connection.execute
         return [each for each in self._tasks if marked(_REPORT, (each.handoff, each.since)).rowcount]
@@ -202,7 +202,7 @@ def report(writer: Writer, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, lis
         StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[list[IdleTask]] = asyncio.get_running_loop().create_future()
-    writer.submit(Report(future, tasks))
+    writer.submit(ReportIdleOp(future, tasks))
     return answer(future)
 
 
@@ -220,7 +220,7 @@ def _idle(connection: Connection, before_ms: int, limit: int) -> tuple[int, list
 # started forever, and sweeps would keep getting slower.
 
 
-class _Mark:
+class _MarkElsewhereOp:
     """The writer operation that sets ``Held.elsewhere``."""
 
     __slots__ = ("_tasks", "future", "size")
@@ -230,7 +230,7 @@ class _Mark:
         self.size = OPERATION_BYTES
         self._tasks = tasks
 
-    def run(self, rows: Rows) -> None:
+    def run(self, rows: RowCache) -> None:
         """Marks the rows."""
         for task in self._tasks:
             held = rows.held(task)
@@ -239,12 +239,12 @@ class _Mark:
                 rows.put(held, held.view)
 
 
-async def mark(writer: Writer, tasks: Sequence[str]) -> None:
+async def mark_elsewhere(writer: Writer, tasks: Sequence[str]) -> None:
     """Marks these handoffs so that sweeps skip them.
 
     Raises:
         StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    writer.submit(_Mark(future, tasks))
+    writer.submit(_MarkElsewhereOp(future, tasks))
     await future

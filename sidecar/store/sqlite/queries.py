@@ -50,7 +50,7 @@ async def committed(reads: Reads, tasks: Collection[str]) -> dict[str, int]:
     return await reads.run(lambda connection: {row.task: row.committed for row in connection.execute(statement)})
 
 
-async def begun_after(reads: Reads, number: int, limit: int) -> list[tuple[int, str, int]]:
+async def committed_handoffs_page(reads: Reads, number: int, limit: int) -> list[tuple[int, str, int]]:
     """Returns one page of the handoffs with committed entries, in the order in which this store first saw them.
 
     Args:
@@ -87,7 +87,7 @@ FROM handoffs h WHERE h.id > ? AND h.committed > 0 AND h.purged = 0 ORDER BY h.i
 """  # noqa: S608
 
 
-class Named(NamedTuple):
+class HandoffVoters(NamedTuple):
     """A handoff and its voters.
 
     Attributes:
@@ -107,7 +107,7 @@ class Named(NamedTuple):
     voters: tuple[str, ...]
 
 
-async def named_after(reads: Reads, number: int, limit: int) -> list[Named]:
+async def handoff_voters_page(reads: Reads, number: int, limit: int) -> list[HandoffVoters]:
     """Returns one page of the handoffs with committed entries, in the order in which this store first saw them.
 
     Args:
@@ -120,6 +120,6 @@ async def named_after(reads: Reads, number: int, limit: int) -> list[Named]:
     """
     rows = await reads.run(lambda connection: connection.exec_driver_sql(_SCAN, (number, limit)).all())
     return [
-        Named(row[0], row[1], row[2], bool(row[3]), row[4], tuple(orjson.loads(row[5])) if row[5] else ())
+        HandoffVoters(row[0], row[1], row[2], bool(row[3]), row[4], tuple(orjson.loads(row[5])) if row[5] else ())
         for row in rows
     ]

@@ -21,9 +21,9 @@ from bridge.journal import Entry, Tip
 from bridge.quorum import VoterView
 from sidecar.failpoints import reach
 from sidecar.records import Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView
-from sidecar.store.sqlite.batch import held_of
-from sidecar.store.sqlite.connection import ReadingConnections, translated
-from sidecar.store.sqlite.entries import driver, entries, piece, prefix
+from sidecar.store.sqlite.batch import state_from_row
+from sidecar.store.sqlite.connection import ReadConnections, translated
+from sidecar.store.sqlite.entries import driver, entries, entry_chunk, prefix
 from sidecar.store.sqlite.schema import AT_WORK, HAS_JOURNAL, LISTED, OPEN, handoffs, inbox, tasks
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -71,20 +71,20 @@ _COLUMNS = "task, tenant, principal, context_id, state, task_state, status_at, l
 _NEWEST_FIRST = "ORDER BY status_at DESC, task DESC LIMIT ?"
 
 
-class Matching(NamedTuple):
+class TaskFilter(NamedTuple):
     """A WHERE condition on ``tasks`` and its bound values."""
 
     condition: str
     values: tuple[str | int, ...]
 
-    def but(self, condition: str, *values: str | int) -> Matching:
+    def but(self, condition: str, *values: str | int) -> TaskFilter:
         """Returns this condition combined with another by AND."""
-        return Matching(f"{self.condition} AND {condition}", (*self.values, *values))
+        return TaskFilter(f"{self.condition} AND {condition}", (*self.values, *values))
 
 
-def matching(query: ListQuery, caller: Caller) -> Matching:
+def task_filter(query: ListQuery, caller: Caller) -> TaskFilter:
     """Returns the condition that selects the caller's matching tasks, ignoring pagination."""
-    found = Matching(f"{LISTED} AND tenant = ? AND principal = ?", (caller.tenant, caller.principal))
+    found = TaskFilter(f"{LISTED} AND tenant = ? AND principal = ?", (caller.tenant, caller.principal))
     if query.context_id is not None:
         found = found.but("context_id = ?", query.context_id)
     if query.task_state is not None:
@@ -96,7 +96,7 @@ def matching(query: ListQuery, caller: Caller) -> Matching:
 
 def page(connection: Connection, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
     """Implements ``Reads.list_tasks``. The connection must be inside a snapshot."""
-    whole = matching(query, caller)
+    whole = task_filter(query, caller)
     wanted = whole if query.page_after is None else whole.but("(status_at, task) < (?, ?)", *query.page_after)
     # SQLite gets a body's length without reading the body.
     body = "f.body" if body_max is None else f"CASE WHEN length(f.body) <= {body_max:d} THEN f.body END"
@@ -116,12 +116,12 @@ WHERE {wanted.condition} {_NEWEST_FIRST}
 
 def names(connection: Connection, query: ListQuery, caller: Caller) -> list[str]:
     """Returns the ids of all matching tasks, ignoring pagination."""
-    whole = matching(query, caller)
+    whole = task_filter(query, caller)
     statement = f"SELECT task FROM tasks WHERE {whole.condition}"  # noqa: S608
     return list(connection.exec_driver_sql(statement, whole.values).scalars())
 
 
-def _count(connection: Connection, whole: Matching) -> int:
+def _count(connection: Connection, whole: TaskFilter) -> int:
     statement = f"SELECT count(*) FROM tasks WHERE {whole.condition}"  # noqa: S608
     return int(connection.exec_driver_sql(statement, whole.values).scalar_one())
 
@@ -147,7 +147,7 @@ class Reads:
     def __init__(self, path: Path, boot: str = "") -> None:
         self._path = path
         self._boot = boot
-        self._connections = ReadingConnections(path, READERS)
+        self._connections = ReadConnections(path, READERS)
         self._threads = ThreadPoolExecutor(READERS, thread_name_prefix="store-reader")
 
     async def entries(
@@ -163,7 +163,9 @@ class Reads:
                 not imply the end of the journal.
         """
         if bytes_max is not None:
-            return (await self.run(lambda connection: piece(driver(connection), task, after, limit, bytes_max)))[0]
+            return (
+                await self.run(lambda connection: entry_chunk(driver(connection), task, after, limit, bytes_max))
+            )[0]
         return await self.run(lambda connection: entries(driver(connection), task, after, limit))
 
     async def prefix(self, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
@@ -302,7 +304,7 @@ def _rows(connection: Connection, statement: str, **given: object) -> list[Any]:
 def _handoffs(connection: Connection, boot: str, statement: str, **given: object) -> list[HandoffRow]:
     rows: list[HandoffRow] = []
     for *row, task_state, status_at in _rows(connection, statement, **given):
-        held = held_of(row, boot)
+        held = state_from_row(row, boot)
         rows.append(
             HandoffRow(
                 held.task, held.view, held.view.tip.fence.session, held.gist.released,

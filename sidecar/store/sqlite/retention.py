@@ -9,15 +9,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from bridge.deadletter import given_up, settled_by
-from bridge.erasure import NAMING, stays
+from bridge.deadletter import dead_letter_info, settled_by
+from bridge.erasure import NAMING, keeps_body
 from bridge.journal import Entry, Kind
-from bridge.push import Standing
+from bridge.push import DeliveryStatus
 from bridge.states import State
 from bridge.tombstone import Tombstone, bury, decide_purge
 from bridge.work import GROUP, PRINCIPAL
 from sidecar.store.sqlite import entries
-from sidecar.store.sqlite.batch import Held, Rows
+from sidecar.store.sqlite.batch import HandoffState, RowCache
 from sidecar.store.sqlite.connection import connect
 from sidecar.store.sqlite.operations import KEEP
 from sidecar.store.sqlite.reads import Reads
@@ -43,7 +43,7 @@ WHERE position BETWEEN ? AND ? AND kind IN ({", ".join(f"'{kind}'" for kind in N
 """  # noqa: S608
 
 
-class Erase:
+class EraseOp:
     """The writer operation that erases a handoff. It may be large, so it ends its batch.
 
     Args:
@@ -58,12 +58,12 @@ class Erase:
         self.size = BATCH_BYTES_MAX
         self._stone = stone
 
-    def run(self, rows: Rows) -> bool:
+    def run(self, rows: RowCache) -> bool:
         """Erases the handoff. Returns whether this store had anything to erase."""
         return erase(rows, self._stone)
 
 
-def erase(rows: Rows, stone: Tombstone) -> bool:
+def erase(rows: RowCache, stone: Tombstone) -> bool:
     """Erases a handoff in the open transaction. Returns whether this store had anything to erase."""
     held = rows.held(stone.task)
     if not held.id or held.view.purged:
@@ -79,7 +79,7 @@ def erase(rows: Rows, stone: Tombstone) -> bool:
     return True
 
 
-def _emptied(rows: Rows, held: Held) -> int:
+def _emptied(rows: RowCache, held: HandoffState) -> int:
     """Removes the entry bodies of a journal and returns the time at which it ended (Unix time, ms)."""
     rows.flush_entries()
     connection, end = rows.connection, first_position(held.id, held.terminal_seq)
@@ -87,7 +87,7 @@ def _emptied(rows: Rows, held: Held) -> int:
     naming = [
         (body, position)
         for position, kind, body in connection.execute(_NAMING, bounds)
-        if stays(Kind(kind), ended=position > end)
+        if keeps_body(Kind(kind), ended=position > end)
     ]
     connection.execute("UPDATE entries SET body = NULL WHERE position BETWEEN ? AND ?", bounds)
     connection.executemany("UPDATE entries SET body = ? WHERE position = ?", naming)
@@ -95,21 +95,21 @@ def _emptied(rows: Rows, held: Held) -> int:
     return int(over)
 
 
-async def erased(writer: Writer, path: Path, stone: Tombstone) -> bool:
+async def erase_and_truncate(writer: Writer, path: Path, stone: Tombstone) -> bool:
     """Erases a finished handoff and truncates the WAL. Returns whether the store had anything to erase.
 
     Raises:
         StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-    writer.submit(Erase(stone, future))
+    writer.submit(EraseOp(stone, future))
     done = await future
     if done:
-        await asyncio.to_thread(clean_log, path)
+        await asyncio.to_thread(truncate_wal, path)
     return done
 
 
-def clean_log(path: Path) -> None:
+def truncate_wal(path: Path) -> None:
     """Truncates the WAL, which otherwise keeps old content until it is overwritten.
 
     This is best effort. Continuous reads or writes can prevent it; later writes then overwrite the old content.
@@ -122,9 +122,9 @@ def clean_log(path: Path) -> None:
             connection.close()
 
 
-async def left(reads: Reads, task: str) -> Sequence[Entry]:
+async def remaining_entries(reads: Reads, task: str) -> Sequence[Entry]:
     """Returns the remaining entries of an erased journal, or no entries if the journal was not erased."""
-    return await reads.run(lambda connection: entries.left(entries.driver(connection), task))
+    return await reads.run(lambda connection: entries.erased_entries(entries.driver(connection), task))
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -143,7 +143,8 @@ FROM handoffs h JOIN tasks t ON t.handoff = h.id
 WHERE t.status_at < ? AND h.purged = 0 AND h.terminal_seq BETWEEN 1 AND h.committed
 """
 _OVER = f"""
-SELECT h.task {_IS_OVER} AND h.push != {Standing.OWED.value} AND NOT {_OF_WORKERS} ORDER BY t.status_at LIMIT ?
+SELECT h.task {_IS_OVER} AND h.push != {DeliveryStatus.OWED.value} AND NOT {_OF_WORKERS}
+ORDER BY t.status_at LIMIT ?
 """
 _WORK_OVER = f"SELECT h.task, h.state {_IS_OVER} AND {_OF_WORKERS} ORDER BY t.status_at"
 # An erased handoff has no task view. Its last entry, the erase order, records whether it was a worker's.
@@ -160,7 +161,7 @@ _WORK_ERASED = f"{_IS_ERASED} AND {_ERASED_OF_WORKERS}"
 _GIVEN_UP = (State.FAILED, State.EXPIRED)
 
 
-class Purge:
+class PurgeOp:
     """The writer operation that deletes a finished handoff. It may be large, so it ends its batch."""
 
     __slots__ = ("_task", "future", "size")
@@ -170,21 +171,21 @@ class Purge:
         self.size = BATCH_BYTES_MAX
         self._task = task
 
-    def run(self, rows: Rows) -> bool:
+    def run(self, rows: RowCache) -> bool:
         """See ``delete``."""
         return delete(rows, self._task)
 
 
-def delete(rows: Rows, task: str) -> bool:
+def delete(rows: RowCache, task: str) -> bool:
     """Deletes a finished handoff unless it has pending push notifications. Returns whether it is purged."""
     held = rows.held(task)
-    decided = None if held.gist.push is Standing.OWED else decide_purge(held.view, task, held.terminal_seq)
+    decided = None if held.gist.push is DeliveryStatus.OWED else decide_purge(held.view, task, held.terminal_seq)
     if decided is not None and (not held.view.purged or _forgotten(rows, task)):
         rows.bury(held, decided[0])
     return decided is not None
 
 
-def _forgotten(rows: Rows, task: str) -> bool:
+def _forgotten(rows: RowCache, task: str) -> bool:
     """Removes the task's erasure marker. Returns whether it had one, and so still has a journal to delete."""
     return rows.connection.execute("DELETE FROM meta WHERE name = ?", (ERASED + task,)).rowcount > 0
 
@@ -196,11 +197,11 @@ def purge(writer: Writer, task: str) -> Coroutine[Any, Any, bool]:
         StoreError: the write failed or its outcome is unknown.
     """
     future: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-    writer.submit(Purge(future, task))
+    writer.submit(PurgeOp(future, task))
     return answer(future)
 
 
-async def over(reads: Reads, before_ms: int, limit: int) -> list[str]:
+async def purgeable_tasks(reads: Reads, before_ms: int, limit: int) -> list[str]:
     """Returns client tasks that ended before ``before_ms`` and have no pending push notifications.
 
     The result has up to ``limit`` finished tasks, oldest first, followed by up to ``limit`` erased ones.
@@ -213,13 +214,13 @@ async def over(reads: Reads, before_ms: int, limit: int) -> list[str]:
     )
 
 
-def work_over(connection: sqlite3.Connection, before_ms: int) -> list[tuple[str, bool]]:
+def purgeable_work(connection: sqlite3.Connection, before_ms: int) -> list[tuple[str, bool]]:
     """Returns the worker handoffs that ended before ``before_ms``, and whether each may be a dead letter."""
     ended = connection.execute(_WORK_OVER, (before_ms,))
     erased = connection.execute(_WORK_ERASED, (before_ms,))
     return [*((task, state in _GIVEN_UP) for task, state in ended), *((task, False) for (task,) in erased)]
 
 
-def waits(entries: Sequence[Entry]) -> bool:
+def is_open_dead_letter(entries: Sequence[Entry]) -> bool:
     """Returns whether the journal is a dead letter that has been neither retried nor discarded."""
-    return given_up(entries) is not None and settled_by(entries) is None
+    return dead_letter_info(entries) is not None and settled_by(entries) is None

@@ -95,7 +95,7 @@ handoffs = Table(
     Column(
         "shown_seq", Integer, nullable=False, server_default="0"
     ),  # journal position of the task view; 0: unknown
-    Column("push", Integer, nullable=False, server_default="0"),  # bridge.push.Standing
+    Column("push", Integer, nullable=False, server_default="0"),  # bridge.push.DeliveryStatus
 )
 Index(
     "handoffs_open",

@@ -21,9 +21,17 @@ from bridge.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Lease, may_claim
 from sidecar.failpoints import reach
 from sidecar.ports import OnDeath
 from sidecar.records import RenewalResult, Session, SessionRow
-from sidecar.store.sqlite.connection import beside, boot_id, connect, create, now_ms, place_of, translated
-from sidecar.store.sqlite.locks import DeathWatch, Hold, SessionLocks
-from sidecar.store.sqlite.notify import Wake
+from sidecar.store.sqlite.connection import (
+    auxiliary_path,
+    boot_id,
+    connect,
+    create,
+    file_identity,
+    now_ms,
+    translated,
+)
+from sidecar.store.sqlite.locks import DeathWatch, LockState, SessionLocks
+from sidecar.store.sqlite.notify import ChangeNotifier
 
 # -----------------------------------------------------------------------------------------------------------------
 # The sessions database: registrations, renewals and a boot counter per sidecar name.
@@ -91,8 +99,8 @@ class SessionFile:
     """
 
     def __init__(self, path: Path, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> None:
-        self._path = beside(path, "sessions")
-        self._locks = SessionLocks(beside(path, "locks"))
+        self._path = auxiliary_path(path, "sessions")
+        self._locks = SessionLocks(auxiliary_path(path, "locks"))
         self._ttl_ms, self._margin_ms = ttl_ms, margin_ms
         self._host_boot = boot_id()
         self._mutex = threading.Lock()
@@ -128,7 +136,7 @@ class SessionFile:
             (boot,) = connection.execute(_NEXT_BOOT, (name,)).fetchone()
             connection.execute(_REGISTER, (session, name, boot, *described, self._host_boot, now_ms()))
             old = connection.execute(_OLD, (session, self._host_boot, now_ms() - KEPT_MS)).fetchall()
-            gone = [row for row in old if self._locks.look(row[0]) is not Hold.HELD]
+            gone = [row for row in old if self._locks.look(row[0]) is not LockState.HELD]
             connection.executemany("DELETE FROM sessions WHERE session = ?", gone)
         for (each,) in gone:
             self._locks.remove(each)
@@ -201,7 +209,7 @@ class SessionFile:
         """Returns whether a session still blocks claims on its handoffs, as decided by ``bridge.lease``."""
         rows = self.rows(session)
         if not rows:
-            return self._locks.look(session) is Hold.HELD
+            return self._locks.look(session) is LockState.HELD
         row, now = rows[0], now_ms()
         lease = Lease(
             session, now - row.age_ms, self._ttl_ms, self._margin_ms, self._host_boot if row.this_boot else "-"
@@ -226,7 +234,7 @@ class SessionFile:
         age_ms, hold = max(0, now - renewed), self._locks.look(session)
         # A session that renewed in time is alive, even if its lock file was removed.
         silent = released or age_ms >= self._ttl_ms + self._margin_ms
-        free = hold is Hold.FREE or (hold is Hold.MISSING and bool(silent))
+        free = hold is LockState.FREE or (hold is LockState.MISSING and bool(silent))
         return SessionRow(
             session, name, boot, group, role, url, address, bool(ready), bool(draining), capacity,
             age_ms, host_boot == self._host_boot, free, bool(fenced), bool(released),
@@ -250,7 +258,7 @@ class SessionFile:
 
     def _there(self) -> tuple[int, int] | None:
         try:
-            return place_of(self._path)
+            return file_identity(self._path)
         except FileNotFoundError:
             return None
 
@@ -280,7 +288,7 @@ class Sessions:
         wake: receives the addresses of the live sessions after every renewal.
     """
 
-    def __init__(self, files: SessionFile, wake: Wake) -> None:
+    def __init__(self, files: SessionFile, wake: ChangeNotifier) -> None:
         self._files = files
         self._wake = wake
         # A dedicated thread, so that a renewal never queues behind other blocking work.

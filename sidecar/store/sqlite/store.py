@@ -19,15 +19,15 @@ from bridge.tombstone import Tombstone
 from sidecar.errors import StoreUnavailable
 from sidecar.ports import Leases, OnChange, Voter
 from sidecar.records import Caller, HandoffRow, IdleTask, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
-from sidecar.store.changes import Changes, Recent, cut
+from sidecar.store.changes import Changes, TailCache, cut
 from sidecar.store.placement import SingleVoterPlacement
 from sidecar.store.sqlite import operations, retention
-from sidecar.store.sqlite.connection import beside, boot_id, path_of, translated
-from sidecar.store.sqlite.database import Use, check, prepare, recognise
-from sidecar.store.sqlite.notify import Wake
+from sidecar.store.sqlite.connection import auxiliary_path, boot_id, path_of, translated
+from sidecar.store.sqlite.database import StoreLock, check, prepare, recognise
+from sidecar.store.sqlite.notify import ChangeNotifier
 from sidecar.store.sqlite.reads import Reads
 from sidecar.store.sqlite.sessions import SessionFile, Sessions
-from sidecar.store.sqlite.voter import Heard, HolderBlocks, LocalVoter, SqlVoter
+from sidecar.store.sqlite.voter import HolderBlocks, LeaseView, LocalVoter, SqlVoter
 from sidecar.store.sqlite.writer import Writer
 
 
@@ -45,12 +45,12 @@ class SqliteStore(SingleVoterPlacement):
         writer: this process's writer thread.
     """
 
-    def __init__(self, path: Path, given: Opened, holder_blocks: HolderBlocks | None, *, alone: bool) -> None:
+    def __init__(self, path: Path, given: StoreFiles, holder_blocks: HolderBlocks | None, *, alone: bool) -> None:
         boot, files = boot_id(), given.files
         self.path, self.voter_id, self._use = path, given.voter_id, given.use
         self.reads = Reads(path, boot)
-        self.wake = Wake(beside(path, "wake"))
-        self.recent = Recent()
+        self.wake = ChangeNotifier(auxiliary_path(path, "wake"))
+        self.recent = TailCache()
         self.writer = Writer(path, boot, self._committed, replaceable=alone)
         self.wake.look = self.writer.look
         self.voter: Voter = SqlVoter(
@@ -90,11 +90,11 @@ class SqliteStore(SingleVoterPlacement):
         """
         path = path_of(url)
         files = await asyncio.to_thread(
-            opened, path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=alone, restored=restored
+            open_files, path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=alone, restored=restored
         )
         return cls(path, files, holder_blocks, alone=alone)
 
-    def local_voter(self, heard: Heard, *, listed: bool = True) -> LocalVoter:
+    def local_voter(self, heard: LeaseView, *, listed: bool = True) -> LocalVoter:
         """Returns this store as one voter of a cluster.
 
         Args:
@@ -169,8 +169,8 @@ class SqliteStore(SingleVoterPlacement):
         return await operations.kept(self.reads, name)
 
     async def over(self, before_ms: int, limit: int) -> list[str]:
-        """See ``retention.over``."""
-        return await retention.over(self.reads, before_ms, limit)
+        """See ``retention.purgeable_tasks``."""
+        return await retention.purgeable_tasks(self.reads, before_ms, limit)
 
     async def idling(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
         """See ``operations.idle``."""
@@ -194,7 +194,7 @@ class SqliteStore(SingleVoterPlacement):
         Returns:
             The names of unreachable hosts that may still have content. They erase it when they return.
         """
-        await retention.erased(self.writer, self.path, stone)
+        await retention.erase_and_truncate(self.writer, self.path, stone)
         return ()
 
     async def kept_names(self, prefix: str) -> set[str]:
@@ -210,7 +210,7 @@ class SqliteStore(SingleVoterPlacement):
         return await self.reads.inbox_waiting()
 
     def on_change(self, listener: OnChange) -> None:
-        """See ``Wake.on_change``."""
+        """See ``ChangeNotifier.on_change``."""
         self.wake.on_change(listener)
 
     async def latest(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
@@ -225,24 +225,24 @@ class SqliteStore(SingleVoterPlacement):
         return await self.entries(task, after, limit, bytes_max)
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:  # noqa: ARG002
-        """Returns a context in which new entries of a task are reliably noticed; see ``Wake.watch``."""
+        """Returns a context in which new entries of a task are reliably noticed; see ``ChangeNotifier.watch``."""
         return self.wake.watch()
 
 
-class Opened(NamedTuple):
+class StoreFiles(NamedTuple):
     """An opened store's voter id, its sessions database and this process's lock on it."""
 
     voter_id: str
     files: SessionFile
-    use: Use
+    use: StoreLock
 
 
-def opened(path: Path, files: Callable[[], SessionFile], *, alone: bool, restored: bool) -> Opened:
+def open_files(path: Path, files: Callable[[], SessionFile], *, alone: bool, restored: bool) -> StoreFiles:
     """Opens a store's files. The arguments are those of ``SqliteStore.open``."""
     check(path)
-    use = Use(path, shared=alone)
+    use = StoreLock(path, shared=alone)
     try:
-        return Opened(prepare(path, restored=restored, alone=alone), files(), use)
+        return StoreFiles(prepare(path, restored=restored, alone=alone), files(), use)
     except BaseException:
         use.end()
         raise

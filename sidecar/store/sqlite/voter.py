@@ -25,9 +25,9 @@ from bridge.quorum import (
 )
 from bridge.session import Renewal
 from bridge.voterid import misdirected
-from bridge.voterset import alone
-from sidecar.records import NO_RIDERS, KeyRow, Riders, SessionCard, TaskView
-from sidecar.store.sqlite.batch import Held, Rows
+from bridge.voterset import is_sole_voter
+from sidecar.records import NO_RIDERS, AppendMetadata, KeyRow, SessionCard, TaskView
+from sidecar.store.sqlite.batch import HandoffState, RowCache
 from sidecar.store.sqlite.connection import now_ms
 from sidecar.store.sqlite.reads import Reads
 from sidecar.store.sqlite.writer import OPERATION_BYTES, Writer
@@ -90,7 +90,7 @@ class SqlVoter:
             StoreError: the write failed or its outcome is unknown. It is safe to retry.
         """
         future: asyncio.Future[Granted | Refused] = asyncio.get_running_loop().create_future()
-        self._writer.submit(Claiming(future, claim, self._holder_blocks))
+        self._writer.submit(ClaimOp(future, claim, self._holder_blocks))
         return answer(future)
 
     def append(
@@ -130,7 +130,7 @@ class SqlVoter:
         return await self._read(task, after, limit)
 
 
-def continued(rows: Rows, append: Append, decide: Decide, view: TaskView | None) -> Appended | Refused:
+def apply_append(rows: RowCache, append: Append, decide: Decide, view: TaskView | None) -> Appended | Refused:
     """Decides an append against the voter's row and applies it in the same transaction.
 
     Args:
@@ -160,7 +160,7 @@ async def answer(future: asyncio.Future[T]) -> T:
     return await future
 
 
-class Claiming:
+class ClaimOp:
     """The writer operation that decides a claim or a pre-vote.
 
     Args:
@@ -184,7 +184,7 @@ class Claiming:
         self.size = OPERATION_BYTES
         self._claim, self._holder_blocks, self._ask = claim, holder_blocks, ask
 
-    def run(self, rows: Rows) -> Granted | Refused:
+    def run(self, rows: RowCache) -> Granted | Refused:
         """Decides the claim against the voter's row."""
         claim = self._claim
         held = rows.held(claim.task)
@@ -223,8 +223,8 @@ class _Append:
         self._keys = keys
         self._inbox = inbox
 
-    def run(self, rows: Rows) -> Appended | Refused:
-        answered = continued(rows, self._append, self._decide, self._view)
+    def run(self, rows: RowCache) -> Appended | Refused:
+        answered = apply_append(rows, self._append, self._decide, self._view)
         if not isinstance(answered, Refused):
             rows.key(self._keys)
             rows.inbox_done(self._inbox)
@@ -245,8 +245,8 @@ class _Append:
 ONLY_KEPT = 20_000
 
 
-class Heard(Protocol):
-    """This host's record of session renewals, timed by its own clock (``bridge.session.SessionsHeard``)."""
+class LeaseView(Protocol):
+    """This host's record of session renewals, timed by its own clock (``bridge.session.SessionTable``)."""
 
     def renewed(self, renewal: Renewal, card: SessionCard) -> bool:
         """Records a renewal and returns whether this voter accepts the session."""
@@ -272,11 +272,11 @@ class LocalVoter:
         listed: the member list, a journal in this store, determines each handoff's voters. False in a pair.
     """
 
-    def __init__(self, voter: str, writer: Writer, reads: Reads, heard: Heard, *, listed: bool = True) -> None:
+    def __init__(self, voter: str, writer: Writer, reads: Reads, heard: LeaseView, *, listed: bool = True) -> None:
         self.voter = voter
         self._writer, self._reads, self._heard = writer, reads, heard
-        self._members = _Members() if listed else None
-        self._only = None if listed else _Only(voter)
+        self._members = _MemberListCache() if listed else None
+        self._only = None if listed else _SoleVoterCache(voter)
 
     def pre_vote(self, claim: Claim, *, asked: str | None = None) -> Coroutine[Any, Any, Granted | Refused]:
         """Returns the answer that a claim would get, without changing anything.
@@ -307,14 +307,19 @@ class LocalVoter:
         return None if self._misdirected(task, asked) else await self._reads.prefix(task, tip, after)
 
     def append_soon(
-        self, append: Append, riders: Riders = NO_RIDERS, *, asked: str | None = None, may_wait: bool = False
+        self,
+        append: Append,
+        append_metadata: AppendMetadata = NO_RIDERS,
+        *,
+        asked: str | None = None,
+        may_wait: bool = False,
     ) -> asyncio.Future[Appended | Refused]:
         """Queues an append behind all earlier requests.
 
         Args:
             append: the entries and their position.
-            riders: the task view, message keys and inbox ids sent with the entries. A peer's inbox ids refer to
-                its own store and are ignored.
+            append_metadata: the task view, message keys and inbox ids sent with the entries. A peer's inbox ids
+                refer to its own store and are ignored.
             asked: the voter id that a peer addressed; None for a local request.
             may_wait: see ``ports.Voter.append_soon``.
 
@@ -325,7 +330,7 @@ class LocalVoter:
         future: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
         if asked is not None:
             refused = self._misdirected(append.task, asked)
-            riders = replace(riders, inbox=()) if riders.inbox else riders
+            append_metadata = replace(append_metadata, inbox=()) if append_metadata.inbox else append_metadata
             if refused is not None:
                 future.set_result(refused)
                 return future
@@ -333,7 +338,9 @@ class LocalVoter:
             if broken is not None:
                 future.set_exception(broken)
                 return future
-        self._writer.submit(_LocalAppend(future, append, riders, self._members, self._only), may_wait=may_wait)
+        self._writer.submit(
+            _LocalAppend(future, append, append_metadata, self._members, self._only), may_wait=may_wait
+        )
         return future
 
     async def renew(self, renewal: Renewal, card: SessionCard, *, asked: str | None = None) -> bool:
@@ -355,7 +362,7 @@ class LocalVoter:
         refused = self._misdirected(claim.task, asked)
         if refused is None:
             blocks = self._heard.blocks if leased(claim.task) else _never
-            self._writer.submit(Claiming(future, claim, blocks, ask=ask))
+            self._writer.submit(ClaimOp(future, claim, blocks, ask=ask))
         else:
             future.set_result(refused)
         return answer(future)
@@ -376,14 +383,14 @@ def _broken(append: Append) -> BrokenChain | None:
     return None
 
 
-class _Members:
+class _MemberListCache:
     """A cache of this store's member list, reloaded when its journal changes. Writer thread only."""
 
     def __init__(self) -> None:
         self._at: tuple[str, int] | None = None
         self._list = MemberList(0, ())
 
-    def held(self, rows: Rows) -> MemberList:
+    def held(self, rows: RowCache) -> MemberList:
         held = rows.held(MEMBERS)
         at = held.view.tip.hash, held.view.committed
         if at != self._at:
@@ -392,7 +399,7 @@ class _Members:
         return self._list
 
 
-class _Only:
+class _SoleVoterCache:
     """A cache of the handoffs whose journals name this voter as their only one. Writer thread only.
 
     For such a handoff an entry is committed as soon as this voter stores it (``decide_append``).
@@ -402,7 +409,7 @@ class _Only:
         self._me = me
         self._known: dict[str, bool] = {}
 
-    def one(self, rows: Rows, held: Held, append: Append) -> bool:
+    def one(self, rows: RowCache, held: HandoffState, append: Append) -> bool:
         """Returns whether this voter is the handoff's only voter once the append is applied."""
         names = append.entries and (
             not append.after_seq or any(each.kind is Kind.VOTERS for each in append.entries)
@@ -413,7 +420,7 @@ class _Only:
             after = [*before[: append.after_seq], *append.entries]
             if after and len(before) > len(after) and before[len(after) - 1].hash == after[-1].hash:
                 after = before  # the stored journal already contains the append and is kept whole
-            known = alone(after, held.view.committed, self._me)
+            known = is_sole_voter(after, held.view.committed, self._me)
             if len(self._known) >= ONLY_KEPT:
                 self._known.clear()
             self._known[append.task] = known
@@ -423,21 +430,21 @@ class _Only:
 
 
 class _LocalAppend:
-    __slots__ = ("_append", "_members", "_only", "_riders", "future", "size")
+    __slots__ = ("_append", "_append_metadata", "_members", "_only", "future", "size")
 
     def __init__(
         self,
         future: asyncio.Future[Appended | Refused],
         append: Append,
-        riders: Riders,
-        members: _Members | None,
-        only: _Only | None,
+        append_metadata: AppendMetadata,
+        members: _MemberListCache | None,
+        only: _SoleVoterCache | None,
     ) -> None:
         self.future = future
-        self.size = size_of(append) + len(riders.view.finished or b"" if riders.view else b"")
-        self._append, self._riders, self._members, self._only = append, riders, members, only
+        self.size = size_of(append) + len(append_metadata.view.finished or b"" if append_metadata.view else b"")
+        self._append, self._append_metadata, self._members, self._only = append, append_metadata, members, only
 
-    def run(self, rows: Rows) -> Appended | Refused:
+    def run(self, rows: RowCache) -> Appended | Refused:
         append = self._append
         held = rows.held(append.task)
         before = held.view
@@ -457,7 +464,7 @@ class _LocalAppend:
         view, plan, appended = decision
         if plan.add or view != before:  # skip the disk write if the append changes nothing
             rows.put(held, view, plan.add, plan.cut_from)
-        rows.ride(held, append.fence, append.after_seq + len(append.entries), self._riders)
+        rows.ride(held, append.fence, append.after_seq + len(append.entries), self._append_metadata)
         if view.committed > before.committed:
             rows.moved(held)
         return appended

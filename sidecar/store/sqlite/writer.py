@@ -17,9 +17,9 @@ from sidecar.errors import StoreCorrupt, StoreError, StoreUnavailable
 from sidecar.failpoints import reach
 from sidecar.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
 from sidecar.store.changes import Changes
-from sidecar.store.sqlite.batch import Rows
-from sidecar.store.sqlite.connection import InPlace, beside, connect, translate, write_ahead
-from sidecar.store.sqlite.locks import Turns
+from sidecar.store.sqlite.batch import RowCache
+from sidecar.store.sqlite.connection import FileIdentityGuard, auxiliary_path, connect, preallocate_wal, translate
+from sidecar.store.sqlite.locks import TicketLock
 
 # -----------------------------------------------------------------------------------------------------------------
 # Batching of write operations in the event loop, before they go to the writer thread.
@@ -45,7 +45,7 @@ class Sized(Protocol):
 T = TypeVar("T", bound=Sized)
 
 
-class Gathering(Generic[T]):
+class OperationBuffer(Generic[T]):
     """A buffer of operations not yet sent to the writer. Use it only from the running event loop.
 
     Args:
@@ -110,7 +110,7 @@ STUCK_S = 2.5
 LOOK_S = 0.25
 
 
-class Patience:
+class PendingOperations:
     """Tracks the operations pending in the writer thread. Use it only from the event loop.
 
     Args:
@@ -188,7 +188,7 @@ _MALFORMED = (sqlite3.DataError, sqlite3.InterfaceError, ValueError, OverflowErr
 class Runnable(Protocol):
     """An operation that changes rows inside a transaction."""
 
-    def run(self, rows: Rows) -> Any:
+    def run(self, rows: RowCache) -> Any:
         """Changes ``rows`` and returns the result. If it raises, it must not have changed anything."""
         ...
 
@@ -206,7 +206,7 @@ class Transactions:
     Args:
         path: the database.
         boot: the host's boot id.
-        replaceable: see ``InPlace``.
+        replaceable: see ``FileIdentityGuard``.
 
     Attributes:
         commits, operations: totals since creation.
@@ -220,16 +220,16 @@ class Transactions:
         self.longest_wait_s = 0.0
         self.halted: BaseException | None = None
         self.changes = Changes()
-        self._path, self._log = path, beside(path, "wal")
-        self._rows = Rows(boot)
+        self._path, self._log = path, auxiliary_path(path, "wal")
+        self._rows = RowCache(boot)
         self._connection: sqlite3.Connection | None = None
-        self._in_place = InPlace(path, replaceable=replaceable)
-        self._turns: Turns | None = None
+        self._in_place = FileIdentityGuard(path, replaceable=replaceable)
+        self._turns: TicketLock | None = None
         self._seen_version: int | None = None
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Holds the fair lock between processes (``Turns``) for the duration of the block."""
+        """Holds the fair lock between processes (``TicketLock``) for the duration of the block."""
         turns = self._ready()
         turns.take()
         try:
@@ -287,9 +287,9 @@ class Transactions:
             self._turns.close()
             self._turns = None
 
-    def _ready(self) -> Turns:
+    def _ready(self) -> TicketLock:
         if self._turns is None:
-            self._turns = Turns(beside(self._path, "turns"))
+            self._turns = TicketLock(auxiliary_path(self._path, "turns"))
         if self._in_place.moved():
             self.drop_connection()
         self._in_place.check(self._connection)
@@ -314,7 +314,7 @@ class Transactions:
         try:
             self._in_place.begun()
             if self._in_place.log is not None:
-                write_ahead(self._log, self._in_place.log)
+                preallocate_wal(self._log, self._in_place.log)
             foreign = rows.begin(connection)
             for operation in batch:
                 try:
@@ -344,7 +344,7 @@ class Transactions:
 # -----------------------------------------------------------------------------------------------------------------
 # The writer thread, which commits queued operations in batches with one fsync each (group commit).
 #
-# Operations arrive from the event loop (``Gathering``). The thread waits for the store's fair lock, runs the
+# Operations arrive from the event loop (``OperationBuffer``). The thread waits for the store's fair lock, runs the
 # accumulated operations inside BEGIN IMMEDIATE … COMMIT, and then resolves their futures in order with one wake-up
 # of the loop. A failed commit fails its whole batch (``Transactions``), and writing resumes when the disk
 # recovers.
@@ -368,7 +368,7 @@ class Operation(Protocol):
     future: asyncio.Future[Any]
     size: int
 
-    def run(self, rows: Rows) -> Any:
+    def run(self, rows: RowCache) -> Any:
         """Changes ``rows`` and returns the result. If it raises, it must not have changed anything."""
         ...
 
@@ -384,7 +384,7 @@ class Writer:
         path: the database.
         boot: the host's boot id.
         committed: called after every commit, and when a poll finds another process's commit.
-        replaceable: see ``InPlace``.
+        replaceable: see ``FileIdentityGuard``.
     """
 
     def __init__(self, path: Path, boot: str, committed: Committed, *, replaceable: bool = True) -> None:
@@ -393,9 +393,9 @@ class Writer:
         self._committed = committed
         self._loop = asyncio.get_running_loop()
         self._queue: SimpleQueue[list[Operation] | None] = SimpleQueue()
-        self._gathering: Gathering[Operation] = Gathering(self._queue.put)
+        self._gathering: OperationBuffer[Operation] = OperationBuffer(self._queue.put)
         self._queued_bytes = 0
-        self._patience = Patience(path)
+        self._patience = PendingOperations(path)
         self._closed = False
         self._backlog: deque[Operation] = deque()
         self._thread = threading.Thread(target=self._work, name="store-writer", daemon=True)

@@ -48,7 +48,7 @@ from sidecar.tools.chaos.script import (
 from sidecar.worker import NOT_DONE, declare_durable, durable_run
 
 
-class Actor(AgentExecutor):
+class ScriptedExecutor(AgentExecutor):
     """An executor that plays the script in the message's text.
 
     Args:
@@ -189,7 +189,7 @@ async def main() -> None:
     if not args.undeclared:
         card = declare_durable(card)
     handler: Any = DefaultRequestHandler(
-        agent_executor=Actor(args.bank), task_store=InMemoryTaskStore(), agent_card=card
+        agent_executor=ScriptedExecutor(args.bank), task_store=InMemoryTaskStore(), agent_card=card
     )
     routes = [*create_agent_card_routes(card), *create_jsonrpc_routes(handler, RPC_PATH)]
     app = Starlette(routes=[*routes, *create_rest_routes(handler, path_prefix=REST_PATH)])

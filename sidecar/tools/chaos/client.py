@@ -131,7 +131,7 @@ class TappedTransport(httpx.AsyncBaseTransport):
             tap.hear()
             assert isinstance(response.stream, httpx.AsyncByteStream)
             events = response.headers.get("content-type", "").startswith("text/event-stream")
-            response.stream = _Overheard(response.stream, tap, events=events)
+            response.stream = _TappedStream(response.stream, tap, events=events)
         return response
 
     async def aclose(self) -> None:
@@ -139,7 +139,7 @@ class TappedTransport(httpx.AsyncBaseTransport):
         await self._inner.aclose()
 
 
-class _Overheard(httpx.AsyncByteStream):
+class _TappedStream(httpx.AsyncByteStream):
     def __init__(self, inner: httpx.AsyncByteStream, tap: Tap, *, events: bool) -> None:
         self._inner, self._tap, self._events = inner, tap, events
 
@@ -164,7 +164,7 @@ ASKS = "INPUT_REQUIRED"
 
 
 @dataclass(slots=True)
-class Seen:
+class OperationResult:
     """The outcome of one operation.
 
     Attributes:
@@ -200,7 +200,7 @@ class Seen:
             self.task = update["taskId"]
 
 
-class Wire:
+class GatewayClient:
     """A client of one gateway, which reconnects after each failure.
 
     Args:
@@ -220,7 +220,9 @@ class Wire:
         self._web: httpx.AsyncClient | None = None
         self._sdk: Client | None = None
 
-    async def send(self, message: Json, leave: Callable[[Seen], bool], **configuration: Any) -> Seen:
+    async def send(
+        self, message: Json, leave: Callable[[OperationResult], bool], **configuration: Any
+    ) -> OperationResult:
         """Sends a message and follows the response until it ends or ``leave`` returns True."""
         params: Json = {"message": message}
         if configuration:
@@ -234,7 +236,9 @@ class Wire:
         request = ParseDict(params, SendMessageRequest())
         return await self._follow(method, lambda sdk: sdk.send_message(request), leave, **note)
 
-    async def subscribe(self, task: str, last: int | None, leave: Callable[[Seen], bool]) -> Seen:
+    async def subscribe(
+        self, task: str, last: int | None, leave: Callable[[OperationResult], bool]
+    ) -> OperationResult:
         """Subscribes to a task, resuming after the SSE id ``last`` if it is given."""
         context = None if last is None else ClientCallContext(service_parameters={"Last-Event-ID": str(last)})
         request = SubscribeToTaskRequest(id=task)
@@ -242,15 +246,15 @@ class Wire:
             "SubscribeToTask", lambda sdk: sdk.subscribe(request, context=context), leave, task=task, after=last
         )
 
-    async def get(self, task: str) -> Seen:
+    async def get(self, task: str) -> OperationResult:
         """Calls GetTask."""
         return await self._ask("GetTask", lambda sdk: sdk.get_task(GetTaskRequest(id=task)), task=task)
 
-    async def cancel(self, task: str) -> Seen:
+    async def cancel(self, task: str) -> OperationResult:
         """Calls CancelTask."""
         return await self._ask("CancelTask", lambda sdk: sdk.cancel_task(CancelTaskRequest(id=task)), task=task)
 
-    async def page(self, token: str, size: int) -> Seen:
+    async def page(self, token: str, size: int) -> OperationResult:
         """Fetches one page of ListTasks."""
         request = ListTasksRequest(page_size=size, page_token=token)
         return await self._ask("ListTasks", lambda sdk: sdk.list_tasks(request))
@@ -275,10 +279,10 @@ class Wire:
         return self._sdk
 
     async def _follow(
-        self, method: str, call: Callable[[Client], AsyncIterator[Any]], leave: Callable[[Seen], bool],
+        self, method: str, call: Callable[[Client], AsyncIterator[Any]], leave: Callable[[OperationResult], bool],
         **note: Any,
-    ) -> Seen:  # fmt: skip
-        seen = Seen(task=note.get("task") or note.get("to") or "")
+    ) -> OperationResult:  # fmt: skip
+        seen = OperationResult(task=note.get("task") or note.get("to") or "")
         op = self._history.begin(self.client, self.gate, method, **note)
 
         def frame(number: int | None, event: Json) -> None:
@@ -301,8 +305,10 @@ class Wire:
             seen.take(seen.answer)
         return seen
 
-    async def _ask(self, method: str, call: Callable[[Client], Coroutine[Any, Any, Any]], **note: Any) -> Seen:
-        seen = Seen(task=note.get("task", ""))
+    async def _ask(
+        self, method: str, call: Callable[[Client], Coroutine[Any, Any, Any]], **note: Any
+    ) -> OperationResult:
+        seen = OperationResult(task=note.get("task", ""))
         op = self._history.begin(self.client, self.gate, method, **note)
 
         async def work() -> Json:
@@ -317,7 +323,7 @@ class Wire:
     def _tap(self, frame: Callable[[int | None, Json], None]) -> Tap:
         return Tap(frame, wrapped=self._binding == "JSONRPC")
 
-    async def _carry_out(self, op: int, seen: Seen, tap: Tap, work: Coroutine[Any, Any, Json]) -> None:
+    async def _carry_out(self, op: int, seen: OperationResult, tap: Tap, work: Coroutine[Any, Any, Json]) -> None:
         told: Json = {}
         before = TAP.set(tap)
         try:

@@ -18,7 +18,7 @@ from sidecar.testing.processes import Process, SidecarProcess, wait_for
 from sidecar.tools.chaos import clocks, schedule
 from sidecar.tools.chaos.checks.leaks import Samples
 from sidecar.tools.chaos.history import History
-from sidecar.tools.chaos.processes import Actor, Cast, Stage
+from sidecar.tools.chaos.processes import ProcessEnvironment, ProcessGroup, StormAgent
 from sidecar.tools.chaos.schedule import DRAIN_S, Fault
 from sidecar.tools.chaos.topology import PAIR
 
@@ -45,7 +45,7 @@ class World:
         wrong: descriptions of process failures that the history does not show.
     """
 
-    def __init__(self, stage: Stage, history: History) -> None:
+    def __init__(self, stage: ProcessEnvironment, history: History) -> None:
         self.history, self._stage = history, stage
         self.samples = Samples()
         self.faults: dict[str, int] = {}
@@ -53,7 +53,7 @@ class World:
         self.wrong: list[str] = []
         self._recovering: set[str] = set()
         self._web = httpx.AsyncClient(timeout=5)
-        self._cast = Cast(stage)
+        self._cast = ProcessGroup(stage)
         self.processes, self.stores = self._cast.processes, self._cast.stores
         self._lives = {_life(process.pid) for process in self.processes.values()}
 
@@ -93,7 +93,7 @@ class World:
         named = sorted(self.processes.items(), key=lambda item: item[0], reverse=True)
         for name, process in named:
             process.signal(signal.SIGTERM)
-            if isinstance(process, Actor):
+            if isinstance(process, StormAgent):
                 with suppress(AssertionError):
                     await process.exited(AGENT_GRACE_S)
                 process.kill()
@@ -169,7 +169,7 @@ class World:
             self.history.note("continued", target=name)
             await self._is_back(name, process)
             return
-        if fault.action == "term" and isinstance(process, Actor):
+        if fault.action == "term" and isinstance(process, StormAgent):
             with suppress(AssertionError):  # the agent may be waiting for its streams to end
                 await process.exited(AGENT_GRACE_S)
             process.kill()

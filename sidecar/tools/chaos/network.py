@@ -32,7 +32,7 @@ FRAME_BYTES = 65_536
 ALL = b"\xff\xff\xff\xff\xff\xff"
 
 
-class Way(NamedTuple):
+class LinkQuality(NamedTuple):
     """The quality of the link from one host to another.
 
     Attributes:
@@ -44,7 +44,7 @@ class Way(NamedTuple):
     delay_s: float = 0.0
 
 
-CLEAR, CUT, SLOW = Way(), Way(loss=1.0), Way(loss=0.05, delay_s=0.1)
+CLEAR, CUT, SLOW = LinkQuality(), LinkQuality(loss=1.0), LinkQuality(loss=0.05, delay_s=0.1)
 """``SLOW`` in both directions adds 200 ms to a round trip and drops 5 % of the frames."""
 
 
@@ -64,7 +64,7 @@ class Switch:
         self._rng = random.Random(f"switch {seed}")
         self._files: dict[str, int] = {}
         self._at: dict[bytes, str] = {}
-        self._ways: dict[tuple[str, str], Way] = {}
+        self._ways: dict[tuple[str, str], LinkQuality] = {}
 
     def plug_in(self, host: str, interface: str) -> None:
         """Creates a TAP interface on this switch. The caller must move it into the host's namespace."""
@@ -73,7 +73,7 @@ class Switch:
         self._files[host] = file
         asyncio.get_running_loop().add_reader(file, partial(self._readable, host, file))
 
-    def set(self, sources: Iterable[str], targets: Iterable[str], way: Way) -> None:
+    def set(self, sources: Iterable[str], targets: Iterable[str], way: LinkQuality) -> None:
         """Sets the link quality from each source to each target."""
         targets = list(targets)
         for source in sources:
@@ -98,7 +98,7 @@ class Switch:
                 if target != host:
                     self._pass(frame, target, self._ways.get((host, target), CLEAR))
 
-    def _pass(self, frame: bytes, target: str, way: Way) -> None:
+    def _pass(self, frame: bytes, target: str, way: LinkQuality) -> None:
         if way.loss and self._rng.random() < way.loss:
             self.lost += 1
             return

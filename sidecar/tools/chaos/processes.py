@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from sidecar.testing.nursery import Nursery
+from sidecar.testing.nursery import ForkServer
 from sidecar.testing.processes import AgentProcess, Process, SidecarProcess, free_port
 from sidecar.tools.chaos.network import Hosts
 from sidecar.tools.chaos.script import RPC_PATH
@@ -21,15 +21,15 @@ ACTOR = "sidecar.tools.chaos.agent"
 BANK = "bank"
 
 
-class Actor(AgentProcess):
+class StormAgent(AgentProcess):
     """An agent of a storm."""
 
 
-class Sidecar(SidecarProcess):
+class StormSidecar(SidecarProcess):
     """A sidecar or gateway of a storm."""
 
 
-class Stage(NamedTuple):
+class ProcessEnvironment(NamedTuple):
     """The environment in which a storm's processes run.
 
     Attributes:
@@ -49,7 +49,7 @@ class Stage(NamedTuple):
     env: Mapping[str, Mapping[str, str]] | None = None
 
 
-class Cast:
+class ProcessGroup:
     """All processes of a storm, started on construction.
 
     Args:
@@ -60,14 +60,14 @@ class Cast:
         stores: the database files.
     """
 
-    def __init__(self, stage: Stage) -> None:
+    def __init__(self, stage: ProcessEnvironment) -> None:
         self._stage, self._topology = stage, stage.topology
         hosts, topology = stage.hosts, stage.topology
         spaces = {name: hosts.namespaces[topology.host_of(name)] for name in topology.agents} if hosts else {}
-        self._nursery = Nursery([ACTOR, "uvicorn", "uvicorn.lifespan.on"], spaces)
+        self._nursery = ForkServer([ACTOR, "uvicorn", "uvicorn.lifespan.on"], spaces)
         if hosts is not None:
-            Sidecar.popen = staticmethod(hosts.popen)
-        Actor.popen = staticmethod(self._nursery.popen)
+            StormSidecar.popen = staticmethod(hosts.popen)
+        StormAgent.popen = staticmethod(self._nursery.popen)
         apart = topology.hosts if topology.apart else ()
         self._peer_ports = {name: free_port() for name in apart}
         self.stores = [stage.directory / f"{name}.db" for name in (topology.sidecars if apart else ("journal",))]
@@ -84,7 +84,7 @@ class Cast:
             process.kill()
         self._nursery.close()
 
-    def _agent(self, name: str) -> Actor:
+    def _agent(self, name: str) -> StormAgent:
         stage, hosts = self._stage, self._stage.hosts
         # In namespaces all agents have the same loopback URL, which reaches a different agent on each host.
         port = AGENT_PORT if hosts else free_port()
@@ -93,12 +93,12 @@ class Cast:
         command = [sys.executable, "-m", ACTOR, "--port", str(port), "--bank", str(bank)]
         command += [] if stage.declared else ["--undeclared"]
         if hosts is None:
-            return Actor(name, port, command, stage.directory, RPC_PATH)
-        actor = Actor(name, port, [*command, "--host", "0.0.0.0"], stage.directory, RPC_PATH)  # noqa: S104
+            return StormAgent(name, port, command, stage.directory, RPC_PATH)
+        actor = StormAgent(name, port, [*command, "--host", "0.0.0.0"], stage.directory, RPC_PATH)  # noqa: S104
         actor.probe = actor.probe.replace("127.0.0.1", hosts.addresses[self._topology.host_of(name)])
         return actor
 
-    def _sidecar(self, name: str, **options: object) -> Sidecar:
+    def _sidecar(self, name: str, **options: object) -> StormSidecar:
         stage = self._stage
         store = stage.directory / f"{name if self._topology.apart else 'journal'}.db"
         given = {
@@ -116,4 +116,4 @@ class Cast:
                 "host": stage.hosts.addresses[name], "insecure": True, "cluster_secret": "of this storm alone",
             }  # fmt: skip
         settings = {key: str(value) for key, value in given.items()}
-        return Sidecar(name, settings, stage.directory, RPC_PATH, env=(stage.env or {}).get(name))
+        return StormSidecar(name, settings, stage.directory, RPC_PATH, env=(stage.env or {}).get(name))

@@ -18,16 +18,16 @@ from typing import Any
 from sidecar.tools.chaos import clocks, report
 from sidecar.tools.chaos.checks.checker import BOUND_S, FINAL, harms, judge
 from sidecar.tools.chaos.checks.databases import disagreements
-from sidecar.tools.chaos.client import Wire
+from sidecar.tools.chaos.client import GatewayClient
 from sidecar.tools.chaos.history import History, Record, read
 from sidecar.tools.chaos.injector import World
 from sidecar.tools.chaos.network import Hosts
 from sidecar.tools.chaos.plan import Plan
-from sidecar.tools.chaos.processes import BANK, Stage
+from sidecar.tools.chaos.processes import BANK, ProcessEnvironment
 from sidecar.tools.chaos.schedule import DRAIN_S
 from sidecar.tools.chaos.script import payments
 from sidecar.tools.chaos.topology import PAIR
-from sidecar.tools.chaos.workload import Board, StormClient
+from sidecar.tools.chaos.workload import SharedClientState, StormClient
 
 Json = dict[str, Any]
 TOLD_EVERY_S = 30.0
@@ -52,8 +52,10 @@ async def storm(plan: Plan, directory: Path, *, loud: bool = False) -> Json:
     history = History(directory / "history.jsonl")
     hosts = Hosts(plan.topology.hosts, plan.seed) if plan.networked else None
     moved = clocks.variables(plan.clocks, directory, plan.topology.sidecars) if plan.clocks else {}
-    world = World(Stage(directory, plan.topology, plan.declared, DRAIN_S, hosts, moved), history)
-    board = Board(world.gates, history, plan.seed, until=plan.seconds, steps=plan.steps, receipts=plan.declared)
+    world = World(ProcessEnvironment(directory, plan.topology, plan.declared, DRAIN_S, hosts, moved), history)
+    board = SharedClientState(
+        world.gates, history, plan.seed, until=plan.seconds, steps=plan.steps, receipts=plan.declared
+    )
     wrong: list[str] = []
     helping: list[asyncio.Task[None]] = []
     running: dict[asyncio.Task[None], StormClient] = {}
@@ -127,10 +129,10 @@ def _judged(plan: Plan, world: World, found: tuple[list[str], list[str]]) -> Jso
     }  # fmt: skip
 
 
-async def _look_at_everything(board: Board) -> None:
+async def _look_at_everything(board: SharedClientState) -> None:
     """Reads every task with GetTask, and all pages of ListTasks, at every gateway."""
     for gate, url in board.gates.items():
-        wire = Wire(FINAL, gate, url, board.history, streaming=False)
+        wire = GatewayClient(FINAL, gate, url, board.history, streaming=False)
         for task in sorted(board.known):
             await wire.get(task)
         token = ""
@@ -151,7 +153,7 @@ async def _verified(store: Path) -> list[str]:
     return [] if process.returncode == 0 else [f"verify {store.name}: {out.decode()[-1000:]}"]
 
 
-async def _tell(board: Board, world: World) -> None:
+async def _tell(board: SharedClientState, world: World) -> None:
     """Prints progress: one updated line on a terminal, otherwise a new line every 30 s."""
     terminal = sys.stdout.isatty()
     with suppress(asyncio.CancelledError):

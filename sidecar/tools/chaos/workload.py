@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from sidecar.tools.chaos.client import ASKS, Seen, Wire
+from sidecar.tools.chaos.client import ASKS, GatewayClient, OperationResult
 from sidecar.tools.chaos.history import History
 from sidecar.tools.chaos.plan import STEPS
 from sidecar.tools.chaos.script import Script
@@ -33,7 +33,7 @@ PAID = 2
 
 
 @dataclass(slots=True)
-class Board:
+class SharedClientState:
     """The state shared by all clients of a storm.
 
     Attributes:
@@ -58,13 +58,13 @@ class Board:
 class StormClient:
     """One simulated client."""
 
-    def __init__(self, number: int, board: Board) -> None:
+    def __init__(self, number: int, board: SharedClientState) -> None:
         self.name = f"client-{number:02d}"
         self._board = board
         self._dice = random.Random(f"client {board.seed} {number}")
         self._home = list(board.gates)[number % len(board.gates)]
         self._binding = "HTTP+JSON" if number % REST_EVERY == REST_EVERY - 1 else "JSONRPC"
-        self._wires: dict[tuple[str, bool], Wire] = {}
+        self._wires: dict[tuple[str, bool], GatewayClient] = {}
         self._nonces = 0
         self.doing = "nothing"
 
@@ -121,7 +121,7 @@ class StormClient:
             return
         task = self._dice.choice(sorted(self._board.alive))
         leaves_at = self._board.history.now() + self._dice.choice((0.5, 2.0, 3600.0))
-        await self._go_on(Seen(task=task), lambda _: self._board.history.now() > leaves_at, fresh=True)
+        await self._go_on(OperationResult(task=task), lambda _: self._board.history.now() > leaves_at, fresh=True)
 
     async def _browse(self) -> None:
         token, size = "", self._dice.choice((5, 20, 100))
@@ -142,9 +142,9 @@ class StormClient:
 
     async def _cancelled(self, script: Script, after_s: float) -> None:
         heard = asyncio.Event()
-        named = Seen()
+        named = OperationResult()
 
-        def note(seen: Seen) -> bool:
+        def note(seen: OperationResult) -> bool:
             named.task = seen.task
             if seen.task or seen.message:
                 heard.set()
@@ -166,7 +166,9 @@ class StormClient:
 
     # --- retries and reconnection ---
 
-    async def _follow(self, message: Json, leave: Callable[[Seen], bool] = lambda _: False) -> Seen:
+    async def _follow(
+        self, message: Json, leave: Callable[[OperationResult], bool] = lambda _: False
+    ) -> OperationResult:
         """Sends a message and follows its task, across reconnects, until it asks for input or ends."""
         seen = await self._insist(lambda wire: wire.send, message, leave)
         self._heard(seen)
@@ -175,12 +177,14 @@ class StormClient:
             return seen
         return await self._go_on(seen, leave)
 
-    async def _go_on(self, seen: Seen, leave: Callable[[Seen], bool], *, fresh: bool = False) -> Seen:
+    async def _go_on(
+        self, seen: OperationResult, leave: Callable[[OperationResult], bool], *, fresh: bool = False
+    ) -> OperationResult:
         """Subscribes, reconnecting as needed, until the task asks for input or ends."""
         task, last = seen.task, seen.last
         asked = seen.state == ASKS
 
-        def done(now: Seen) -> bool:
+        def done(now: OperationResult) -> bool:
             return leave(now) or (now.state == ASKS and not fresh)
 
         while not asked:
@@ -199,12 +203,14 @@ class StormClient:
         return seen
 
     async def _insist(
-        self, way: Callable[[Wire], Any], message: Json, leave: Callable[[Seen], bool] = lambda _: False,
-        *, again: bool = False, **configuration: Any,
-    ) -> Seen:  # fmt: skip
+        self, way: Callable[[GatewayClient], Any], message: Json,
+        leave: Callable[[OperationResult], bool] = lambda _: False, *, again: bool = False, **configuration: Any,
+    ) -> OperationResult:  # fmt: skip
         """Resends the same message until its outcome is known."""
         while True:
-            seen: Seen = await way(self._wire(self._gate(), streaming=not again))(message, leave, **configuration)
+            seen: OperationResult = await way(self._wire(self._gate(), streaming=not again))(
+                message, leave, **configuration
+            )
             if seen.error is None or seen.error == "-32004" or (seen.last is not None and seen.task):
                 if again:
                     self._heard(seen)
@@ -212,14 +218,14 @@ class StormClient:
                 return seen
             await asyncio.sleep(AGAIN_S)
 
-    async def _retried(self, ask: Callable[[Wire], Any]) -> Seen:
+    async def _retried(self, ask: Callable[[GatewayClient], Any]) -> OperationResult:
         while True:
-            seen: Seen = await ask(self._wire(self._gate()))
+            seen: OperationResult = await ask(self._wire(self._gate()))
             if seen.error is None:
                 return seen
             await asyncio.sleep(AGAIN_S)
 
-    def _heard(self, seen: Seen) -> None:
+    def _heard(self, seen: OperationResult) -> None:
         if seen.task:
             self._board.known.add(seen.task)
             if not seen.over:
@@ -229,10 +235,10 @@ class StormClient:
         """Picks a gateway, usually this client's home gateway."""
         return self._home if self._dice.random() < 0.7 else self._dice.choice(list(self._board.gates))
 
-    def _wire(self, gate: str, *, streaming: bool = True) -> Wire:
+    def _wire(self, gate: str, *, streaming: bool = True) -> GatewayClient:
         wire = self._wires.get((gate, streaming))
         if wire is None:
-            wire = Wire(
+            wire = GatewayClient(
                 self.name, gate, self._board.gates[gate], self._board.history, streaming=streaming,
                 binding=self._binding,
             )  # fmt: skip

@@ -12,7 +12,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
-from sidecar.tools.conform.faults import Fatal
+from sidecar.tools.conform.faults import KillHook
 
 
 def enter(play: Callable[..., None], *arguments: Any) -> None:
@@ -51,7 +51,7 @@ def owns(pipe: Any, library: str, where: str, handoffs: Sequence[str], state: An
 def dies(pipe: Any, library: str, where: str, handoff: str, place: int) -> None:
     """Claims a handoff, and kills this process before the claim's store call number ``place``."""
     lib: Any = import_module(library)
-    watch = Fatal()
+    watch = KillHook()
     store = lib.opened(where, watch)
     watch.arm(place)
     lib.recover(store, handoff, "killed", wait_s=20)

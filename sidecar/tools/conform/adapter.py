@@ -14,7 +14,7 @@ from typing import Any, Final
 from bridge.journal import Entry
 from sidecar.errors import ConfigError, SidecarError
 from sidecar.store.backends import backend_for
-from sidecar.tools.conform.faults import Watch, Watched
+from sidecar.tools.conform.faults import HookedStore, Watch
 from sidecar.worker import (
     Fenced,
     Store,
@@ -79,7 +79,7 @@ def is_factory(where: str) -> bool:
 
 def altered(store: Store, old: bytes, new: bytes) -> Store:
     """Returns a view of the store in which ``old`` is replaced by ``new`` in entry bodies, as if tampered with."""
-    return Store(_Altered(store.voter, old, new))
+    return Store(_TamperingVoter(store.voter, old, new))
 
 
 def tools(work: TaskContext) -> TaskContext:
@@ -129,12 +129,12 @@ def _voter(where: str, *, brief: bool) -> Voter:
 
 
 def _watched(voter: Voter, watch: Watch) -> Voter:
-    door: Any = Watched(voter, watch)
+    door: Any = HookedStore(voter, watch)
     found: Voter = door
     return found
 
 
-class _Altered(Watched):
+class _TamperingVoter(HookedStore):
     """A voter proxy that tampers with the entries that it reads."""
 
     def __init__(self, voter: Voter, old: bytes, new: bytes) -> None:

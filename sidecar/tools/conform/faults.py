@@ -15,7 +15,7 @@ Watch = Callable[[], None]
 """A hook that runs before each store call, in the calling thread."""
 
 
-class Watched:
+class HookedStore:
     """A proxy that runs a hook before each method call on a store.
 
     Args:
@@ -38,7 +38,7 @@ class Watched:
         return call
 
 
-class Fatal:
+class KillHook:
     """A hook that kills this process just before the n-th store call after it is armed."""
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class Fatal:
             os.kill(os.getpid(), signal.SIGKILL)
 
 
-class Halted(threading.Thread):
+class PausedThread(threading.Thread):
     """A thread that runs a function and pauses before its n-th store call until ``finish`` is called.
 
     Args:
@@ -99,25 +99,25 @@ class Halted(threading.Thread):
         self.join()
 
 
-class Halts:
-    """A hook that pauses ``Halted`` threads at their n-th call and can block all other calls to a store."""
+class PauseHook:
+    """A hook that pauses ``PausedThread`` threads at their n-th call and can block all other calls to a store."""
 
     def __init__(self) -> None:
         self._flowing = threading.Event()
         self._flowing.set()
-        self._passed = set[Halted]()
+        self._passed = set[PausedThread]()
 
     def __call__(self) -> None:
         """Blocks the calling thread if it is due to pause or the store is hung."""
         me = threading.current_thread()
-        if isinstance(me, Halted):
+        if isinstance(me, PausedThread):
             self._passed.add(me)
             me.pass_by()
         else:
             self._flowing.wait()
 
     def hang(self) -> None:
-        """Blocks the store calls of all threads except ``Halted`` ones, so that lease renewals stop."""
+        """Blocks the store calls of all threads except ``PausedThread`` ones, so that lease renewals stop."""
         self._flowing.clear()
 
     def wake(self) -> None:

@@ -1,4 +1,4 @@
-"""``Stand``: the fixture that gives a check its stores, new handoffs, worker processes and assertions.
+"""``Fixture``: the fixture that gives a check its stores, new handoffs, worker processes and assertions.
 
 A check passes by returning, fails by raising ``Broken`` and is skipped by raising ``NotHere``. Its stores and
 processes are closed when it ends. Only the library's typed errors count as refusals, so a call that crashes for
@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from sidecar.tools.conform import actors
 from sidecar.tools.conform.adapter import is_factory
-from sidecar.tools.conform.faults import Halted, Halts, Watch
+from sidecar.tools.conform.faults import PausedThread, PauseHook, Watch
 
 PATIENCE_S: Final = 30.0
 """How long a check waits for a dead worker to be replaced."""
@@ -56,7 +56,7 @@ class Subject(NamedTuple):
     run: str
 
 
-class Stand:
+class Fixture:
     """The fixture of one check.
 
     Attributes:
@@ -68,7 +68,7 @@ class Stand:
         self.lib: Any = import_module(subject.library)
         self._subject, self._numbers = subject, itertools.count(1)
         self._stores: list[Any] = []
-        self._halts: list[Halts] = []
+        self._halts: list[PauseHook] = []
         self._processes: list[Any] = []
         self.store: Any = self.open()
 
@@ -92,7 +92,7 @@ class Stand:
 
     def open(self, watch: Watch | None = None, *, brief: bool = False) -> Any:
         """Opens the same store again, as another process would."""
-        if isinstance(watch, Halts):
+        if isinstance(watch, PauseHook):
             self._halts.append(watch)
         self._stores.append(self.lib.opened(self._subject.where, watch, brief=brief))
         return self._stores[-1]
@@ -145,7 +145,7 @@ class Stand:
         """Returns a handoff's status."""
         return self.lib.status(store or self.store, handoff)
 
-    def start(self, play: Callable[..., None], *arguments: Any) -> Actor:
+    def start(self, play: Callable[..., None], *arguments: Any) -> WorkerProcess:
         """Starts a worker process that runs ``play``, a routine from ``actors``.
 
         Raises:
@@ -162,7 +162,7 @@ class Stand:
         process.start()
         there.close()
         self._processes.append(process)
-        return Actor(process, here)
+        return WorkerProcess(process, here)
 
     def killed(self, handoffs: Sequence[str], state: Any = None) -> None:
         """Starts a worker that claims the handoffs, and kills it."""
@@ -175,7 +175,7 @@ class Stand:
             raise NotHere("this Voter's data is not visible to other processes")
 
 
-class Actor:
+class WorkerProcess:
     """A handle to a worker process."""
 
     def __init__(self, process: Any, pipe: Any) -> None:
@@ -214,7 +214,7 @@ class Actor:
         return bool(self._process.exitcode == 0)
 
 
-def everywhere(begin: Callable[[], Any], do: Callable[[Any], Any]) -> list[tuple[Any, Halted]]:
+def everywhere(begin: Callable[[], Any], do: Callable[[Any], Any]) -> list[tuple[Any, PausedThread]]:
     """Runs an operation repeatedly, pausing the n-th run before its n-th store call.
 
     Args:
@@ -227,7 +227,7 @@ def everywhere(begin: Callable[[], Any], do: Callable[[Any], Any]) -> list[tuple
     found = []
     for place in range(1, PLACES_MAX + 1):
         subject = begin()
-        each = Halted(place, do, subject)
+        each = PausedThread(place, do, subject)
         found.append((subject, each))
         if not each.reached:
             break

@@ -18,7 +18,7 @@ from typing import Final, Literal, NamedTuple
 from sidecar.errors import ConfigError
 from sidecar.tools.conform.adapter import is_factory, opened
 from sidecar.tools.conform.catalog import KINDS
-from sidecar.tools.conform.fixture import Broken, NotHere, Stand, Subject
+from sidecar.tools.conform.fixture import Broken, Fixture, NotHere, Subject
 
 OURS: Final = "sidecar.tools.conform.adapter"
 AT_ONCE: Final = 4
@@ -70,7 +70,7 @@ def _judged(number: str, subject: Subject) -> Verdict:
     result: Result = "passed"
     why = ""
     try:
-        with Stand(subject) as stand:
+        with Fixture(subject) as stand:
             KINDS[number].tried(stand)
     except Broken as broken:
         result, why = "failed", str(broken)

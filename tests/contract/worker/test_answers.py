@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from sidecar.cli import main
-from sidecar.ops.client import whoever
+from sidecar.ops.client import current_operator
 from sidecar.worker import ApprovalDenied, Held, NotNow, Store, approve, claim, deny, dispatch, recover, status
 from tests.contract.worker.conftest import OpenStore
 from tests.contract.worker.memory import Killed
@@ -69,7 +69,7 @@ def test_the_command_line_follows_the_same_rule(
 ) -> None:
     desk = Desk(where, capsys)
     with Store(where) as store:
-        ask(store, handoff := dispatch(store, "clean"), whoever() if code == "own_request" else "w1")
+        ask(store, handoff := dispatch(store, "clean"), current_operator() if code == "own_request" else "w1")
     _, (seen,) = desk.order("review", "list")
     if code != "own_request":
         later()
@@ -105,7 +105,7 @@ def test_a_supervisor_says_no_for_a_dead_worker(where: Path, later: Later) -> No
     assert [(told["event"], told["handoff"]) for told in supervisor.look()] == [("orphaned", handoff)]
     with claim(supervisor.store, handoff, "w2") as work, pytest.raises(ApprovalDenied, match="nobody"):
         work.require_approval("drop", {"table": "t"}, wait_s=3600)
-    supervisor.lookout.close()
+    supervisor.store_monitor.close()
     supervisor.store.close()
 
 

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 from sqlalchemy import event
 
-from sidecar.store.sqlite.blocking import Lookout
+from sidecar.store.sqlite.blocking import SqliteMonitor
 from sidecar.supervisor.command import main
-from sidecar.supervisor.starter import Starter
-from sidecar.supervisor.watch import Watch
+from sidecar.supervisor.starter import WorkerLauncher
+from sidecar.supervisor.watch import OrphanMonitor
 from sidecar.worker import Store, claim, dispatch, recover, status
 from sidecar.worker.store import FILE
 
@@ -28,9 +28,9 @@ class Supervisor:
     """One life of a supervisor, whose looks are taken by a test."""
 
     def __init__(self, where: Path, name: str = "sup", *command: str) -> None:
-        self.store, self.lookout = Store(where), Lookout(where / FILE, name)
-        self.starter = Starter(command, 4 if command else 0)
-        self.watch = Watch(self.store, self.lookout, self.starter, name)
+        self.store, self.store_monitor = Store(where), SqliteMonitor(where / FILE, name)
+        self.starter = WorkerLauncher(command, 4 if command else 0)
+        self.watch = OrphanMonitor(self.store, self.store_monitor, self.starter, name)
 
     def look(self) -> list[Json]:
         return [told for told in self.watch.look() if told["event"] not in ("acts", "stands_by")]
@@ -42,7 +42,7 @@ class Supervisor:
 
     def killed(self) -> None:
         """What its death leaves: locks that the kernel has freed."""
-        for files in (self.lookout._files, self.store.voter._files):  # type: ignore[attr-defined]
+        for files in (self.store_monitor._files, self.store.voter._files):  # type: ignore[attr-defined]
             files.close()
 
 
@@ -51,7 +51,7 @@ def supervisor(where: Path) -> Iterator[Supervisor]:
     supervisor = Supervisor(where)
     supervisor.look()
     yield supervisor
-    supervisor.lookout.close()
+    supervisor.store_monitor.close()
     supervisor.store.close()
 
 
@@ -165,7 +165,7 @@ def test_one_supervisor_acts_and_the_next_takes_over_at_its_death(where: Path, w
 def test_what_runs_costs_a_look_nothing(where: Path, supervisor: Supervisor, worker: Store) -> None:
     """Ten thousand running handoffs are gone through when a process has died, and at no other time."""
     asked: list[str] = []
-    engine = supervisor.lookout._reading
+    engine = supervisor.store_monitor._reading
     event.listen(engine, "before_cursor_execute", lambda *told: asked.append(told[2]))
     work = claim(worker, dispatch(worker, "count"), "w1")
     assert supervisor.twice() == []
@@ -216,7 +216,7 @@ def test_a_worker_is_started_for_an_orphan(where: Path, worker: Store) -> None:
 def test_a_command_that_does_not_help_is_tried_ever_more_seldom(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
     monkeypatch.setattr("sidecar.supervisor.starter.time.monotonic", lambda: now[0])
-    starter, tries = Starter(["/no/such/program"], 4), list[float]()
+    starter, tries = WorkerLauncher(["/no/such/program"], 4), list[float]()
     while now[0] < 400:
         if told := starter.start("ab"):
             assert (told["event"], told["detail"]) == (

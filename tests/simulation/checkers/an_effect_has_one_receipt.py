@@ -17,7 +17,7 @@ from tests.simulation.checkers.promise import Checker
 
 if TYPE_CHECKING:
     from bridge.a2a.extension import Marks
-    from bridge.a2a.shown import Shown
+    from bridge.a2a.shown import ShownOutput
     from tests.simulation.exchange import Resumed
     from tests.simulation.hand import Hand
     from tests.simulation.world import World
@@ -81,7 +81,7 @@ class AnEffectHasOneReceipt(Checker):
             if key not in self.world.outside.done:
                 raise self.broken(f"{key} has a receipt and was never done")
 
-    def begins(self, hand: Hand, shown: Shown, resumed: Resumed) -> None:
+    def begins(self, hand: Hand, shown: ShownOutput, resumed: Resumed) -> None:
         handed = {mark["key"]: True for mark in resumed.effects if mark["phase"] == DONE}
         cut = resumed.cut or {"effects": [], "whole": True, "number": 0}
         if self.world.works[hand.task].errand.aware and cut["whole"]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 if TYPE_CHECKING:
     from bridge.a2a.extension import Marks
-    from bridge.a2a.shown import Shown
+    from bridge.a2a.shown import ShownOutput
     from bridge.journal import Entry
     from bridge.proposal import Event
     from tests.simulation.clients import Client
@@ -62,7 +62,7 @@ class Checker:
     def requests(self, hand: Hand, what: str) -> None:
         """An agent is asked for something: begin, attach, follow up, cancel, or do and the key of an effect."""
 
-    def begins(self, hand: Hand, shown: Shown, resumed: Resumed) -> None:
+    def begins(self, hand: Hand, shown: ShownOutput, resumed: Resumed) -> None:
         """An agent is about to be asked to begin a run."""
 
     def tells(self, marks: Marks) -> None:

@@ -18,7 +18,7 @@ from tests.unit.a2a.model_client import said_status
 
 if TYPE_CHECKING:
     from bridge.a2a.cut import Cut
-    from bridge.a2a.shown import Shown
+    from bridge.a2a.shown import ShownOutput
     from tests.simulation.exchange import Resumed
     from tests.simulation.hand import Hand
     from tests.simulation.world import World
@@ -52,7 +52,7 @@ class TheCutIsExact(Checker):
     def saved(self, number: int, state: Json) -> None:
         self.books[number] = state
 
-    def begins(self, hand: Hand, shown: Shown, resumed: Resumed) -> None:
+    def begins(self, hand: Hand, shown: ShownOutput, resumed: Resumed) -> None:
         state = resumed.cut
         number = self._last_step(hand)
         if (0 if state is None else state["number"]) != number:
@@ -69,7 +69,7 @@ class TheCutIsExact(Checker):
                     return int(body["state"]["number"])
         return 0
 
-    def _compare(self, task: str, shown: Shown, cut: Cut, made: Json) -> None:
+    def _compare(self, task: str, shown: ShownOutput, cut: Cut, made: Json) -> None:
         here = {each.agent: said(each.parts()) for each in cut.artifacts}
         there = {made["ids"][key]: said(each["parts"]) for key, each in made["made"].items()}
         if here != there and made["whole"]:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from bridge.gossip.member import Accusation, Told
-from bridge.gossip.message import Kind, Message, News, build
+from bridge.gossip.member import Accusation, MemberStatus
+from bridge.gossip.message import Kind, Message, Updates, build
 from tests.simulation.gossip.world import SECOND, World
 
 
@@ -64,12 +64,12 @@ def slander(world: World) -> None:
     others = [other.gossip.me for other in living if other is not node and rng.random() < 0.8]
     gone = [_later(me)._replace(left=True, peer_url="") for me in others]
     accused = [(me.name, Accusation(_later(me).incarnation, ("x", "y"))) for me in others if rng.random() < 0.5]
-    lie = build(Message(Kind.TELL, "liar", node.name, News(tuple(gone), tuple(accused))), "")
+    lie = build(Message(Kind.TELL, "liar", node.name, Updates(tuple(gone), tuple(accused))), "")
     world.kernel.fired["slander"] += 1
     world.carry_out(node, node.gossip.receive(lie, node.clock_ms(), world.draw()))
 
 
-def _later(me: Told) -> Told:
+def _later(me: MemberStatus) -> MemberStatus:
     return me._replace(incarnation=me.incarnation._replace(word=me.incarnation.word + 7))
 
 

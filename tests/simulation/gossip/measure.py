@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 from bridge.gossip.member import State
-from bridge.gossip.owners import Tenure
+from bridge.gossip.owners import OwnershipState
 from bridge.journal import Fence
 from tests.simulation.gossip.world import SECOND, World
 
@@ -69,7 +69,7 @@ def owner_change(world: World, number: int = 0) -> Measured:
     """One member announces that it owns a handoff; until everybody has heard."""
     count, task = len(world.living()), f"task-{number}"
     node = world.living()[number % count]
-    node.gossip.announce(task, Fence(1, node.gossip.me.session), Tenure.OWNS)
+    node.gossip.announce(task, Fence(1, node.gossip.me.session), OwnershipState.OWNS)
     world.carry_out(node, [])
     done = measured(world, "an owner's change: heard by all", 60, lambda: world.heard[task] >= count - 1)
     return replace(done, besides=f"{done.seconds * 1_000 / world.pace.spread_ms:.1f} rounds")

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 
-from bridge.gossip.draws import Draws
-from bridge.gossip.effect import Effect, NameTaken, OwnerHeard, Send, StoreLife
-from bridge.gossip.member import Incarnation, Role, State, Told
-from bridge.gossip.pace import Pace
-from bridge.gossip.roster import Moved
+from bridge.gossip.draws import SplitMix64
+from bridge.gossip.effect import Effect, NameTaken, OwnerChanged, PersistLife, Send
+from bridge.gossip.member import Incarnation, MemberStatus, Role, State
+from bridge.gossip.pace import GossipTiming
+from bridge.gossip.roster import StateChange
 from bridge.gossip.swim import Gossip
 from bridge.jsontext import write
 from tests.simulation.kernel import MS, Kernel, Process
@@ -46,7 +46,7 @@ class Node(Process):
         self.lives += 1
         world = self._world
         role = Role.VOTER if self.number < world.voting else Role.STANDBY
-        me = Told(
+        me = MemberStatus(
             self.name, Incarnation(self.lives, 0), f"{self.name}-{self.lives}", role, "writers", self.url,
             self.url, ready=True, capacity=8,
         )  # fmt: skip
@@ -85,11 +85,11 @@ class World:
     """
 
     def __init__(
-        self, seed: int, count: int, *, loss: float = 0.0, pace: Pace | None = None, seeds: int = 3,
+        self, seed: int, count: int, *, loss: float = 0.0, pace: GossipTiming | None = None, seeds: int = 3,
         voting: int = 1_000_000,
     ) -> None:  # fmt: skip
         self.kernel, self.voting = Kernel(seed), voting
-        self.pace, self.loss, self.seeds = pace or Pace(), loss, seeds
+        self.pace, self.loss, self.seeds = pace or GossipTiming(), loss, seeds
         self.held: dict[str, dict[str, State]] = {}
         self.holders: Counter[tuple[State, str]] = Counter()
         self.verdicts: Counter[State] = Counter()
@@ -116,7 +116,7 @@ class World:
         """Everybody knows everybody, as after a long time: joining a large cluster is measured for itself."""
         words = [node.gossip.me for node in self.nodes]
         for node in self.nodes:
-            draws = Draws(self.draw())
+            draws = SplitMix64(self.draw())
             for word in words:
                 if word.name != node.name:
                     node.gossip.roster.hear_told(word, node.clock_ms(), draws)
@@ -185,7 +185,7 @@ class World:
             match effect:
                 case Send():
                     self._send(node, effect)
-                case Moved(name, _, after):
+                case StateChange(name, _, after):
                     held = self.held.setdefault(node.name, {})
                     before = held.pop(name, None)
                     if before is not None:
@@ -194,9 +194,9 @@ class World:
                         held[name] = after
                         self._holds(after, name, 1)
                     self.first.setdefault((after, name), self.kernel.now)
-                case OwnerHeard(record):
+                case OwnerChanged(record):
                     self.heard[record.task] += 1
-                case StoreLife(life):
+                case PersistLife(life):
                     node.lives = max(node.lives, life)
                 case NameTaken():
                     self.kernel.fired["name taken"] += 1

@@ -10,13 +10,13 @@ import json
 from typing import Any
 
 from bridge.a2a.extension import ORDER, WITHDRAWN
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from tests.unit.a2a.model_agents import said
 
 Json = dict[str, Any]
 
 
-def view(shown: Shown) -> Json:
+def view(shown: ShownOutput) -> Json:
     """Everything that a fold holds, as comparable values."""
     return {
         "ids": [shown.begun, shown.task_id, shown.context_id, shown.finished, shown.open],

@@ -2,8 +2,8 @@
 
     python -m tests.unit.a2a.reconcile_cases N [SEED] [forms]
 
-This runs N cases and prints the failing seeds. Only ``Run`` and ``Shown`` come from the code under test; the
-client has its own fold, and the agents track the expected result.
+This runs N cases and prints the failing seeds. Only ``RunReconciler`` and ``ShownOutput`` come from the code under
+test; the client has its own fold, and the agents track the expected result.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from typing import Any
 
 from bridge.a2a.extension import NO_MARKS, Marks
 from bridge.a2a.fold import TaskFold
-from bridge.a2a.reconcile import Finish, Outcome, Replay, Rewind, Run, Show, Suspend, drafts
-from bridge.a2a.remade import Remade
-from bridge.a2a.shown import Shown
+from bridge.a2a.reconcile import Finish, Outcome, Replay, Rewind, RunReconciler, Show, Suspend, drafts
+from bridge.a2a.remade import RerunArtifact
+from bridge.a2a.shown import ShownOutput
 from bridge.journal import Draft, Entry, Fence, Kind, chain, tip_of
 from bridge.jsontext import write
 from tests.unit.a2a.model_agents import FORMS, Agent, Style
@@ -52,7 +52,7 @@ class Case:
         self.client = Client()
         self.late: Client | None = None
         self.fold = TaskFold()
-        self.shown = Shown()
+        self.shown = ShownOutput()
         self.answers: list[str] = []
         self.missed = False
         self.passed_over = False  # a snapshot of another run moves past statuses that this run may not have told
@@ -67,7 +67,7 @@ class Case:
             HAPPENED["runs"] += 1
             self.style.number = attempt
             self._refold()
-            run = Run(self.shown, fresh=attempt == 0, seed=self._seed())
+            run = RunReconciler(self.shown, fresh=attempt == 0, seed=self._seed())
             self._record(Kind.BOUND, {"endpoint": "e", "task": "T", "context": "C", "fresh": True})
             cut = self.shown.cut
             state = State(**copy.deepcopy(cut.state)) if cut and not run.fresh else None
@@ -84,7 +84,7 @@ class Case:
             HAPPENED["killed holding"] += any(each.match and each.match.diverged for each in made_by(run))
         raise AssertionError("the last run did not end")
 
-    def _live(self, run: Run, agent: Agent, steps: int) -> bool:
+    def _live(self, run: RunReconciler, agent: Agent, steps: int) -> bool:
         """One run. True: it reached its end; False: it was killed."""
         if run.owed is not None and agent.state.waiting:
             HAPPENED["owed"] += 1
@@ -95,7 +95,7 @@ class Case:
                 if self.forms and self.rng.random() < 0.3:
                     # The next owner sends the answer without reading the agent's Task.
                     self._refold()
-                    run = Run(self.shown, fresh=run.fresh, reattached=True, seed=self._seed())
+                    run = RunReconciler(self.shown, fresh=run.fresh, reattached=True, seed=self._seed())
                     self.rebuilt = self.rebuilt or not run.fresh
                 agent.answer(self._client_answers())
             if self.style.polled or self.rng.random() < 0.04:
@@ -111,12 +111,12 @@ class Case:
                 return True
         return False
 
-    def _restart_sidecar(self, run: Run, agent: Agent) -> Run:
+    def _restart_sidecar(self, run: RunReconciler, agent: Agent) -> RunReconciler:
         """The agent lives on; what it says meanwhile is missed, a snapshot of its task makes up for it."""
         HAPPENED["reattached"] += 1
         if self.rng.random() < (0.1 if self.style.polled else 0.6):
             self._refold()
-            run = Run(self.shown, fresh=run.fresh, reattached=True, seed=self._seed())
+            run = RunReconciler(self.shown, fresh=run.fresh, reattached=True, seed=self._seed())
             self.rebuilt = self.rebuilt or not run.fresh
         before = copy.deepcopy(agent.state.made)
         for _ in range(self.rng.randint(0, 4)):
@@ -183,7 +183,7 @@ class Case:
 
     def _refold(self) -> None:
         """Promise three: the journal says what memory says."""
-        folded = Shown.fold(self.entries)
+        folded = ShownOutput.fold(self.entries)
         memory = json.loads(json.dumps(view(self.shown)))
         for name, value in view(folded).items():
             assert memory[name] == value, f"{name}: the journal says {value}, memory says {memory[name]}"
@@ -201,7 +201,7 @@ class Case:
         }
 
 
-def made_by(run: Run) -> list[Remade]:
+def made_by(run: RunReconciler) -> list[RerunArtifact]:
     return [*run._made.made.values()] if run._made else []
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from bridge.a2a.outcomes import Finish, Outcome, Rewind, Show, drafts
-from bridge.a2a.reconcile import Run
-from bridge.a2a.shown import Shown
+from bridge.a2a.reconcile import RunReconciler
+from bridge.a2a.shown import ShownOutput
 from bridge.journal import Draft, Fence, Kind, chain, tip_of
 from bridge.jsontext import write
 
@@ -48,7 +48,7 @@ class Story:
 
     def __init__(self) -> None:
         self.drafts: list[Draft] = []
-        self.run = Run(Shown(), fresh=True)
+        self.run = RunReconciler(ShownOutput(), fresh=True)
 
     def tell(self, *events: Json) -> list[str]:
         outcomes = [outcome for event in events for outcome in self.run.receive(event)]
@@ -63,18 +63,18 @@ class Story:
         self.run.shown.apply(Kind.INPUT, body)
         self.drafts.append(Draft(Kind.INPUT, write(body)))
 
-    def shown(self) -> Shown:
-        return Shown.fold(chain(tip_of("T", []), Fence(1, "s"), 0, self.drafts))
+    def shown(self) -> ShownOutput:
+        return ShownOutput.fold(chain(tip_of("T", []), Fence(1, "s"), 0, self.drafts))
 
-    def again(self) -> Run:
+    def again(self) -> RunReconciler:
         """The agent died; another run begins at the cut."""
-        self.run = Run(self.shown(), fresh=False)
+        self.run = RunReconciler(self.shown(), fresh=False)
         self.drafts.append(Draft(Kind.BOUND, write({"endpoint": "e", "task": "a", "context": "c", "fresh": True})))
         return self.run
 
-    def restart(self, *, fresh: bool) -> Run:
+    def restart(self, *, fresh: bool) -> RunReconciler:
         """The sidecar died, the agent lives."""
-        self.run = Run(self.shown(), fresh=fresh, reattached=True)
+        self.run = RunReconciler(self.shown(), fresh=fresh, reattached=True)
         return self.run
 
     def held(self) -> dict[str, str]:

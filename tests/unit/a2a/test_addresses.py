@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bridge.a2a.addresses import Readdresser, as_called, is_card_path, may_hold_card, with_cards
+from bridge.a2a.addresses import UrlRewriter, is_card_path, may_hold_card, public_url_for_host, with_cards
 from bridge.a2a.card import rewrite
 
 OWN = ["http://127.0.0.1:9000/a2a", "https://agent.example", "agent:50051", "http://x:port", ""]
@@ -25,11 +25,11 @@ OWN = ["http://127.0.0.1:9000/a2a", "https://agent.example", "agent:50051", "htt
     ],
 )
 def test_only_the_agents_origins_are_replaced(text, expected):
-    assert Readdresser("http://side", OWN).text(text) == (expected or text)
+    assert UrlRewriter("http://side", OWN).text(text) == (expected or text)
 
 
 def test_a_public_prefix_is_not_doubled_and_its_origin_is_left_alone():
-    readdresser = Readdresser("http://balancer/helper", ["http://balancer/helper/", "http://agent"])
+    readdresser = UrlRewriter("http://balancer/helper", ["http://balancer/helper/", "http://agent"])
     assert readdresser.text("http://agent/helper/a http://agent/helpers") == (
         "http://balancer/helper/a http://balancer/helper/helpers"
     )
@@ -46,7 +46,7 @@ def test_every_member_of_a_card_is_readdressed_but_the_name_of_an_extension():
 
 
 def test_a_neighbours_card_loses_its_signatures_and_its_grpc_address():
-    readdresser = Readdresser("http://side", ["http://agent"])
+    readdresser = UrlRewriter("http://side", ["http://agent"])
     rest = {"url": "http://agent/two", "transport": "HTTP+JSON"}
     grpc = {"url": "agent:50051", "transport": "GRPC"}
     card = {
@@ -76,7 +76,7 @@ def test_a_neighbours_card_loses_its_signatures_and_its_grpc_address():
     ],
 )
 def test_only_a_loopback_name_is_taken_from_a_request(public, host, expected):
-    assert as_called(public, host) == expected
+    assert public_url_for_host(public, host) == expected
 
 
 def test_cards_are_found_in_results_and_listings_but_not_in_the_parts_of_a_message():

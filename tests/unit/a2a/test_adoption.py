@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bridge.a2a.adoption import Adopted, adopted, adopted_from
+from bridge.a2a.adoption import AdoptedTask, adopted, adopted_from
 from bridge.a2a.dialect import COMPLETED, INPUT_REQUIRED, SUBMITTED, TASK_STATES, WORKING
 from bridge.a2a.extension import CHECKPOINT
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.refold import refold
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.envelope import ADOPTED_KIND
 from bridge.errors import IdConflict
 from bridge.handoff import Handoff
@@ -35,7 +35,7 @@ def task(state: str, history: list[Json] | None = None, **fields: Any) -> Json:
     return found if history is None else {**found, "history": history}
 
 
-def journal(past: Adopted) -> list[Entry]:
+def journal(past: AdoptedTask) -> list[Entry]:
     """The entries as a sidecar writes them, behind the two that it begins with."""
     inputs: Json = {} if past.message is None else {"message": past.message}
     head = [
@@ -73,7 +73,7 @@ def test_the_journal_folds_to_the_agents_own_task(
 def test_what_a_client_answered_was_a_question() -> None:
     history = [said(0, "USER"), said(1, "AGENT"), said(2, "AGENT", "why?"), said(3, "USER", "because")]
     past = adopted("t", task(WORKING, history), AT)
-    shown = Shown.fold(journal(past))
+    shown = ShownOutput.fold(journal(past))
     (question,) = shown.questions
     assert question.status == {"state": INPUT_REQUIRED, "message": history[2]}
     assert question.answer is not None

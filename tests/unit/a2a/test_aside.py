@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from bridge.a2a.aside import Aside
+from bridge.a2a.aside import SideResponse
 from bridge.a2a.ids import IdMap
 from bridge.errors import IdConflict
 
@@ -24,7 +24,7 @@ def status(task: str, state: str, context: str = "other-c") -> Json:
 
 @pytest.mark.parametrize("name", ["agent-t", "T", ""])
 def test_what_belongs_to_the_run_is_seen_there(name: str) -> None:
-    aside = Aside(run())
+    aside = SideResponse(run())
     assert aside.take(status(name, WORKING)) is None
     assert aside.take(status(name, COMPLETED)) is None
     assert aside.at_work == ""
@@ -32,7 +32,7 @@ def test_what_belongs_to_the_run_is_seen_there(name: str) -> None:
 
 @pytest.mark.parametrize("state", [COMPLETED, "TASK_STATE_FAILED", "TASK_STATE_INPUT_REQUIRED"])
 def test_case_50_the_end_of_another_task_is_something_said_on_the_way(state: str) -> None:
-    aside = Aside(run())
+    aside = SideResponse(run())
     assert aside.at_work == ""
     assert aside.take(status("other-t", WORKING)) == status("T", WORKING, "C")
     assert aside.at_work == "other-t"
@@ -45,7 +45,7 @@ def test_case_50_the_end_of_another_task_is_something_said_on_the_way(state: str
 
 
 def test_a_lone_message_is_said_on_the_way() -> None:
-    aside, said = Aside(run()), {"messageId": "m", "role": "ROLE_AGENT", "parts": [{"text": "half"}]}
+    aside, said = SideResponse(run()), {"messageId": "m", "role": "ROLE_AGENT", "parts": [{"text": "half"}]}
     told = aside.take({"message": dict(said)})
     status = {"state": WORKING, "message": {**said, "contextId": "C"}}
     assert told == {"statusUpdate": {"taskId": "T", "contextId": "C", "status": status}}
@@ -54,7 +54,7 @@ def test_a_lone_message_is_said_on_the_way() -> None:
 
 def test_who_ends_last_is_followed() -> None:
     ids = run()
-    aside = Aside(ids)
+    aside = SideResponse(ids)
     aside.take(status("other-t", WORKING))
     aside.follow()
     assert ids.bound() == ("other-t", "other-c")
@@ -63,7 +63,7 @@ def test_who_ends_last_is_followed() -> None:
 
 
 def test_a_third_task_is_a_conflict() -> None:
-    aside = Aside(run())
+    aside = SideResponse(run())
     aside.take(status("other-t", WORKING))
     with pytest.raises(IdConflict):
         aside.take(status("third-t", WORKING))

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bridge.a2a.artifact import Artifact, changed_metadata, extended_head, head_of, same_head
-from bridge.a2a.content import Content, Match, Place, same_json, weight
+from bridge.a2a.content import Content, ContentMatcher, ContentPosition, same_json, weight
 from bridge.a2a.extension import URI
 from tests.unit.a2a.model_agents import said
 from tests.unit.a2a.model_client import flat
@@ -52,7 +52,7 @@ def test_runs_do_not_depend_on_when_they_are_asked_for(one: list[Json], more: li
 
 @given(PARTS, st.lists(PARTS, max_size=4))
 def test_a_match_says_of_chunks_what_is_true_of_the_whole(known: list[Json], chunks: list[list[Json]]) -> None:
-    match = Match(Content(known))
+    match = ContentMatcher(Content(known))
     fed: list[Json] = []
     beyond: list[Json] = []
     for chunk in chunks:
@@ -73,7 +73,7 @@ def test_a_match_says_of_chunks_what_is_true_of_the_whole(known: list[Json], chu
 @given(PARTS, PARTS)
 def test_content_before_a_place_stays_when_more_comes(one: list[Json], more: list[Json]) -> None:
     content = Content(one)
-    match = Match(content)
+    match = ContentMatcher(content)
     match.feed(one)
     assert match.complete
     content.extend(more)
@@ -105,8 +105,8 @@ def test_empty_and_null_members_of_a_text_part_are_absent() -> None:
 
 
 def test_a_place_in_text_is_cut_there() -> None:
-    assert Content([{"data": 1}, {"text": "abc"}]).before(Place(2, 1)) == [{"data": 1}, {"text": "a"}]
-    assert Content([{"text": "abc"}]).before(Place(0, 0)) == []
+    assert Content([{"data": 1}, {"text": "abc"}]).before(ContentPosition(2, 1)) == [{"data": 1}, {"text": "a"}]
+    assert Content([{"text": "abc"}]).before(ContentPosition(0, 0)) == []
 
 
 def test_appended_chunks_merge_metadata_and_keep_the_name() -> None:
@@ -141,7 +141,7 @@ def test_heads_are_compared_without_what_says_nothing() -> None:
 
 
 def test_text_that_goes_on_where_another_part_should_come_differs() -> None:
-    match = Match(Content([{"text": "ab"}, {"data": 1}]))
+    match = ContentMatcher(Content([{"text": "ab"}, {"data": 1}]))
     assert match.feed([{"text": "abc"}]) == []
     assert match.diverged
     assert match.feed([{"text": "d"}]) == []
@@ -149,13 +149,13 @@ def test_text_that_goes_on_where_another_part_should_come_differs() -> None:
 
 def test_another_part_in_the_place_of_one_differs() -> None:
     for known, other in (({"data": 1}, {"data": 2}), ({"data": 1}, {"text": "x"}), ({"text": "x"}, {"data": 1})):
-        match = Match(Content([known]))
+        match = ContentMatcher(Content([known]))
         assert match.feed([other]) == []
         assert match.diverged
 
 
 def test_another_part_before_the_text_was_said_differs() -> None:
-    match = Match(Content([{"text": "abc"}]))
+    match = ContentMatcher(Content([{"text": "abc"}]))
     assert match.feed([{"text": "ab"}]) == []
     assert not match.diverged
     assert match.feed([{"data": 1}]) == []

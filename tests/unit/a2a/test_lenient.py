@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bridge.a2a.lenient import Layout, read_events, read_result
-from bridge.a2a.shapes import settle_event
+from bridge.a2a.shapes import normalise_event
 from bridge.a2a.unnamed import UnnamedArtifacts
 
 DONE, WORKING = {"state": "TASK_STATE_COMPLETED"}, {"state": "TASK_STATE_WORKING"}
@@ -142,7 +142,7 @@ VALUES = st.recursive(
 @given(st.dictionaries(NAMES, VALUES, max_size=4), st.sampled_from(Layout))
 def test_any_json_gives_events_that_pass_the_strict_check(value, layout):
     for event in read_events(value, layout):
-        assert settle_event(copy.deepcopy(event)) == event
+        assert normalise_event(copy.deepcopy(event)) == event
 
 
 def test_artifacts_without_ids_are_numbered_alike_in_the_stream_and_in_the_task():

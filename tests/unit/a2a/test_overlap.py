@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from bridge.a2a.overlap import Overlap
+from bridge.a2a.overlap import OverlapFilter
 from tests.unit.a2a.reconcile_events import art, message, status, task
 
 Json = dict[str, Any]
@@ -20,7 +20,7 @@ def held(artifact: Json, *history: Json, state: str = "WORKING", text: str = "")
 
 def safe(before: Json, first: Json, *events: Json) -> int:
     """How many of the events after the first Task are taken."""
-    return Overlap(before).safe([{"task": first}, *events]) - 1
+    return OverlapFilter(before).safe([{"task": first}, *events]) - 1
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ def test_a_bare_status_repeats_a_bare_status() -> None:
 
 def test_after_the_first_new_event_everything_is_new() -> None:
     again = art("a", "two ", append=True)
-    overlap = Overlap(held(ONE))
+    overlap = OverlapFilter(held(ONE))
     assert overlap.safe([{"task": held(TWO)}]) == 1
     assert overlap.safe([art("a", append=True, last=True)]) == 1
     assert not overlap.over
@@ -75,5 +75,5 @@ def test_parts_that_are_no_text_count() -> None:
 
 
 def test_a_stream_that_begins_without_a_task_is_held_against_the_task_before() -> None:
-    assert Overlap(held(TWO)).safe([art("a", "two ", append=True)]) == 0
-    assert Overlap({}).safe([art("a", "two ", append=True)]) == 1
+    assert OverlapFilter(held(TWO)).safe([art("a", "two ", append=True)]) == 0
+    assert OverlapFilter({}).safe([art("a", "two ", append=True)]) == 1

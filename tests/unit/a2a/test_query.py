@@ -13,13 +13,13 @@ from starlette.datastructures import QueryParams
 
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.query import params_of_query
-from bridge.a2a.shapes import settle_request
+from bridge.a2a.shapes import normalise_request
 
 REQUESTS = {"GetTask": pb.GetTaskRequest, "ListTasks": pb.ListTasksRequest}
 
 
 def ours(operation: str, query: str) -> dict[str, Any]:
-    return settle_request(operation, params_of_query(operation, parse_qsl(query, keep_blank_values=True)))
+    return normalise_request(operation, params_of_query(operation, parse_qsl(query, keep_blank_values=True)))
 
 
 def theirs(operation: str, query: str) -> Any:

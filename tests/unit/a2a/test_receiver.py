@@ -7,7 +7,17 @@ from typing import Any
 import pytest
 
 from bridge.a2a.faults import A2AFault
-from bridge.a2a.receiver import answer, headers, kept, not_offered, of_agent, offered, page, taken_off, wants_tasks
+from bridge.a2a.receiver import (
+    answer,
+    headers,
+    not_offered,
+    of_agent,
+    offered,
+    page,
+    split_push_config,
+    validated_config,
+    wants_tasks,
+)
 
 URL = "https://hooks.example/x"
 SECRET = {"scheme": "Bearer", "credentials": "c"}
@@ -15,10 +25,13 @@ SECRET = {"scheme": "Bearer", "credentials": "c"}
 
 def test_what_is_kept_is_a_copy_with_an_id() -> None:
     given: dict[str, Any] = {"url": URL, "token": "t", "authentication": {**SECRET}, "taskId": "other", "more": 1}
-    id_, config = kept(given, "task")
+    id_, config = validated_config(given, "task")
     given["url"], given["authentication"]["credentials"] = "changed", "changed"
     assert (id_, config) == ("task", {"url": URL, "token": "t", "authentication": SECRET})
-    assert kept({"id": "mine", "url": URL, "tenant": "", "token": ""}, "task") == ("mine", {"url": URL})
+    assert validated_config({"id": "mine", "url": URL, "tenant": "", "token": ""}, "task") == (
+        "mine",
+        {"url": URL},
+    )
 
 
 @pytest.mark.parametrize(
@@ -32,7 +45,7 @@ def test_what_is_kept_is_a_copy_with_an_id() -> None:
 )  # fmt: skip
 def test_case_83_what_would_end_a_header_is_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(A2AFault) as refused:
-        kept({"url": URL} | wrong, "task")
+        validated_config({"url": URL} | wrong, "task")
     assert refused.value.name == "InvalidParams"
     assert "Evil" not in refused.value.message
 
@@ -69,15 +82,18 @@ def test_it_is_offered_where_the_card_says_so() -> None:
 
 
 def test_case_89_a_receiver_is_told_what_the_version_of_its_client_knows() -> None:
-    newer, older = (kept({"url": "http://a.example/"}, "t", version)[1] for version in ("1.0", "0.3"))
+    newer, older = (validated_config({"url": "http://a.example/"}, "t", version)[1] for version in ("1.0", "0.3"))
     assert "protocol" not in newer
     assert (wants_tasks(newer), wants_tasks(older)) == (False, True)
     assert answer(older, "r", "t") == answer(newer, "r", "t")
 
 
 def test_no_receiver_stays_in_a_configuration() -> None:
-    assert taken_off({"taskPushNotificationConfig": {"url": URL}, "newer": 1}) == ({"url": URL}, {"newer": 1})
-    assert taken_off({"pushNotificationConfig": {"url": URL}, "newer": 1}) == (None, {"newer": 1})
+    assert split_push_config({"taskPushNotificationConfig": {"url": URL}, "newer": 1}) == (
+        {"url": URL},
+        {"newer": 1},
+    )
+    assert split_push_config({"pushNotificationConfig": {"url": URL}, "newer": 1}) == (None, {"newer": 1})
 
 
 def test_an_agents_list_is_read_in_either_version_and_without_secrets() -> None:

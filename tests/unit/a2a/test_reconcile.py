@@ -9,8 +9,8 @@ import pytest
 
 from bridge.a2a.extension import NO_MARKS, Marks
 from bridge.a2a.outcomes import Finish, Show, Step
-from bridge.a2a.reconcile import Run
-from bridge.a2a.shown import Shown
+from bridge.a2a.reconcile import RunReconciler
+from bridge.a2a.shown import ShownOutput
 from bridge.journal import Kind
 from tests.unit.a2a.reconcile_events import Story, art, message, status, task
 
@@ -33,7 +33,7 @@ def test_a_first_run_passes_untouched() -> None:
 
 
 def test_a_task_is_made_up_where_the_agent_sends_none() -> None:
-    run = Run(Shown(), fresh=True, seed=task(history=[message("go", "u", "ROLE_USER")]))
+    run = RunReconciler(ShownOutput(), fresh=True, seed=task(history=[message("go", "u", "ROLE_USER")]))
     shown = run.receive(status("WORKING"))[0]
     assert isinstance(shown, Show)
     assert shown.event["task"]["history"][0]["messageId"] == "u"
@@ -42,14 +42,14 @@ def test_a_task_is_made_up_where_the_agent_sends_none() -> None:
 
 def test_a_task_that_is_made_up_is_in_the_context_that_its_agent_opened() -> None:
     said = {**message("go", "u", "ROLE_USER"), "contextId": ""}
-    run = Run(Shown(), fresh=True, seed=task(contextId="", history=[said]))
+    run = RunReconciler(ShownOutput(), fresh=True, seed=task(contextId="", history=[said]))
     event = status("WORKING")
     event["statusUpdate"]["contextId"] = "opened"
     shown = run.receive(event)[0]
     assert isinstance(shown, Show)
     assert shown.event["task"]["contextId"] == shown.event["task"]["history"][0]["contextId"] == "opened"
     assert run.shown.context_id == "opened"
-    run = Run(Shown(), fresh=True, seed=task(contextId="named"))
+    run = RunReconciler(ShownOutput(), fresh=True, seed=task(contextId="named"))
     run.receive(event)
     assert run.shown.context_id == "named"
 
@@ -105,7 +105,7 @@ def test_a_task_waits_by_the_sidecars_word_and_its_next_run_goes_on() -> None:
     assert story.held() == {"a": "text"}
 
 
-def step_of(run: Run, event: Json, state: Any = "s", **marks: Any) -> Step:
+def step_of(run: RunReconciler, event: Json, state: Any = "s", **marks: Any) -> Step:
     steps = [each for each in run.receive(event, Marks(state, **marks)) if isinstance(each, Step)]
     assert len(steps) == 1
     return steps[0]

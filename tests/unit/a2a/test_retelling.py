@@ -6,7 +6,7 @@ from typing import Any
 
 from bridge.a2a.extension import Marks
 from bridge.a2a.outcomes import Replay
-from bridge.a2a.reconcile import Run
+from bridge.a2a.reconcile import RunReconciler
 from tests.unit.a2a.reconcile_events import Story, art, status, task
 
 Json = dict[str, Any]
@@ -26,11 +26,11 @@ def test_statuses_compare_by_state_role_and_content() -> None:
     story = Story()
     story.tell(status("WORKING", "1"))
     for other in (status("SUBMITTED", "1"), status("SUBMITTED"), status("WORKING", "2")):
-        run = Run(story.shown(), fresh=False)
+        run = RunReconciler(story.shown(), fresh=False)
         assert len(run.receive(other)) == 2
     by_user = status("WORKING", "1")
     by_user["statusUpdate"]["status"]["message"]["role"] = "ROLE_USER"
-    assert len(Run(story.shown(), fresh=False).receive(by_user)) == 2
+    assert len(RunReconciler(story.shown(), fresh=False).receive(by_user)) == 2
 
 
 def test_a_status_without_words_tells_no_other_story() -> None:
@@ -136,7 +136,7 @@ def test_a_step_on_a_replayed_question_still_owes_its_answer() -> None:
 def test_a_run_recalls_until_it_has_asked_everything_that_was_answered() -> None:
     """A message that comes meanwhile would be taken for one of those answers."""
     story = Story()
-    first = Run(story.shown(), fresh=True)
+    first = RunReconciler(story.shown(), fresh=True)
     assert not first.recalls
     for question in ("one?", "two?"):
         story.tell(status("INPUT_REQUIRED", question))

@@ -7,12 +7,12 @@ import re
 import pytest
 
 from bridge.a2a.dialect import OPERATIONS
-from bridge.a2a.routes import ANY_PATH, Match, Routes
+from bridge.a2a.routes import ANY_PATH, RouteMatch, Routes
 
 IDS = ("1", "a:b", "message:send", "x:cancel", "é x", "tasks", "v1")
 
 
-def named(found: Match | None) -> tuple[str, dict[str, str]] | None:
+def named(found: RouteMatch | None) -> tuple[str, dict[str, str]] | None:
     return found and (found.operation.name, found.variables)
 
 

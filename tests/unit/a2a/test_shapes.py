@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from bridge.a2a import shapes
 from bridge.a2a.dialect import OPERATIONS
 from bridge.a2a.faults import A2AFault
-from bridge.a2a.shapes import REQUESTS, STREAM_RESPONSE, settle_event, settle_request, settle_task
+from bridge.a2a.shapes import REQUESTS, STREAM_RESPONSE, normalise_event, normalise_request, normalise_task
 
 Json = dict[str, Any]
 
@@ -137,28 +137,28 @@ def compare(ours: Any, value: Json, message: Any) -> None:
 @given(params=objects(REQUESTS["SendMessage"]))
 @settings(max_examples=250, deadline=None)
 def test_a_send_is_taken_as_the_sdk_takes_it(params: Json) -> None:
-    compare(lambda value: settle_request("SendMessage", value), params, a2a_pb2.SendMessageRequest())
+    compare(lambda value: normalise_request("SendMessage", value), params, a2a_pb2.SendMessageRequest())
 
 
 @given(params=objects(REQUESTS["ListTasks"]))
 @settings(max_examples=150, deadline=None)
 def test_a_list_is_taken_as_the_sdk_takes_it(params: Json) -> None:
-    compare(lambda value: settle_request("ListTasks", value), params, a2a_pb2.ListTasksRequest())
+    compare(lambda value: normalise_request("ListTasks", value), params, a2a_pb2.ListTasksRequest())
 
 
 @given(task=objects(shapes.TASK))
 @settings(max_examples=150, deadline=None)
 def test_a_task_is_taken_as_the_sdk_takes_it(task: Json) -> None:
-    compare(settle_task, task, a2a_pb2.Task())
+    compare(normalise_task, task, a2a_pb2.Task())
 
 
 def test_another_spelling_cannot_hide_a_task_from_the_access_check() -> None:
     params = {"message": {"message_id": "m", "task_id": "T", "context_id": None, "role": 1, "my_own": 1}}
-    assert settle_request("SendMessage", params) == {
+    assert normalise_request("SendMessage", params) == {
         "message": {"messageId": "m", "taskId": "T", "role": "ROLE_USER", "my_own": 1}
     }
     with pytest.raises(A2AFault, match=r"message\.taskId: appears twice, also as task_id"):
-        settle_request("SendMessage", {"message": {"taskId": "mine", "task_id": "T"}})
+        normalise_request("SendMessage", {"message": {"taskId": "mine", "task_id": "T"}})
 
 
 @pytest.mark.parametrize(
@@ -182,7 +182,7 @@ def test_another_spelling_cannot_hide_a_task_from_the_access_check() -> None:
 )
 def test_a_refusal_names_the_member(params: Json, told: str) -> None:
     with pytest.raises(A2AFault) as refused:
-        settle_request("SendMessage", params)
+        normalise_request("SendMessage", params)
     assert refused.value.name == "InvalidParams"
     assert str(refused.value).startswith(told)
     field, _, message = str(refused.value).partition(": ")
@@ -191,7 +191,7 @@ def test_a_refusal_names_the_member(params: Json, told: str) -> None:
 
 @pytest.mark.parametrize("given_as", [7, 7.0, "7"])
 def test_a_number_may_be_written_in_three_ways(given_as: Any) -> None:
-    taken = settle_request("GetTask", {"id": "T", "historyLength": given_as})["historyLength"]
+    taken = normalise_request("GetTask", {"id": "T", "historyLength": given_as})["historyLength"]
     assert taken == 7
     assert type(taken) is int
 
@@ -199,13 +199,13 @@ def test_a_number_may_be_written_in_three_ways(given_as: Any) -> None:
 @pytest.mark.parametrize("event", [{}, {"later": {}}, {"task": None}, {"task": {}, "message": {}}])
 def test_an_event_is_exactly_one_of_four(event: Json) -> None:
     with pytest.raises(A2AFault, match="exactly one of") as refused:
-        settle_event(event)
+        normalise_event(event)
     assert refused.value.name == "InvalidAgentResponse"
 
 
 def test_an_event_keeps_what_is_unknown() -> None:
     event = {"task": None, "statusUpdate": {"status": {"state": 2, "new_thing": 1}, "task_id": "T"}, "later": {}}
-    assert settle_event(event) == {
+    assert normalise_event(event) == {
         "statusUpdate": {"status": {"state": "TASK_STATE_WORKING", "new_thing": 1}, "taskId": "T"},
         "later": {},
     }
@@ -223,7 +223,7 @@ def test_an_event_keeps_what_is_unknown() -> None:
 )
 def test_a_bad_event_is_a_fault_of_the_agent(event: Json) -> None:
     with pytest.raises(A2AFault) as refused:
-        settle_event(event)
+        normalise_event(event)
     assert refused.value.name == "InvalidAgentResponse"
 
 
@@ -237,15 +237,15 @@ def test_a_bad_event_is_a_fault_of_the_agent(event: Json) -> None:
 )
 def test_a_value_of_another_type_is_refused_by_its_name(operation: str, params: Json, told: str) -> None:
     with pytest.raises(A2AFault, match=told):
-        settle_request(operation, params)
+        normalise_request(operation, params)
 
 
 def test_a_task_with_lists_of_names_and_empty_lists_is_settled_in_place() -> None:
     message = {"message_id": "m", "reference_task_ids": ["t"], "parts": [{"text": "p"}], "extensions": ["e"]}
     task = {"id": "T", "artifacts": [], "history": [message]}
-    assert settle_task(task) is task
+    assert normalise_task(task) is task
     settled = {"messageId": "m", "referenceTaskIds": ["t"], "parts": [{"text": "p"}], "extensions": ["e"]}
     assert task == {"id": "T", "artifacts": [], "history": [settled]}
     for wrong in (["t", 1], "t"):
         with pytest.raises(A2AFault, match="referenceTaskIds"):
-            settle_task({"id": "T", "history": [{"messageId": "m", "referenceTaskIds": wrong}]})
+            normalise_task({"id": "T", "history": [{"messageId": "m", "referenceTaskIds": wrong}]})

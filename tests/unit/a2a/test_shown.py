@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bridge.a2a.outcomes import Replay, Show, Suspend, drafts
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.journal import Draft, Entry, Fence, Kind, chain, tip_of
 from bridge.jsontext import parse_stored, write
 from tests.unit.a2a.model_client import view
@@ -41,7 +41,7 @@ def test_a_dropped_body_is_skipped_and_the_seal_after_the_end_changes_nothing() 
     story.tell(status("WORKING"), status("COMPLETED", "done"))
     journal = entries(story)
     journal[1] = journal[1]._replace(body=None)
-    shown = Shown.fold(journal)
+    shown = ShownOutput.fold(journal)
     assert len(shown.statuses) == 1
     shown.apply(Kind.CLAIMED, {"owner": "x"})
     shown.apply(Kind.FAILED, {"event": status("FAILED")})
@@ -51,13 +51,13 @@ def test_a_dropped_body_is_skipped_and_the_seal_after_the_end_changes_nothing() 
 
 def test_ends_without_an_event() -> None:
     for kind, body in ((Kind.EXPIRED, {"reason": "late"}), (Kind.REPLY, {"event": {"message": message("hi")}})):
-        shown = Shown()
+        shown = ShownOutput()
         shown.apply(kind, body)
         assert shown.finished is kind
         assert shown.status is None
-    shown = Shown()
+    shown = ShownOutput()
     shown.apply(Kind.EVENT, {"event": {"message": message("hi")}})
-    assert view(shown) == view(Shown())
+    assert view(shown) == view(ShownOutput())
 
 
 def test_only_the_first_input_after_a_question_answers_it() -> None:
@@ -83,14 +83,14 @@ def test_a_run_that_is_bound_again_is_the_same_run() -> None:
 
 
 def test_of_two_artifacts_with_one_id_the_first_counts() -> None:
-    shown = Shown()
+    shown = ShownOutput()
     twice = [{"artifactId": "a", "parts": [{"text": "1"}]}, {"artifactId": "a", "parts": [{"text": "2"}]}]
     shown.show({"task": task(artifacts=twice)})
     assert shown.artifacts["a"].content.parts == [{"text": "1"}]
 
 
 def test_an_artifact_remembers_every_id_that_agents_had_for_it() -> None:
-    shown = Shown()
+    shown = ShownOutput()
     shown.show(art("a", "x"))
     shown.show(art("a", "y", append=True), "b")
     shown.show(art("a", "z", append=True), "b")
@@ -105,12 +105,12 @@ def test_an_answer_is_owed_while_the_agent_asks_on_and_does_not_know_it() -> Non
     shown = story.shown()
     asking = task("INPUT_REQUIRED", "which?")
     assert shown.owed(asking) is None, "nothing was answered"
-    assert Shown().owed(asking) is None, "nothing was asked"
+    assert ShownOutput().owed(asking) is None, "nothing was asked"
     assert shown.awaits(asking)
     assert not shown.awaits(task("WORKING"))
     assert not shown.awaits(task("INPUT_REQUIRED", "another?"))
     assert not shown.awaits(task("INPUT_REQUIRED")), "an answered one stands on without its message"
-    assert not Shown().awaits(asking)
+    assert not ShownOutput().awaits(asking)
     shown.apply(Kind.INPUT, answer)
     assert shown.owed(asking) == answer
     assert not shown.awaits(asking)

@@ -6,10 +6,10 @@ from bridge.a2a import turn_end
 from bridge.a2a.artifact import Artifact
 from bridge.a2a.fold import TaskFold
 from bridge.a2a.outcomes import Finish, Reply, Show, drafts
-from bridge.a2a.reconcile import Run
+from bridge.a2a.reconcile import RunReconciler
 from bridge.a2a.refold import advance
 from bridge.a2a.resume import unary_message
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.a2a.stored import ReadPolicy, patch_for, take_status_message, unstreamed
 from bridge.a2a.turn_end import INTERIM, TurnEnd
 from bridge.journal import Kind
@@ -103,15 +103,19 @@ def test_a_stream_looks_complete_after_a_whole_result(last, complete):
 
 
 def test_a_rerun_skips_the_messages_that_were_shown():
-    shown, interim = Shown(), {**message("a"), INTERIM: True}
-    assert Run(shown, fresh=True).receive(interim) == [Show(message("a"))]
-    assert Run(shown, fresh=False).receive(interim) == []
-    assert Run(shown, fresh=False).receive(message("b")) == [Reply(message("b"))]
-    assert Run(shown, fresh=False).receive(message("a")) == Run(shown, fresh=False).close_turn() == [Reply(None)]
+    shown, interim = ShownOutput(), {**message("a"), INTERIM: True}
+    assert RunReconciler(shown, fresh=True).receive(interim) == [Show(message("a"))]
+    assert RunReconciler(shown, fresh=False).receive(interim) == []
+    assert RunReconciler(shown, fresh=False).receive(message("b")) == [Reply(message("b"))]
+    assert (
+        RunReconciler(shown, fresh=False).receive(message("a"))
+        == RunReconciler(shown, fresh=False).close_turn()
+        == [Reply(None)]
+    )
 
 
 def test_stored_artifacts_and_a_closed_stream_complete_a_task():
-    run = Run(Shown(), fresh=True)
+    run = RunReconciler(ShownOutput(), fresh=True)
     run.receive(task(WORKING))
     (shown,) = run.stored_artifacts({"artifacts": [artifact("x")]})
     assert (shown.event["artifactUpdate"]["artifact"], shown.event["artifactUpdate"]["lastChunk"]) == (
@@ -203,6 +207,6 @@ def test_reads_are_skipped_only_under_load_at_an_agent_that_streams_everything()
 
 
 def test_an_event_of_an_unknown_kind_in_a_journal_changes_nothing():
-    shown = Shown()
+    shown = ShownOutput()
     shown.apply(Kind.EVENT, {"event": {"newer": {}}})
     assert (shown.begun, shown.replies) == (False, [])

@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 from aiohttp.http_exceptions import HttpProcessingError
 
-from sidecar.agent.responses import decode, end_of, events_of, is_event, result_of
+from sidecar.agent.responses import decode, is_event, parse_events, rpc_result, run_end_for_error
 from sidecar.ports import EndKind, RunEnd
 
 EVENT = b'{"jsonrpc":"2.0","id":1,"result":{"task":{"id":"t"}}}'
@@ -26,8 +26,8 @@ EVENT = b'{"jsonrpc":"2.0","id":1,"result":{"task":{"id":"t"}}}'
     ],
 )
 def test_faults_are_told_apart(fault: Exception, kind: EndKind) -> None:
-    assert end_of(fault).kind is kind
-    assert type(fault).__name__ in end_of(fault).detail
+    assert run_end_for_error(fault).kind is kind
+    assert type(fault).__name__ in run_end_for_error(fault).detail
 
 
 async def test_a_connection_that_was_not_had_is_told_in_words() -> None:
@@ -41,7 +41,7 @@ async def test_a_connection_that_was_not_had_is_told_in_words() -> None:
             ):
                 with pytest.raises(aiohttp.ClientError) as found:
                     await session.get(f"http://{host}:{port}/")
-                end = end_of(found.value)
+                end = run_end_for_error(found.value)
                 assert end.kind is EndKind.REFUSED
                 assert end.detail.startswith(said)
                 assert "Client" not in end.detail
@@ -74,7 +74,7 @@ def test_what_a_stream_response_is(result: dict[str, Any], is_one: bool) -> None
     ],
 )
 def test_events_before_a_bad_answer_are_kept(payload: bytes, kind: EndKind) -> None:
-    events, end = events_of([EVENT, payload, EVENT])
+    events, end = parse_events([EVENT, payload, EVENT])
     assert events == [{"task": {"id": "t"}}]
     assert end is not None
     assert end.kind is kind
@@ -84,7 +84,7 @@ def test_events_before_a_bad_answer_are_kept(payload: bytes, kind: EndKind) -> N
     "payload", [b'{"jsonrpc":"2.0","id":1}', b'{"result":[1]}', b'{"result":{"x":{}}}', b"[]", b"null", b"[DONE]"]
 )
 def test_a_frame_that_is_not_a2a_is_skipped(payload: bytes) -> None:
-    assert events_of([EVENT, payload, EVENT]) == ([{"task": {"id": "t"}}] * 2, None)
+    assert parse_events([EVENT, payload, EVENT]) == ([{"task": {"id": "t"}}] * 2, None)
 
 
 def test_what_pythons_own_parser_accepts_is_read() -> None:
@@ -95,13 +95,13 @@ def test_what_pythons_own_parser_accepts_is_read() -> None:
 
 
 def test_an_error_of_null_is_none() -> None:
-    events, end = events_of([b'{"jsonrpc":"2.0","id":1,"error":null,"result":{"task":{"id":"t"}}}'])
+    events, end = parse_events([b'{"jsonrpc":"2.0","id":1,"error":null,"result":{"task":{"id":"t"}}}'])
     assert (events, end) == ([{"task": {"id": "t"}}], None)
 
 
 def test_case_103_numbers_arrive_exactly() -> None:
     number = 2**70 + 1
-    events, _ = events_of([b'{"result":{"task":{"id":"t","metadata":{"n":%d,"m":9007199254740993}}}}' % number])
+    events, _ = parse_events([b'{"result":{"task":{"id":"t","metadata":{"n":%d,"m":9007199254740993}}}}' % number])
     assert events[0]["task"]["metadata"] == {"n": number, "m": 9007199254740993}
 
 
@@ -109,4 +109,4 @@ def test_details_are_short() -> None:
     end = decode(b"x" * 10_000)
     assert isinstance(end, RunEnd)
     assert len(end.detail) < 400
-    assert result_of(end) is end
+    assert rpc_result(end) is end

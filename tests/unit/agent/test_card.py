@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from bridge.a2a.extension import URI as DURABILITY
-from sidecar.agent.address import Address, UnusableCard, read_card
+from sidecar.agent.address import AgentAddress, UnusableCard, read_card
 from sidecar.errors import ConfigError
 
 
@@ -31,7 +31,7 @@ def interface(url: str, binding: str = "JSONRPC", version: str = "1.0", **more: 
     ],
 )
 def test_where_the_card_may_be(url: str, origin: str, paths: list[str]) -> None:
-    address = Address.parse(url)
+    address = AgentAddress.parse(url)
     assert (address.origin, [each for each in address.card_paths() if each.endswith("card.json")]) == (
         origin,
         paths,
@@ -41,7 +41,7 @@ def test_where_the_card_may_be(url: str, origin: str, paths: list[str]) -> None:
 @pytest.mark.parametrize("url", ["", "h:9000", "ftp://h", "http://", "http://h:port", "http://[::1"])
 def test_what_is_no_agent_url(url: str) -> None:
     with pytest.raises(ConfigError):
-        Address.parse(url)
+        AgentAddress.parse(url)
 
 
 def test_the_first_json_rpc_1_0_interface_is_used_and_only_its_path() -> None:
@@ -73,8 +73,8 @@ def test_the_first_json_rpc_1_0_interface_is_used_and_only_its_path() -> None:
 def test_grpc_is_asked_for_at_the_operator_s_host_where_nothing_else_is_1_0(url: str, target: str) -> None:
     view = read_card(card(interface("http://a", version="0.3"), interface(url, "GRPC", tenant="acme")))
     assert (view.interface.binding, view.tenant) == ("GRPC", "acme")
-    assert Address.parse("http://h:9000/a").beside(view.interface.url) == target
-    assert Address.parse("http://[::1]:9000").beside("h:5") == "[::1]:5"
+    assert AgentAddress.parse("http://h:9000/a").beside(view.interface.url) == target
+    assert AgentAddress.parse("http://[::1]:9000").beside("h:5") == "[::1]:5"
 
 
 @pytest.mark.parametrize("version", ["1.0", "1.0.3"])

@@ -13,7 +13,7 @@ from bridge.a2a.faults import error_object, status_object
 from bridge.a2a.interfaces import Interface
 from bridge.a2a.routes import Routes
 from sidecar.agent.address import ASKED
-from sidecar.agent.dialects import LARGE_BYTES, HttpJson, Wording, understood, wording_of
+from sidecar.agent.dialects import LARGE_BYTES, HttpJson, WireFormat, run_decoder, wire_format_for
 from sidecar.ports import EndKind, RunEnd
 
 MESSAGE = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": "é"}]}
@@ -28,14 +28,14 @@ ASKS: dict[str, dict[str, Any]] = {
 WAYS = [way for way in ASKED if way[0] != "GRPC"]
 
 
-async def wording(binding: str, version: str) -> Wording:
-    return await wording_of(Interface("http://agent", binding, version))
+async def wire_format(binding: str, version: str) -> WireFormat:
+    return await wire_format_for(Interface("http://agent", binding, version))
 
 
 @pytest.mark.parametrize("operation", ASKS)
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
 async def test_a_path_means_the_operation(operation: str, version: str) -> None:
-    request = (await wording("HTTP+JSON", version)).request(operation, ASKS[operation])
+    request = (await wire_format("HTTP+JSON", version)).request(operation, ASKS[operation])
     routes = Routes([""], names.PATHS) if version == "0.3" else Routes([""])
     for verb in request.verbs:
         found = routes.find(verb, request.path.replace("%20", " ").replace("%2F", "_"))
@@ -52,7 +52,7 @@ def test_a_tenant_stands_in_the_path() -> None:
 
 @pytest.mark.parametrize("way", WAYS)
 async def test_an_answer_is_a_task_an_event_or_an_end(way: tuple[str, str]) -> None:
-    spoken = await wording(*way)
+    spoken = await wire_format(*way)
     rpc, older = way[0] == "JSONRPC", way[1] == "0.3"
 
     def answer(value: Any) -> Any:
@@ -75,7 +75,7 @@ async def test_an_answer_is_a_task_an_event_or_an_end(way: tuple[str, str]) -> N
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("name", ["TaskNotFound", "TaskNotCancelable", "InvalidParams", "Internal"])
 async def test_a_refusal_has_the_same_number_everywhere(way: tuple[str, str], name: str) -> None:
-    spoken, error = await wording(*way), error_object(name, "no")
+    spoken, error = await wire_format(*way), error_object(name, "no")
     told = {"error": error} if way[0] == "JSONRPC" else status_object(error)
     for found in (spoken.refusal(400, told), spoken.events([json.dumps(told).encode()])[1]):
         assert found is not None
@@ -92,5 +92,5 @@ async def test_what_takes_long_is_understood_beside_the_event_loop() -> None:
         except RuntimeError:
             return False
 
-    assert await understood(in_the_loop, "", LARGE_BYTES)
-    assert not await understood(in_the_loop, "", LARGE_BYTES + 1)
+    assert await run_decoder(in_the_loop, "", LARGE_BYTES)
+    assert not await run_decoder(in_the_loop, "", LARGE_BYTES + 1)

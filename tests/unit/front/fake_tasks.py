@@ -14,7 +14,7 @@ from bridge.a2a.fold import TaskFold, with_history
 from bridge.a2a.holder import NOBODY, Holder
 from bridge.a2a.receiver import not_offered
 from sidecar.errors import RpcError
-from sidecar.records import Caller, Frame, KeyRow, ListPage, ListQuery, SendCall, Sent
+from sidecar.records import AcceptedMessage, Caller, Frame, KeyRow, ListPage, ListQuery, SendCall
 
 Json = dict[str, Any]
 
@@ -79,7 +79,7 @@ async def hello(task: FakeTask, call: SendCall) -> None:
 
 
 class NoReceivers:
-    """Implements ``ports.Receivers`` for an agent whose card offers no push notifications."""
+    """Implements ``ports.PushConfigs`` for an agent whose card offers no push notifications."""
 
     async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
         raise not_offered()
@@ -95,7 +95,7 @@ class NoReceivers:
 
 
 class FakeTasks:
-    """Implements ``ports.Tasks``."""
+    """Implements ``ports.TaskService``."""
 
     receivers = NoReceivers()
 
@@ -104,7 +104,7 @@ class FakeTasks:
         self.tasks: dict[str, FakeTask] = {}
         self.calls: list[SendCall] = []
         self.canceled: list[str] = []
-        self.answers: list[Sent] = []
+        self.answers: list[AcceptedMessage] = []
         self.queries: list[ListQuery] = []
         self.send_error: Exception | None = None
         self.send_delay_s = 0.0
@@ -137,7 +137,7 @@ class FakeTasks:
         self.asked_for.append((task_id, dict(headers)))
         return task_id in self.at_agent and self.tasks.setdefault(task_id, self.at_agent[task_id]) is not None
 
-    async def send(self, call: SendCall) -> Sent:
+    async def send(self, call: SendCall) -> AcceptedMessage:
         self.calls.append(call)
         if self.send_delay_s:
             await asyncio.sleep(self.send_delay_s)
@@ -150,7 +150,7 @@ class FakeTasks:
         self.runs.add(run)
         run.add_done_callback(self.runs.discard)
         key = KeyRow("k", 0, task.id, "", answered=False)
-        return Sent(task.id, after, False, call.params["message"]["messageId"], key)
+        return AcceptedMessage(task.id, after, False, call.params["message"]["messageId"], key)
 
     async def _run(self, task: FakeTask, call: SendCall) -> None:
         await self.script(task, call)
@@ -182,7 +182,7 @@ class FakeTasks:
         finally:
             self.followers -= 1
 
-    async def answered(self, sent: Sent) -> None:
+    async def answered(self, sent: AcceptedMessage) -> None:
         self.answers.append(sent)
 
     async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sidecar.net.server import for_who_is_there
+from sidecar.net.server import ignore_disconnects
 
 Message = MutableMapping[str, Any]
 
@@ -28,7 +28,7 @@ async def served(fault: str) -> list[str]:
         if message["type"] == "1":
             raise RuntimeError(fault)
 
-    await for_who_is_there(app)({}, receive, send)
+    await ignore_disconnects(app)({}, receive, send)
     return sent
 
 

@@ -9,14 +9,14 @@ import grpc
 import pytest
 
 from sidecar.front.bindings.grpc.service import Service
-from sidecar.front.keepalive import Attendance
+from sidecar.front.keepalive import ResponseTracker
 
 
 async def test_a_write_that_fails_before_the_call_is_cancelled_is_a_departure() -> None:
     async def write() -> None:
         raise grpc.aio.InternalError
 
-    service = Mock(_attendance=Attendance())
+    service = Mock(_response_tracker=ResponseTracker())
     with pytest.raises(asyncio.CancelledError):
         await Service._attended(service, "front.streams", write())
     service._observer.count.assert_called_once_with("front.streams", outcome="client_left")

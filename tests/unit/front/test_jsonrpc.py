@@ -71,6 +71,6 @@ def test_the_id_is_kept_where_it_could_be_read() -> None:
 
 
 def test_a_result_is_spliced_in() -> None:
-    wording = envelope.wording(b'"a"')
-    assert (wording.before, wording.after) == (b'{"jsonrpc":"2.0","id":"a","result":', b"}")
-    assert wording.failure(A2AFault("TaskNotFound")).status == 200
+    wire_format = envelope.response_format(b'"a"')
+    assert (wire_format.before, wire_format.after) == (b'{"jsonrpc":"2.0","id":"a","result":', b"}")
+    assert wire_format.failure(A2AFault("TaskNotFound")).status == 200

@@ -9,7 +9,7 @@ import pytest
 
 from sidecar.errors import AgentError
 from sidecar.front.asgi import Message, Receive, Scope, Send
-from sidecar.front.cors import HANGS_S, KEPT_S, ORIGINS_MAX, Origins, is_preflight
+from sidecar.front.cors import HANGS_S, KEPT_S, ORIGINS_MAX, CorsCache, is_preflight
 from sidecar.front.ports import AgentSide
 
 ALLOWED = (b"access-control-allow-origin", b"https://page")
@@ -43,7 +43,7 @@ class Page:
 
     def __init__(self) -> None:
         self.agent, self.now_s = Agent(), 0.0
-        self.origins = Origins(cast("AgentSide", self.agent), lambda: self.now_s)
+        self.origins = CorsCache(cast("AgentSide", self.agent), lambda: self.now_s)
         self.heard: list[Message] = []
 
     async def hear(self, message: Message) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sidecar.front.routes import plain, readings
+from sidecar.front.routes import normalise_path, request_path_variants
 
 
 @pytest.mark.parametrize(
@@ -17,8 +17,8 @@ from sidecar.front.routes import plain, readings
     ],
 )  # fmt: skip
 def test_plain(path: str, found: str | None) -> None:
-    assert plain(path) == found
+    assert normalise_path(path) == found
 
 
 def test_an_escaped_slash_may_be_a_character() -> None:
-    assert list(readings("/tasks/a/b", "/tasks/a%2fb")) == ["/tasks/a/b", "/tasks/a_b"]
+    assert list(request_path_variants("/tasks/a/b", "/tasks/a%2fb")) == ["/tasks/a/b", "/tasks/a_b"]

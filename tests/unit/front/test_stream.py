@@ -11,7 +11,7 @@ import pytest
 from a2a.client.transports.http_helpers import parse_sse_stream
 
 from sidecar.front.errors import Failure
-from sidecar.front.responses import BlockingAnswer
+from sidecar.front.responses import BlockingResponse
 from sidecar.front.sse import KEEP_ALIVE, EventStream
 from sidecar.records import Frame
 
@@ -158,7 +158,7 @@ async def test_no_keep_alive_while_bytes_are_on_their_way() -> None:
 
 async def test_a_blocking_answer_trickles_spaces_before_its_value() -> None:
     send = Recorder()
-    answer = BlockingAnswer(send, keep_alive_s=0)
+    answer = BlockingResponse(send, keep_alive_s=0)
     await answer.pulse()
     await answer.pulse()
     await answer.finish(b'{"result":1}')
@@ -171,7 +171,7 @@ async def test_a_blocking_answer_trickles_spaces_before_its_value() -> None:
 
 async def test_a_quick_answer_is_an_ordinary_response() -> None:
     send = Recorder()
-    answer = BlockingAnswer(send, keep_alive_s=60)
+    answer = BlockingResponse(send, keep_alive_s=60)
     assert 0 < await answer.pulse() <= 60
     await answer.finish(b"{}")
     assert (b"content-length", b"2") in send.messages[0]["headers"]
@@ -182,7 +182,7 @@ async def test_a_quick_answer_is_an_ordinary_response() -> None:
 async def test_an_error_after_the_start_stands_in_the_body_or_breaks_it_off(status: int, whole: bool) -> None:
     """Under a 200 that is a lie, no client may take the error for a result."""
     send = Recorder()
-    answer = BlockingAnswer(send, keep_alive_s=0)
+    answer = BlockingResponse(send, keep_alive_s=0)
     await answer.pulse()
     assert await answer.fail(Failure(status, b'{"error":1}', complete=whole)) is whole
     await answer.pulse()
@@ -193,7 +193,7 @@ async def test_an_error_after_the_start_stands_in_the_body_or_breaks_it_off(stat
 
 async def test_a_quick_error_has_its_status_and_is_plain_json() -> None:
     send = Recorder()
-    answer = BlockingAnswer(send, keep_alive_s=60, media=(b"content-type", b"application/a2a+json"))
+    answer = BlockingResponse(send, keep_alive_s=60, media=(b"content-type", b"application/a2a+json"))
     assert await answer.fail(Failure(404, b'{"error":1}'))
     assert send.messages[0]["status"] == 404
     assert (b"content-type", b"application/json") in send.messages[0]["headers"]

@@ -9,7 +9,7 @@ import pytest
 
 from bridge.a2a.extension import STATUS, URI
 from bridge.a2a.holder import Holder
-from sidecar.front.operations import Teller
+from sidecar.front.operations import TaskStreamer
 from sidecar.records import Frame
 from tests.unit.front.fake_tasks import FakeTasks
 
@@ -26,36 +26,36 @@ def told(frames: list[Frame]) -> list[Any]:
 
 
 async def test_who_did_not_ask_gets_the_very_same_bytes() -> None:
-    teller = Teller(FakeTasks(), "t", ("urn:another",))
+    streamer = TaskStreamer(FakeTasks(), "t", ("urn:another",))
     batch, task = [frame(1, 1), frame(2, 2)], b'{"id": "t"}'
-    assert await teller.frames(batch) is batch
-    assert await teller.task(task) is task
+    assert await streamer.frames(batch) is batch
+    assert await streamer.task(task) is task
 
 
 async def test_the_first_event_tells_and_the_first_after_each_change() -> None:
     tasks = FakeTasks()
     tasks.held = ONE
-    teller = Teller(tasks, "t", (URI,))
+    streamer = TaskStreamer(tasks, "t", (URI,))
     opening = frame(3, 0, task={"id": "t", "metadata": {"mine": 1}})
-    first = await teller.frames([opening, frame(4, 1), frame(5, 1)])
+    first = await streamer.frames([opening, frame(4, 1), frame(5, 1)])
     assert json.loads(first[0].event)["task"]["metadata"] == {"mine": 1, STATUS: ONE.status()}
     assert told(first) == [ONE.status(), None, None]
     tasks.held = TWO
-    assert told(await teller.frames([frame(6, 3, statusUpdate={"metadata": None}), frame(7, 3)])) == [
+    assert told(await streamer.frames([frame(6, 3, statusUpdate={"metadata": None}), frame(7, 3)])) == [
         TWO.status(),
         None,
     ]
-    assert told(await teller.frames([frame(8, 3)])) == [None]
+    assert told(await streamer.frames([frame(8, 3)])) == [None]
 
 
 @pytest.mark.parametrize("metadata", [None, {}, {"mine": [1]}])
 async def test_a_task_tells(metadata: Any) -> None:
     tasks = FakeTasks()
     tasks.held = TWO
-    task = json.loads(await Teller(tasks, "t", (URI,)).task(json.dumps({"metadata": metadata}).encode()))
+    task = json.loads(await TaskStreamer(tasks, "t", (URI,)).task(json.dumps({"metadata": metadata}).encode()))
     assert task == {"metadata": {**(metadata or {}), STATUS: TWO.status()}}
 
 
 async def test_an_answer_without_a_task_has_no_holder() -> None:
     reply = frame(3, 1, message={"messageId": "m"})
-    assert await Teller(FakeTasks(), "t", (URI,)).frames([reply]) == [reply]
+    assert await TaskStreamer(FakeTasks(), "t", (URI,)).frames([reply]) == [reply]

@@ -6,15 +6,15 @@ from collections.abc import Callable
 from typing import Any
 
 from bridge.gossip.effect import Effect, Send
-from bridge.gossip.member import State, Told
-from bridge.gossip.message import Kind, Message, News, build
-from bridge.gossip.pace import Pace
+from bridge.gossip.member import MemberStatus, State
+from bridge.gossip.message import Kind, Message, Updates, build
+from bridge.gossip.pace import GossipTiming
 from bridge.gossip.swim import Gossip
 from bridge.jsontext import parse, write
 from tests.unit.gossip.records import told
 
 STEP_MS = 50
-PERIOD = Pace().period_ms
+PERIOD = GossipTiming().period_ms
 
 
 class Circle:
@@ -32,9 +32,9 @@ class Circle:
         sent: every message, with who sent it.
     """
 
-    def __init__(self, *names: str, pace: Pace | None = None) -> None:
+    def __init__(self, *names: str, pace: GossipTiming | None = None) -> None:
         self.now_ms = 0
-        self.pace = pace or Pace()
+        self.pace = pace or GossipTiming()
         self.down: dict[str, None] = {}
         self.passes: Callable[[str, Send], bool] = lambda _sender, _send: True
         self.seen: list[tuple[str, Effect]] = []
@@ -45,7 +45,7 @@ class Circle:
         for name in names:
             self.add(told(name))
 
-    def add(self, me: Told) -> Gossip:
+    def add(self, me: MemberStatus) -> Gossip:
         """A member begins."""
         self.members[me.name] = Gossip(me, [self.seed], self.now_ms, self.draw(), pace=self.pace)
         return self.members[me.name]
@@ -110,4 +110,4 @@ def sends(effects: list[Effect]) -> list[Send]:
 
 def ping(sender: str, *, seq: int = 1, **news: Any) -> dict[str, Any]:
     """A ping, from somebody who introduces itself."""
-    return build(Message(Kind.PING, sender, "me", News(**({"told": (told(sender),)} | news)), seq=seq))
+    return build(Message(Kind.PING, sender, "me", Updates(**({"told": (told(sender),)} | news)), seq=seq))

@@ -6,27 +6,29 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from bridge.gossip.member import Accusation, Incarnation, Member, Role, Told
-from bridge.gossip.owners import Owned, Stamp, Tenure
+from bridge.gossip.member import Accusation, Incarnation, Member, MemberStatus, Role
+from bridge.gossip.owners import OwnershipRecord, OwnershipState, Stamp
 from bridge.journal import Fence
 
 
-def told(name: str, life: int = 1, word: int = 0, **said: Any) -> Told:
+def told(name: str, life: int = 1, word: int = 0, **said: Any) -> MemberStatus:
     said = {"session": f"{name}{life}", "peer_url": f"http://{name}:8473", "role": Role.VOTER, **said}
-    return Told(name, Incarnation(life, word), **said)
+    return MemberStatus(name, Incarnation(life, word), **said)
 
 
 def accused(life: int, word: int, *by: str) -> Accusation:
     return Accusation(Incarnation(life, word), by)
 
 
-def owned(task: str, n: int, owner: str, number: int, tenure: Tenure = Tenure.OWNS, life: int = 1) -> Owned:
-    return Owned(task, Fence(n, f"{owner}{life}"), owner, Stamp(life, number), tenure)
+def owned(
+    task: str, n: int, owner: str, number: int, tenure: OwnershipState = OwnershipState.OWNS, life: int = 1
+) -> OwnershipRecord:
+    return OwnershipRecord(task, Fence(n, f"{owner}{life}"), owner, Stamp(life, number), tenure)
 
 
 incarnations = st.builds(Incarnation, st.integers(1, 3), st.integers(0, 3))
 words = st.builds(
-    Told,
+    MemberStatus,
     st.just("m"),
     incarnations,
     st.sampled_from(["s1", "s2"]),
@@ -40,10 +42,10 @@ accusations = st.none() | st.builds(
 )
 members = st.builds(Member, words, accusations)
 ownerships = st.builds(
-    Owned,
+    OwnershipRecord,
     st.just("t"),
     st.builds(Fence, st.integers(1, 3), st.sampled_from(["s", "z"])),
     st.sampled_from(["a", "b"]),
     st.builds(Stamp, st.integers(1, 2), st.integers(1, 3)),
-    st.sampled_from(Tenure),
+    st.sampled_from(OwnershipState),
 )

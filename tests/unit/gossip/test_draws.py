@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from bridge.gossip.draws import Draws, Pool
+from bridge.gossip.draws import Pool, SplitMix64
 
 
 def pool(count: int) -> Pool:
@@ -13,13 +13,13 @@ def pool(count: int) -> Pool:
 
 
 def test_the_same_number_chooses_the_same() -> None:
-    assert [Draws(7).below(100) for _ in range(2)] == [Draws(7).below(100)] * 2
-    assert Draws(7).shuffled("abcdef") == Draws(7).shuffled("abcdef") != Draws(8).shuffled("abcdef")
-    assert Draws(1 << 70).below(10) == Draws(0).below(10)
+    assert [SplitMix64(7).below(100) for _ in range(2)] == [SplitMix64(7).below(100)] * 2
+    assert SplitMix64(7).shuffled("abcdef") == SplitMix64(7).shuffled("abcdef") != SplitMix64(8).shuffled("abcdef")
+    assert SplitMix64(1 << 70).below(10) == SplitMix64(0).below(10)
 
 
 def test_every_choice_has_its_chance() -> None:
-    draws = Draws(1)
+    draws = SplitMix64(1)
     counts = Counter(draws.below(10) for _ in range(10_000))
     assert all(900 < counts[number] < 1_100 for number in range(10))
     first = Counter(draws.shuffled("abc")[0] for _ in range(3_000))
@@ -30,7 +30,7 @@ def test_every_choice_has_its_chance() -> None:
 
 
 def test_nobody_is_chosen_twice_nor_who_is_left_out() -> None:
-    draws = Draws(2)
+    draws = SplitMix64(2)
     for count in range(12):
         for _ in range(20):
             some = pool(count).some(3, draws, ("n1", "n2"))

@@ -2,12 +2,12 @@
 
 from typing import Any
 
-from bridge.gossip.draws import Draws
-from bridge.gossip.exchange import TABLE_BYTES_MAX, Exchange
+from bridge.gossip.draws import SplitMix64
+from bridge.gossip.exchange import TABLE_BYTES_MAX, AntiEntropy
 from bridge.gossip.message import Kind, Message, build
-from bridge.gossip.owners import Owned, OwnerView, Tenure
-from bridge.gossip.pace import Pace
-from bridge.gossip.roster import Roster
+from bridge.gossip.owners import OwnershipRecord, OwnershipState, OwnerView
+from bridge.gossip.pace import GossipTiming
+from bridge.gossip.roster import MemberTable
 from bridge.jsontext import write
 from tests.unit.gossip.records import accused, owned, told
 
@@ -17,19 +17,19 @@ class Side:
 
     def __init__(self, name: str, *names: str) -> None:
         self.name = name
-        self.roster, self.owners = Roster(told(name), Pace()), OwnerView(name)
-        self.exchange = Exchange(name, self.roster, self.owners)
+        self.roster, self.owners = MemberTable(told(name), GossipTiming()), OwnerView(name)
+        self.exchange = AntiEntropy(name, self.roster, self.owners)
         for each in names:
             self.hear(told(each))
 
     def hear(self, *said: Any) -> None:
         for each in said:
-            if isinstance(each, Owned) and each.owner == self.name:
+            if isinstance(each, OwnershipRecord) and each.owner == self.name:
                 self.owners.announce(each.task, each.fence, each.tenure, each.stamp.life)
-            elif isinstance(each, Owned):
+            elif isinstance(each, OwnershipRecord):
                 self.owners.hear(each, 1)
             else:
-                self.roster.hear_told(each, 0, Draws(1))
+                self.roster.hear_told(each, 0, SplitMix64(1))
 
     def take(self, message: Message) -> None:
         self.hear(*message.news.told)
@@ -48,7 +48,7 @@ def compare(one: Side, other: Side, drawn: int = 1) -> list[Message]:
     digests = other.exchange.digests(sync)
     if digests is None:
         return [sync]
-    offer = one.exchange.offer(digests, Draws(drawn))
+    offer = one.exchange.offer(digests, SplitMix64(drawn))
     other.take(offer)
     answer = other.exchange.answer(offer)
     one.take(answer)
@@ -99,18 +99,18 @@ def test_who_takes_somebody_for_living_hears_why_he_is_not() -> None:
 def test_who_believes_in_an_owner_hears_that_it_ended() -> None:
     one, other = Side("a", "b"), Side("b", "a")
     one.hear(owned("t", 1, "c", 1))
-    other.hear(owned("t", 1, "c", 1), owned("t", 1, "c", 2, Tenure.ENDED))
+    other.hear(owned("t", 1, "c", 1), owned("t", 1, "c", 2, OwnershipState.ENDED))
     compare(one, other)
-    assert one.owners.of("t") == owned("t", 1, "c", 2, Tenure.ENDED)
+    assert one.owners.of("t") == owned("t", 1, "c", 2, OwnershipState.ENDED)
     assert len(compare(one, other)) == 1
 
 
 def test_what_the_other_has_forgotten_is_not_brought_back() -> None:
     one, other = Side("a", "b"), Side("b", "a")
     other.owners = OwnerView("b", 2)
-    other.exchange = Exchange("b", other.roster, other.owners)
+    other.exchange = AntiEntropy("b", other.roster, other.owners)
     one.hear(owned("t1", 1, "c", 1))
-    other.hear(*(owned(f"t{number}", 1, "c", number, Tenure.ENDED) for number in range(1, 5)))
+    other.hear(*(owned(f"t{number}", 1, "c", number, OwnershipState.ENDED) for number in range(1, 5)))
     *_, answer = compare(one, other)
     assert other.owners.of("t1") is None
     assert answer.news.owned == ()

@@ -10,18 +10,18 @@ from bridge.errors import MalformedGossip
 from bridge.gossip.member import (
     MOVES,
     Member,
-    News,
+    MemberEvent,
+    MemberStatus,
     Role,
     State,
-    Told,
     accused_row,
-    heard,
+    implied_event,
     joined,
     merged,
     newer,
     read_accused,
-    read_told,
-    told_row,
+    read_status,
+    status_row,
 )
 from bridge.jsontext import parse, write
 from tests.unit.gossip.records import accusations, accused, members, told, words
@@ -33,23 +33,23 @@ FULL = told(
 
 def test_a_word_is_refuted_only_by_a_newer_one_of_the_member_itself() -> None:
     member = Member(told("m", 1, 4), accused(1, 4, "a"))
-    assert heard(member) is News.ACCUSED
-    assert heard(merged(member, Member(told("m", 1, 4, capacity=9)))) is News.ACCUSED
-    assert heard(merged(member, Member(told("m", 1, 5)))) is News.SPOKE
+    assert implied_event(member) is MemberEvent.ACCUSED
+    assert implied_event(merged(member, Member(told("m", 1, 4, capacity=9)))) is MemberEvent.ACCUSED
+    assert implied_event(merged(member, Member(told("m", 1, 5)))) is MemberEvent.SPOKE
     # A restart refutes everything that was said of the life before, whatever was counted in it.
-    assert heard(merged(member, Member(told("m", 2, 0)))) is News.SPOKE
-    assert heard(merged(member, Member(told("m", 1, 5, left=True)))) is News.LEFT
+    assert implied_event(merged(member, Member(told("m", 2, 0)))) is MemberEvent.SPOKE
+    assert implied_event(merged(member, Member(told("m", 1, 5, left=True)))) is MemberEvent.LEFT
 
 
 def test_who_said_good_bye_is_not_suspected() -> None:
-    assert heard(Member(told("m", 1, 5, left=True), accused(1, 7, "a"))) is News.LEFT
-    assert News.ACCUSED not in MOVES[State.LEFT]
+    assert implied_event(Member(told("m", 1, 5, left=True), accused(1, 7, "a"))) is MemberEvent.LEFT
+    assert MemberEvent.ACCUSED not in MOVES[State.LEFT]
 
 
 def test_only_the_member_itself_brings_back_who_is_dead_or_has_left() -> None:
     for state in (State.DEAD, State.LEFT):
-        assert [news for news, after in MOVES[state].items() if after is State.ALIVE] == [News.SPOKE]
-    assert [state for state in State if MOVES[state].get(News.OVERDUE) is State.DEAD] == [State.SUSPECT]
+        assert [news for news, after in MOVES[state].items() if after is State.ALIVE] == [MemberEvent.SPOKE]
+    assert [state for state in State if MOVES[state].get(MemberEvent.OVERDUE) is State.DEAD] == [State.SUSPECT]
 
 
 def test_accusations_of_one_incarnation_add_up_and_stay_bounded() -> None:
@@ -69,20 +69,20 @@ def test_two_lives_under_one_incarnation_are_seen_alike_by_everybody() -> None:
 
 def test_words_and_accusations_arrive_as_they_were_sent() -> None:
     for word in (FULL, told("m")):
-        assert read_told(parse(write(told_row(word)))) == word
+        assert read_status(parse(write(status_row(word)))) == word
     # A newer release puts more behind what is known.
-    assert read_told([*told_row(FULL), "more", {}]) == FULL
+    assert read_status([*status_row(FULL), "more", {}]) == FULL
     assert read_accused(parse(write(accused_row("m", accused(1, 2, "a", "b"))))) == ("m", accused(1, 2, "a", "b"))
     assert read_accused(["m", 1, 2, "b", "a", "b"]) == ("m", accused(1, 2, "a", "b"))
 
 
-@pytest.mark.parametrize("place", range(len(told_row(FULL))))
+@pytest.mark.parametrize("place", range(len(status_row(FULL))))
 @pytest.mark.parametrize("wrong", [None, -1, [], {}, 1.5, "\n"])
 def test_a_word_with_a_wrong_field_is_refused(place: int, wrong: Any) -> None:
-    row = told_row(FULL)
+    row = status_row(FULL)
     row[place] = wrong
     with pytest.raises(MalformedGossip):
-        read_told(row)
+        read_status(row)
 
 
 @pytest.mark.parametrize("row", [None, {}, [], ["m", 1, 2], ["m", 1, 2, *"abcd"], ["", 1, 2, "a"], ["m", 1, 2, 3]])
@@ -107,7 +107,7 @@ def test_no_incarnation_goes_back(one: Member, two: Member) -> None:
 
 
 @given(words, accusations)
-def test_whoever_speaks_after_an_accusation_is_not_suspected(word: Told, accusation: Any) -> None:
+def test_whoever_speaks_after_an_accusation_is_not_suspected(word: MemberStatus, accusation: Any) -> None:
     if accusation is not None:
         again = word._replace(incarnation=accusation.incarnation._replace(word=accusation.incarnation.word + 1))
         assert not merged(Member(word, accusation), Member(again)).suspected or again < word

@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 
 from bridge.errors import BridgeError, ForeignGossip, MalformedGossip
 from bridge.gossip.member import MEMBER_BUCKETS
-from bridge.gossip.message import HAS, RECORDS_IN_MESSAGE_MAX, VERSION, Kind, Message, News, build, parse
+from bridge.gossip.message import HAS, RECORDS_IN_MESSAGE_MAX, VERSION, Kind, Message, Updates, build, parse
 from bridge.gossip.owners import OWNER_BUCKETS
 from bridge.jsontext import parse as parse_json
 from bridge.jsontext import write
 from tests.unit.gossip.records import accused, owned, told
 
-NEWS = News((told("m", 1, 2),), (("m", accused(1, 1, "a", "b")),), (owned("t", 1, "m", 3),))
+NEWS = Updates((told("m", 1, 2),), (("m", accused(1, 1, "a", "b")),), (owned("t", 1, "m", 3),))
 EACH = [
     Message(Kind.PING, "a", "b", NEWS, seq=7),
     Message(Kind.ACK, "a", "b", seq=7),

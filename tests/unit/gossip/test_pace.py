@@ -2,9 +2,9 @@
 
 import pytest
 
-from bridge.gossip.pace import Pace, Slowness
+from bridge.gossip.pace import GossipTiming, LocalHealth
 
-PACE = Pace()
+PACE = GossipTiming()
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def test_news_is_repeated_about_as_often_as_the_cluster_has_digits() -> None:
 
 
 def test_who_misses_answers_gives_others_more_time() -> None:
-    slowness = Slowness(PACE)
+    slowness = LocalHealth(PACE)
     slowness.change(-1)
     assert (slowness.score, slowness.stretched(500)) == (0, 500)
     slowness.change(3)

@@ -5,12 +5,12 @@ from typing import Any
 import pytest
 
 from bridge.errors import BridgeError
-from bridge.gossip.effect import OwnerHeard
+from bridge.gossip.effect import OwnerChanged
 from bridge.gossip.member import State
 from bridge.gossip.message import Kind, Message, build
-from bridge.gossip.owners import Tenure
-from bridge.gossip.pace import Pace
-from bridge.gossip.roster import Moved
+from bridge.gossip.owners import OwnershipState
+from bridge.gossip.pace import GossipTiming
+from bridge.gossip.roster import StateChange
 from bridge.journal import Fence
 from tests.unit.gossip.circle import PERIOD, Circle, alone, ping, sends, settled
 from tests.unit.gossip.records import owned, told
@@ -18,15 +18,15 @@ from tests.unit.gossip.records import owned, told
 
 def test_an_owners_announcements_reach_all_within_a_few_rounds() -> None:
     circle = settled(*"abcdefgh")
-    circle.members["a"].announce("t", Fence(1, "a1"), Tenure.OWNS)
-    circle.run(3 * Pace().spread_ms)
-    heard = [(name, effect.record) for name, effect in circle.seen if isinstance(effect, OwnerHeard)]
+    circle.members["a"].announce("t", Fence(1, "a1"), OwnershipState.OWNS)
+    circle.run(3 * GossipTiming().spread_ms)
+    heard = [(name, effect.record) for name, effect in circle.seen if isinstance(effect, OwnerChanged)]
     assert sorted(heard) == [(name, owned("t", 1, "a", 1)) for name in "bcdefgh"]
     circle.run(10 * PERIOD)
-    circle.members["b"].announce("t", Fence(2, "b1"), Tenure.ENDED)
+    circle.members["b"].announce("t", Fence(2, "b1"), OwnershipState.ENDED)
     circle.run(PERIOD)
     assert {str(member.owners.of("t")) for member in circle.members.values()} == {
-        str(owned("t", 2, "b", 1, Tenure.ENDED))
+        str(owned("t", 2, "b", 1, OwnershipState.ENDED))
     }
     # Then it is quiet again.
     circle.run(5 * PERIOD)
@@ -38,7 +38,7 @@ def test_an_owners_announcements_reach_all_within_a_few_rounds() -> None:
 def test_what_every_rumour_missed_is_found_by_comparing() -> None:
     circle = settled("a", "b", "c")
     circle.passes = lambda _sender, send: send.to != "c"
-    circle.members["a"].announce("t", Fence(1, "a1"), Tenure.OWNS)
+    circle.members["a"].announce("t", Fence(1, "a1"), OwnershipState.OWNS)
     circle.run(3 * PERIOD)
     circle.passes = lambda _sender, _send: True
     circle.run(25 * PERIOD)
@@ -49,7 +49,7 @@ def test_what_every_rumour_missed_is_found_by_comparing() -> None:
 def test_what_does_not_fit_into_one_comparison_follows_at_once() -> None:
     circle = Circle("a")
     for number in range(4_000):
-        circle.members["a"].announce(f"task-{number}", Fence(1, "a1"), Tenure.OWNS)
+        circle.members["a"].announce(f"task-{number}", Fence(1, "a1"), OwnershipState.OWNS)
     circle.add(told("b"))
     circle.run(100)
     assert circle.kinds().count("offer") > 2
@@ -72,7 +72,7 @@ def test_a_member_that_is_forgotten_takes_along_what_it_owned() -> None:
     me.receive(ping("a", owned=(owned("t", 1, "a", 1),)), 0, 1)
     me.receive(ping("b", told=(told("b"), told("a", 1, 1, left=True))), 0, 1)
     effects = me.receive(ping("c"), 0, 1)
-    assert Moved("a", State.LEFT, None) in effects
+    assert StateChange("a", State.LEFT, None) in effects
     assert me.owners.of("t") is None
 
 
@@ -82,7 +82,7 @@ def test_an_owner_that_hears_of_a_handoff_that_it_does_not_have_says_so_to_all()
     circle.members["b"].owners.hear(lost, 1)
     circle.run(25 * PERIOD)
     found = [circle.members[name].owners.of("t") for name in "abc"]
-    assert {record.tenure for record in found if record is not None} == {Tenure.LET_GO}
+    assert {record.tenure for record in found if record is not None} == {OwnershipState.LET_GO}
     assert None not in found
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.gossip.probe import RELAYS_MAX, STEPS, Prober, Relay, Relays, Sign, Step
+from bridge.gossip.probe import RELAYS_MAX, STEPS, ProbeEvent, Prober, ProbeState, Relay, Relays
 
 
 def begun() -> Prober:
@@ -20,11 +20,11 @@ def asked(*scouts: str) -> Prober:
 
 def test_a_direct_answer_ends_it() -> None:
     prober = begun()
-    assert (prober.running, prober.due_ms, prober.step) == (True, 500, Step.DIRECT)
+    assert (prober.running, prober.due_ms, prober.step) == (True, 500, ProbeState.DIRECT)
     assert not prober.acked("t", 4)  # of an earlier ping
     assert not prober.acked("x", 5)
     assert prober.acked("t", 5)
-    assert (prober.running, prober.step) == (False, Step.ANSWERED)
+    assert (prober.running, prober.step) == (False, ProbeState.ANSWERED)
     assert not prober.acked("t", 5)
     assert not prober.elapsed(5_000)
 
@@ -33,12 +33,12 @@ def test_without_an_answer_others_are_asked_and_theirs_counts_too() -> None:
     prober = begun()
     assert not prober.elapsed(499)
     prober = asked("h", "i")
-    assert (prober.step, prober.due_ms, prober.left_ms(600)) == (Step.INDIRECT, 1_000, 400)
+    assert (prober.step, prober.due_ms, prober.left_ms(600)) == (ProbeState.INDIRECT, 1_000, 400)
     assert not prober.elapsed(999)
     assert not prober.nacked("h", 5)
     assert not prober.nacked("h", 5)
     assert prober.acked("i", 5)
-    assert prober.step is Step.ANSWERED
+    assert prober.step is ProbeState.ANSWERED
 
 
 def test_a_late_direct_answer_counts() -> None:
@@ -52,21 +52,21 @@ def test_no_answer_on_any_path_is_silence() -> None:
     assert not prober.nacked("h", 5)
     assert prober.elapsed(1_000)
     # One scout said nothing at all: that may be this member's own fault.
-    assert (prober.step, prober.unheard, prober.left_ms(2_000)) == (Step.SILENT, 1, 0)
+    assert (prober.step, prober.unheard, prober.left_ms(2_000)) == (ProbeState.SILENT, 1, 0)
 
 
 def test_when_every_scout_found_the_same_nobody_waits_longer() -> None:
     prober = asked("h", "i")
     assert not prober.nacked("h", 5)
     assert prober.nacked("i", 5)
-    assert (prober.step, prober.unheard) == (Step.SILENT, 0)
+    assert (prober.step, prober.unheard) == (ProbeState.SILENT, 0)
 
 
 def test_who_is_not_at_its_address_is_looked_for_by_others_at_once() -> None:
     prober = begun()
     assert not prober.refused(4)
     assert prober.refused(5)
-    assert prober.step is Step.INDIRECT
+    assert prober.step is ProbeState.INDIRECT
     assert not prober.refused(5)
     assert prober.unheard == 1
 
@@ -86,9 +86,9 @@ def test_who_was_given_up_is_not_judged() -> None:
 
 
 def test_the_table_leads_out_of_every_step() -> None:
-    assert [*STEPS] == [*Step]
-    assert {after for row in STEPS.values() for after in row.values()} == {*Step} - {Step.IDLE}
-    assert {sign for row in STEPS.values() for sign in row} == {*Sign}
+    assert [*STEPS] == [*ProbeState]
+    assert {after for row in STEPS.values() for after in row.values()} == {*ProbeState} - {ProbeState.IDLE}
+    assert {sign for row in STEPS.values() for sign in row} == {*ProbeEvent}
 
 
 @pytest.mark.parametrize("sender", ["t", "x"])

@@ -3,11 +3,11 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bridge.gossip.effect import NameTaken, StoreLife
+from bridge.gossip.effect import NameTaken, PersistLife
 from bridge.gossip.member import Incarnation, State
 from bridge.gossip.message import Kind, Message, build
-from bridge.gossip.owners import Tenure
-from bridge.gossip.roster import Moved
+from bridge.gossip.owners import OwnershipState
+from bridge.gossip.roster import StateChange
 from bridge.journal import Fence
 from tests.unit.gossip.circle import PERIOD, alone, ping, sends, settled
 from tests.unit.gossip.records import accused, told
@@ -34,7 +34,7 @@ def test_who_is_accused_speaks_anew_and_hears_of_it_with_the_next_message() -> N
 def test_a_life_that_the_disk_has_forgotten_is_outbid_and_stored() -> None:
     me = alone()
     effects = me.receive(ping("a", accused=(("me", accused(9, 4, "x")),)), 0, 1)
-    assert StoreLife(9) in effects
+    assert PersistLife(9) in effects
     assert me.me.incarnation == Incarnation(9, 5)
     effects = me.receive(ping("a", told=(told("me", 9, 7, session="before"),)), 10, 1)
     assert NameTaken("before") in effects
@@ -74,7 +74,7 @@ def test_behind_the_last_word_of_a_life_comes_the_next_life() -> None:
     me = alone()
     effects = me.receive(ping("a", accused=(("me", accused(3, 2**53 - 1, "x")),)), 0, 1)
     assert me.me.incarnation == Incarnation(4, 0)
-    assert StoreLife(4) in effects
+    assert PersistLife(4) in effects
 
 
 def test_its_own_words_that_come_back_are_no_contest() -> None:
@@ -87,15 +87,17 @@ def test_a_healed_partition_is_noticed_though_all_across_were_dead() -> None:
     circle = settled("a", "b", "c", "d", "e")
     sides = {name: name in "ab" for name in "abcde"}
     circle.passes = lambda sender, send: bool(send.to) and sides[sender] == sides[send.to]
-    circle.members["a"].announce("t1", Fence(1, "a1"), Tenure.OWNS)
-    circle.members["e"].announce("t2", Fence(1, "e1"), Tenure.OWNS)
+    circle.members["a"].announce("t1", Fence(1, "a1"), OwnershipState.OWNS)
+    circle.members["e"].announce("t2", Fence(1, "e1"), OwnershipState.OWNS)
     circle.run(120 * PERIOD)
     assert circle.members["a"].roster.state("e") is circle.members["e"].roster.state("a") is State.DEAD
     circle.seen.clear()
     circle.passes = lambda sender, send: bool(send.to)  # not even seeds are greeted
     circle.run(12 * PERIOD)
     assert all(set(circle.states(name).values()) == {State.ALIVE} for name in "abcde")
-    assert not [effect for _, effect in circle.seen if isinstance(effect, Moved) and effect.after is State.DEAD]
+    assert not [
+        effect for _, effect in circle.seen if isinstance(effect, StateChange) and effect.after is State.DEAD
+    ]
     for member in circle.members.values():
         assert [record is not None for record in map(member.owners.of, ("t1", "t2"))] == [True, True]
 
@@ -178,5 +180,7 @@ def test_a_member_that_lives_and_answers_is_never_dead_for_what_one_accuser_says
             value = ping("a", told=(), accused=(("d", accused(1, word, "a")),)) | {"to": name}
             circle.carry_out(name, circle.members[name].receive(value, circle.now_ms, circle.draw()))
     circle.run(40 * PERIOD)
-    assert not [effect for _, effect in circle.seen if isinstance(effect, Moved) and effect.after is State.DEAD]
+    assert not [
+        effect for _, effect in circle.seen if isinstance(effect, StateChange) and effect.after is State.DEAD
+    ]
     assert set(circle.states("d").values()) == {State.ALIVE}

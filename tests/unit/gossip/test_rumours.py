@@ -2,14 +2,14 @@
 
 import pytest
 
-from bridge.gossip.news import Spread
-from bridge.gossip.owners import Tenure
-from bridge.gossip.rumours import NEWS_BYTES_MAX, RUMOURS_MAX, Rumours
+from bridge.gossip.news import PendingUpdates
+from bridge.gossip.owners import OwnershipState
+from bridge.gossip.rumours import NEWS_BYTES_MAX, RUMOURS_MAX, BroadcastQueue
 from tests.unit.gossip.records import accused, owned, told
 
 
-def waiting(*subjects: str, kept_max: int = 10) -> Rumours[str]:
-    rumours: Rumours[str] = Rumours(kept_max)
+def waiting(*subjects: str, kept_max: int = 10) -> BroadcastQueue[str]:
+    rumours: BroadcastQueue[str] = BroadcastQueue(kept_max)
     for subject in subjects:
         rumours.add(subject, subject.upper(), 10)
     return rumours
@@ -64,7 +64,7 @@ def test_memory_is_bounded_and_the_most_told_goes_first() -> None:
 
 
 def test_members_come_before_handoffs_but_never_with_all_of_the_room() -> None:
-    spread = Spread()
+    spread = PendingUpdates()
     for number in range(200):
         spread.told(told(f"n{number}"))
         spread.owned(owned(f"t{number}", 1, "a", number))
@@ -77,7 +77,7 @@ def test_members_come_before_handoffs_but_never_with_all_of_the_room() -> None:
 
 
 def test_a_members_newest_word_answers_what_was_said_before() -> None:
-    spread = Spread()
+    spread = PendingUpdates()
     spread.accused("x", accused(1, 0, "a"))
     spread.told(told("x", 1, 1))
     assert spread.take(9) == ((told("x", 1, 1),), (), ())
@@ -88,10 +88,10 @@ def test_a_members_newest_word_answers_what_was_said_before() -> None:
 
 @pytest.mark.parametrize("letters", [128])
 def test_the_largest_word_goes_alone(letters: int) -> None:
-    spread = Spread()
+    spread = PendingUpdates()
     name = "北" * letters
     spread.told(told(name, group=name, session=name, url="http://" + "北" * 500, peer_url="http://" + "北" * 500))
-    spread.owned(owned("t", 1, "a", 1, Tenure.ENDED))
+    spread.owned(owned("t", 1, "a", 1, OwnershipState.ENDED))
     news = spread.take(9)
     assert (len(news.told), len(news.owned)) == (1, 0)
     assert (NEWS_BYTES_MAX, RUMOURS_MAX) == (4_096, 4_096)

@@ -1,8 +1,8 @@
 """SWIM step by step with a few members: discovery, probing and suspicion."""
 
 from bridge.gossip.member import State
-from bridge.gossip.message import Kind, Message, News, build
-from bridge.gossip.roster import Moved
+from bridge.gossip.message import Kind, Message, Updates, build
+from bridge.gossip.roster import StateChange
 from bridge.gossip.swim import Gossip
 from tests.unit.gossip.circle import PERIOD, alone, ping, sends, settled
 from tests.unit.gossip.records import told
@@ -63,9 +63,9 @@ def test_who_dies_is_suspected_first_by_one_and_then_dead_for_all() -> None:
     circle.run(30 * PERIOD)
     assert set(circle.states("e").values()) == {State.DEAD}
     assert {circle.members[name].slowness for name in "abcd"} == {0}  # scouts said that it was not their fault
-    assert sorted(name for name, effect in circle.seen if effect == Moved("e", State.SUSPECT, State.DEAD)) == [
-        *"abcd"
-    ]
+    assert sorted(
+        name for name, effect in circle.seen if effect == StateChange("e", State.SUSPECT, State.DEAD)
+    ) == [*"abcd"]
 
 
 def test_who_does_not_hear_one_member_is_pinged_by_others_and_not_suspected() -> None:
@@ -83,7 +83,9 @@ def test_one_that_hears_nothing_accuses_all_and_nobody_is_held_for_dead_by_anoth
     circle.run(60 * PERIOD)
     assert set(circle.states("e").values()) == {State.DEAD}  # nobody gets an answer from it
     dead = [
-        (name, effect) for name, effect in circle.seen if isinstance(effect, Moved) and effect.after is State.DEAD
+        (name, effect)
+        for name, effect in circle.seen
+        if isinstance(effect, StateChange) and effect.after is State.DEAD
     ]
     assert {effect.name for name, effect in dead if name != "e"} == {"e"}
     assert circle.members["e"].slowness == 8  # it takes itself for slow, not the others for dead
@@ -122,14 +124,14 @@ def test_nobody_at_the_address_is_as_good_as_no_answer_only_faster() -> None:
     effects = me.receive(
         build(Message(Kind.NACK, "b", "a", seq=asks[0].message["seq"])), circle.now_ms, circle.draw()
     )
-    assert Moved("c", State.ALIVE, State.SUSPECT) in effects
+    assert StateChange("c", State.ALIVE, State.SUSPECT) in effects
     assert me.slowness == 0
 
 
 def test_a_scout_pings_answers_and_says_when_it_got_no_answer() -> None:
     me = alone()
     me.receive(ping("asker"), 0, 1)
-    ask = Message(Kind.ASK, "asker", "me", News((told("t"),)), seq=77, target="t", wait_ms=500)
+    ask = Message(Kind.ASK, "asker", "me", Updates((told("t"),)), seq=77, target="t", wait_ms=500)
     (pinged,) = sends(me.receive(build(ask), 0, 1))
     assert (pinged.to, pinged.message["kind"]) == ("t", "ping")
     (ack,) = sends(me.receive(build(Message(Kind.ACK, "t", "me", seq=pinged.seq)), 10, 1))
@@ -170,4 +172,4 @@ def test_whoever_stood_still_blames_nobody() -> None:
     assert {me.roster.state(name) for name in "bc"} == {State.ALIVE}
     circle.run(15 * PERIOD - STEP)
     assert set(circle.states("a").values()) == {State.ALIVE}
-    assert {effect.name for name, effect in circle.seen if isinstance(effect, Moved)} == {"a"}
+    assert {effect.name for name, effect in circle.seen if isinstance(effect, StateChange)} == {"a"}

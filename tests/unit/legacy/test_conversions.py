@@ -10,7 +10,7 @@ import pytest
 from bridge.a2a.faults import A2AFault
 from bridge.a2a.lenient import Layout, read_events
 from sidecar.agent.dialects import LegacyHttpJson, LegacyJsonRpc
-from sidecar.agent.responses import Unsayable, end_of
+from sidecar.agent.responses import Unsayable, run_end_for_error
 from sidecar.legacy import agents, requests, results
 
 STATUS = {
@@ -87,10 +87,10 @@ def test_a_number_that_0_3_cannot_carry_is_nobodys_crash() -> None:
         requests.of_rpc({"jsonrpc": "2.0", "id": 1, "method": "message/send", "params": {"message": told}})
     assert fault.value.name == "InvalidParams"
     asked = {"message": {"messageId": "m", "role": "ROLE_USER", "parts": [part]}}
-    for wording in (LegacyJsonRpc(agents), LegacyHttpJson(agents)):
+    for wire_format in (LegacyJsonRpc(agents), LegacyHttpJson(agents)):
         with pytest.raises(Unsayable) as unsayable:
-            wording.request("SendMessage", asked)
-        error = end_of(unsayable.value).error
+            wire_format.request("SendMessage", asked)
+        error = run_end_for_error(unsayable.value).error
         assert error is not None
         assert error["code"] == -32602
     with pytest.raises(A2AFault, match="cannot carry") as fault:

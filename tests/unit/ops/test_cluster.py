@@ -16,7 +16,7 @@ from sidecar.cli import main
 from sidecar.config import load
 from sidecar.errors import ConfigError
 from sidecar.ops.cluster import fetch, force, show
-from sidecar.ops.inspect import Screen
+from sidecar.ops.inspect import CommandOutput
 
 ID = "0123456789abcdef0123456789abcdef"
 
@@ -47,7 +47,7 @@ def printed(
     found: dict[str, Any], *, colour: bool = False, as_json: bool = False, **more: bool
 ) -> tuple[int, str]:
     out = StringIO()
-    return show(Screen(out, BytesIO(), colour, as_json), found, **more), out.getvalue()
+    return show(CommandOutput(out, BytesIO(), colour, as_json), found, **more), out.getvalue()
 
 
 def line(text: str, *begin: str) -> str:
@@ -173,7 +173,7 @@ def test_what_force_says(
     for module in ("cluster", "client"):
         monkeypatch.setattr(f"sidecar.ops.{module}.asked", answer)
     out = StringIO()
-    code = force(Screen(out, BytesIO(), False, False), load({}, {}), "b", sure=sure)
+    code = force(CommandOutput(out, BytesIO(), False, False), load({}, {}), "b", sure=sure)
     assert code == (0 if sure and status == 200 else 1)
     assert all(each in out.getvalue() for each in told), out.getvalue()
     order = asked[-1]

@@ -9,17 +9,17 @@ import pytest
 
 import sidecar
 from sidecar.errors import StoreUnavailable
-from sidecar.ops.control import Asked, control_app
-from sidecar.ops.task_orders import Desk
-from sidecar.records import Order, TaskOrder
+from sidecar.ops.control import ClusterEndpointDeps, control_app
+from sidecar.ops.task_orders import TaskEndpointDeps
+from sidecar.records import MemberOrder, TaskOrder
 from sidecar.telemetry.metrics import Metrics
 
 
-async def no_change(order: Order | TaskOrder) -> dict[str, object]:
+async def no_change(order: MemberOrder | TaskOrder) -> dict[str, object]:
     raise AssertionError(order)
 
 
-DESK = Desk(no_change, b"")
+DESK = TaskEndpointDeps(no_change, b"")
 
 
 class Health:
@@ -98,7 +98,9 @@ async def test_what_is_known_of_the_cluster(health: Health) -> None:
         assert isinstance(answer, dict)
         return answer
 
-    transport = httpx.ASGITransport(app=control_app(health, Metrics(), DESK, Asked(report, no_change, b"")))
+    transport = httpx.ASGITransport(
+        app=control_app(health, Metrics(), DESK, ClusterEndpointDeps(report, no_change, b""))
+    )
     async with httpx.AsyncClient(transport=transport, base_url="http://control") as client:
         assert (await client.get("/cluster")).json() == {"well": True}
         answer = await client.get("/cluster")
@@ -112,7 +114,9 @@ async def test_an_order_for_a_host_that_is_none_is_refused(health: Health, host:
     async def report() -> dict[str, object]:
         return {}
 
-    transport = httpx.ASGITransport(app=control_app(health, Metrics(), DESK, Asked(report, no_change, b"")))
+    transport = httpx.ASGITransport(
+        app=control_app(health, Metrics(), DESK, ClusterEndpointDeps(report, no_change, b""))
+    )
     async with httpx.AsyncClient(transport=transport, base_url="http://control") as client:
         answer = await client.post("/cluster/members", json={}, headers={b"Host": host.encode()})
         assert (answer.status_code, answer.json()["code"]) == (403, "not_local")

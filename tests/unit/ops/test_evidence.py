@@ -6,11 +6,11 @@ import io
 import json
 from typing import Any
 
-from bridge.erasure import word
+from bridge.erasure import erasure_body
 from bridge.journal import Draft, Kind, chain, tip_of
 from bridge.jsontext import write
 from sidecar.ops.evidence import evidence, replay
-from sidecar.ops.inspect import Screen, show
+from sidecar.ops.inspect import CommandOutput, show
 from tests.unit.ops.journals import MemoryShelf, killed_and_finished
 
 TASK, ENTRIES = killed_and_finished()
@@ -18,7 +18,7 @@ TASK, ENTRIES = killed_and_finished()
 
 def said(command: Any, shelf: MemoryShelf) -> tuple[int, list[dict[str, Any]]]:
     raw = io.BytesIO()
-    status = command(shelf, Screen(io.StringIO(), raw), TASK[:8])
+    status = command(shelf, CommandOutput(io.StringIO(), raw), TASK[:8])
     return status, [json.loads(line) for line in raw.getvalue().splitlines()]
 
 
@@ -54,7 +54,9 @@ def test_what_does_not_hold_is_left_out_and_is_the_exit_status() -> None:
 
 
 def test_what_was_erased_is_told_as_such_and_the_rest_holds() -> None:
-    end = chain(tip_of(TASK, ENTRIES), ENTRIES[-1].fence, 5_000, [Draft(Kind.RESOLVED, write(word("ada")))])
+    end = chain(
+        tip_of(TASK, ENTRIES), ENTRIES[-1].fence, 5_000, [Draft(Kind.RESOLVED, write(erasure_body("ada")))]
+    )
     left = [entry if entry.kind is Kind.CLAIMED else entry._replace(body=None) for entry in ENTRIES]
     shelf = MemoryShelf((TASK, ENTRIES))
     shelf.journals[TASK], shelf.tips[TASK] = [*left, *end], tip_of(TASK, end)
@@ -67,7 +69,7 @@ def test_what_was_erased_is_told_as_such_and_the_rest_holds() -> None:
     status, events = said(replay, shelf)
     assert (status, {each["erased"] for each in events}) == (0, {True})
     out = io.StringIO()
-    assert show(shelf, Screen(out, io.BytesIO()), TASK) == 0
+    assert show(shelf, CommandOutput(out, io.BytesIO()), TASK) == 0
     assert "content erased" in out.getvalue()
     assert "content erased by ada" in out.getvalue()
 

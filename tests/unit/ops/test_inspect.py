@@ -10,7 +10,16 @@ import pytest
 
 from bridge.journal import Tip
 from sidecar.errors import ConfigError
-from sidecar.ops.inspect import NoSuchTask, Screen, export, resolve, show, tasks, verify_export, verify_store
+from sidecar.ops.inspect import (
+    CommandOutput,
+    NoSuchTask,
+    export,
+    resolve,
+    show,
+    tasks,
+    verify_export,
+    verify_store,
+)
 from sidecar.ops.timeline import describe, timeline, visible
 from tests.unit.ops.journals import MemoryShelf, killed_and_finished
 
@@ -23,11 +32,11 @@ def shelf() -> MemoryShelf:
     return MemoryShelf((TASK, list(ENTRIES)), (OTHER, list(THEIRS)))
 
 
-def screen(*, json: bool = False, colour: bool = False) -> Screen:
-    return Screen(io.StringIO(), io.BytesIO(), colour, json)
+def screen(*, json: bool = False, colour: bool = False) -> CommandOutput:
+    return CommandOutput(io.StringIO(), io.BytesIO(), colour, json)
 
 
-def text(of: Screen) -> str:
+def text(of: CommandOutput) -> str:
     assert isinstance(of.out, io.StringIO)
     return of.out.getvalue()
 

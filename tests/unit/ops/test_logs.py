@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from sidecar.config import LogOptions
-from sidecar.telemetry.context import about, note, subject
-from sidecar.telemetry.logs import configure, hide
+from sidecar.telemetry.context import add_log_fields, log_context, log_fields
+from sidecar.telemetry.logs import configure, redact
 
 log = logging.getLogger("sidecar.test")
 
@@ -53,9 +53,9 @@ def test_json_where_there_is_no_terminal(lines: Any) -> None:
 
 
 def test_a_block_puts_task_and_fence_on_every_line(lines: Any) -> None:
-    with about(task="t-1", fence=4):
+    with log_context(task="t-1", fence=4):
         log.info("one")
-        with about(fence=5):
+        with log_context(fence=5):
             log.info("two", extra={"session": "boot2"})
         log.info("three")
     log.info("four")
@@ -68,13 +68,13 @@ def test_a_block_puts_task_and_fence_on_every_line(lines: Any) -> None:
 
 async def test_coroutines_do_not_mix_their_subjects(lines: Any) -> None:
     async def work(task: str, fence: int) -> None:
-        note(task=task, fence=fence)
+        add_log_fields(task=task, fence=fence)
         await asyncio.sleep(0)
         log.info("working")
 
     await asyncio.gather(work("a", 1), work("b", 2))
     assert {(line["task"], line["fence"]) for line in lines()} == {("a", 1), ("b", 2)}
-    assert subject() == {}
+    assert log_fields() == {}
 
 
 def test_credentials_do_not_reach_the_log(lines: Any) -> None:
@@ -98,7 +98,7 @@ def test_credentials_do_not_reach_the_log(lines: Any) -> None:
 
 def test_hide_leaves_ordinary_text_alone() -> None:
     text = "task 0190 took over at fence 3: http://127.0.0.1:9000/a?b=c (basic rules, token bucket)"
-    assert hide(text) == text
+    assert redact(text) == text
 
 
 def test_a_wrong_line_does_not_stop_its_caller(lines: Any) -> None:
@@ -124,7 +124,7 @@ def test_a_fault_carries_its_traceback(lines: Any) -> None:
 def test_text_on_a_terminal_in_colour() -> None:
     out = Terminal()
     configure(LogOptions(), out)
-    with about(task="0190abcd-ef", fence=3):
+    with log_context(task="0190abcd-ef", fence=3):
         log.warning("took over")
     text = out.getvalue()
     assert "\x1b[33mwarning" in text

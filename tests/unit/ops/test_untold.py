@@ -9,7 +9,7 @@ from bridge import push
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Entry, Kind, chain
 from bridge.push import Outbox
-from sidecar.ops.inspect import Screen, untold
+from sidecar.ops.inspect import CommandOutput, list_undelivered
 from tests.unit.ops.journals import AT, SECOND, MemoryShelf, draft, killed_and_finished
 
 TASK, ENTRIES = killed_and_finished(ended=False)
@@ -33,7 +33,7 @@ def told(*changes: push.Body | Draft) -> MemoryShelf:
 
 def said(shelf: MemoryShelf, *, json: bool = False) -> list[str]:
     out = io.StringIO()
-    assert untold(shelf, Screen(out, io.BytesIO(), json=json)) == 0
+    assert list_undelivered(shelf, CommandOutput(out, io.BytesIO(), json=json)) == 0
     return out.getvalue().splitlines()
 
 

@@ -16,7 +16,7 @@ from bridge.session import Renewal
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.messages import APPEND_ANSWER, CLAIM_ANSWER, ENTRIES, PREFIX, TaskQuery
 from sidecar.cluster.transport.framing import Codec, Malformed
-from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, Riders, SessionCard, TaskView
+from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
 
 TASK = "0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11"
 FENCE = Fence(3, "a" * 32)
@@ -48,16 +48,16 @@ ROW = HandoffRow(
 )
 QUERY = ListQuery("c 1", "TASK_STATE_WORKING", 17, 20, (-3, TASK))
 TRAVELS: list[tuple[Codec[Any], Any]] = [
-    (methods.CLAIM.asked, methods.ClaimAsk("v1", Claim(TASK, Fence(LARGEST, "s"), "s"))),
-    (methods.APPEND.asked, methods.AppendAsk("v1", append(), Riders(VIEW, 3, (KEY, KEY)))),
-    (methods.APPEND.asked, methods.AppendAsk("v1", append([]), Riders())),
-    (methods.READ_PREFIX.asked, methods.PrefixAsk("v1", TASK, TIP, 3)),
-    (methods.RENEW.asked, methods.RenewAsk("v1", Renewal("north", 4, "b" * 32), CARD)),
-    (methods.RELEASE.asked, methods.ReleaseAsk("v1", Renewal("north", 4, "b" * 32))),
-    (methods.ENTRIES_OF.asked, methods.EntriesAsk(TASK, 1, 2, 3)),
-    (methods.TAIL.asked, methods.TailAsk(TASK, 9)),
+    (methods.CLAIM.asked, methods.ClaimRequest("v1", Claim(TASK, Fence(LARGEST, "s"), "s"))),
+    (methods.APPEND.asked, methods.AppendRequest("v1", append(), AppendMetadata(VIEW, 3, (KEY, KEY)))),
+    (methods.APPEND.asked, methods.AppendRequest("v1", append([]), AppendMetadata())),
+    (methods.READ_PREFIX.asked, methods.PrefixRequest("v1", TASK, TIP, 3)),
+    (methods.RENEW.asked, methods.RenewRequest("v1", Renewal("north", 4, "b" * 32), CARD)),
+    (methods.RELEASE.asked, methods.ReleaseRequest("v1", Renewal("north", 4, "b" * 32))),
+    (methods.ENTRIES_OF.asked, methods.EntriesRequest(TASK, 1, 2, 3)),
+    (methods.TAIL.asked, methods.TailRequest(TASK, 9)),
     (methods.DELIVER.asked, methods.Delivery(TASK, "input", b"{}")),
-    (methods.OTHER.asked, methods.Other("something", b"\xff\x00")),
+    (methods.OTHER.asked, methods.ExtensionRequest("something", b"\xff\x00")),
     (methods.LIST.asked, TaskQuery(QUERY, Caller("t", "p"), 1 << 20)),
     (methods.LIST.asked, TaskQuery(ListQuery(), Caller())),
     (CLAIM_ANSWER, Granted(TIP, 6)),
@@ -90,8 +90,8 @@ def test_an_acknowledgement_carries_what_is_committed() -> None:
 
 
 def test_ids_of_inbox_rows_stay_at_home() -> None:
-    ask = methods.AppendAsk("v1", append(), Riders(inbox=(1, 2)))
-    assert methods.APPEND.asked.read(methods.APPEND.asked.write(ask)).riders == Riders()
+    ask = methods.AppendRequest("v1", append(), AppendMetadata(inbox=(1, 2)))
+    assert methods.APPEND.asked.read(methods.APPEND.asked.write(ask)).append_metadata == AppendMetadata()
 
 
 @pytest.mark.parametrize(("codec", "record"), TRAVELS)
@@ -143,14 +143,14 @@ def replaced(record: Any, codec: Codec[Any], *path_and_value: Any) -> bytes:
 
 @pytest.mark.parametrize("n", [-1, 2**63, 2**64 - 1, 1.5, "1", True, None])
 def test_a_fence_is_a_number_that_a_store_can_hold(n: object) -> None:
-    ask = methods.ClaimAsk("v1", Claim(TASK, FENCE, "s"))
+    ask = methods.ClaimRequest("v1", Claim(TASK, FENCE, "s"))
     with pytest.raises(Malformed):
         methods.CLAIM.asked.read(replaced(ask, methods.CLAIM.asked, 1, 1, 0, n))
 
 
 @pytest.mark.parametrize("session", ['a","x":"', "a\nb", "é", "a" * 257, b"a"])
 def test_a_session_is_a_name_that_needs_no_escape(session: object) -> None:
-    ask = methods.ClaimAsk("v1", Claim(TASK, FENCE, "s"))
+    ask = methods.ClaimRequest("v1", Claim(TASK, FENCE, "s"))
     with pytest.raises(Malformed):
         methods.CLAIM.asked.read(replaced(ask, methods.CLAIM.asked, 1, 1, 1, session))
 
@@ -181,7 +181,7 @@ def test_depth_is_no_way_to_end_a_process() -> None:
 
 def test_an_append_whose_checkpoint_was_dropped_travels() -> None:
     some = [entries()[0]._replace(body=None), *entries()[1:]]
-    ask = methods.AppendAsk("v1", append(some), Riders())
+    ask = methods.AppendRequest("v1", append(some), AppendMetadata())
     assert methods.APPEND.asked.read(methods.APPEND.asked.write(ask)) == ask
 
 

@@ -14,32 +14,32 @@ from sidecar.cluster.transport.framing import (
     Answer,
     Ask,
     Failed,
-    Inbox,
     Malformed,
     Message,
-    Outbox,
+    Reassembler,
+    SendQueue,
 )
 
 
-def sent(outbox: Outbox) -> list[bytes]:
+def sent(outbox: SendQueue) -> list[bytes]:
     payloads = []
     while (frame := outbox.frame()) is not None:
         payloads.append(frame[0])
     return payloads
 
 
-def through(outbox: Outbox) -> list[Message]:
-    inbox = Inbox()
+def through(outbox: SendQueue) -> list[Message]:
+    inbox = Reassembler()
     return [each for payload in sent(outbox) for each in inbox.messages(payload)]
 
 
 def test_what_waits_leaves_in_one_frame() -> None:
-    outbox = Outbox()
+    outbox = SendQueue()
     for ask_id in range(100):
         outbox.put(framing.ask(ask_id, "append", ["body", ask_id]))
     assert outbox.bytes_queued > 0
     (payload,) = sent(outbox)
-    got = Inbox().messages(payload)
+    got = Reassembler().messages(payload)
     assert [(each.id, decode(each.body)) for each in got if isinstance(each, Ask)] == [
         (ask_id, ["body", ask_id]) for ask_id in range(100)
     ]
@@ -48,7 +48,7 @@ def test_what_waits_leaves_in_one_frame() -> None:
 
 
 def test_every_kind_of_message_travels() -> None:
-    outbox = Outbox()
+    outbox = SendQueue()
     for data in (
         framing.ask(1, "claim", None), framing.answer(2, [1]), framing.failed(3, "busy", "later"),
         framing.pushed(4, []), framing.credit(5), framing.stop(6),
@@ -63,7 +63,7 @@ def test_every_kind_of_message_travels() -> None:
 
 
 def test_an_urgent_message_overtakes_a_long_one() -> None:
-    outbox, inbox = Outbox(), Inbox()
+    outbox, inbox = SendQueue(), Reassembler()
     long = b"x" * (10 * PART_BYTES)
     outbox.put(framing.ask(1, "append", long))
     outbox.put(framing.ask(2, "append", b"after it"))
@@ -76,14 +76,14 @@ def test_an_urgent_message_overtakes_a_long_one() -> None:
 
 
 def test_a_long_message_is_never_urgent() -> None:
-    outbox = Outbox()
+    outbox = SendQueue()
     outbox.put(framing.ask(1, "append", b"x" * (3 * PART_BYTES)))
     outbox.put(framing.answer(2, b"y" * (3 * PART_BYTES)), urgent=True)
     assert [each.id for each in through(outbox)] == [1, 2]
 
 
 def test_what_is_urgent_does_not_keep_the_rest_waiting_for_ever() -> None:
-    outbox, inbox = Outbox(), Inbox()
+    outbox, inbox = SendQueue(), Reassembler()
     outbox.put(framing.ask(1, "append", b"x" * 100))
     for ask_id in range(2, 2000):
         outbox.put(framing.ask(ask_id, "gossip", b"g" * 1000), urgent=True)
@@ -98,7 +98,7 @@ def test_what_is_urgent_does_not_keep_the_rest_waiting_for_ever() -> None:
     sizes=st.lists(st.tuples(st.integers(0, 5 * PART_BYTES // 2), st.booleans()), min_size=1, max_size=20),
 )
 def test_every_message_arrives_whole_once_and_in_the_order_of_its_lane(sizes: list[tuple[int, bool]]) -> None:
-    outbox, inbox = Outbox(), Inbox()
+    outbox, inbox = SendQueue(), Reassembler()
     told: list[int] = []
     for at, (size, urgent) in enumerate(sizes):
         body = bytes([at % 251]) * size
@@ -126,7 +126,7 @@ def test_every_message_arrives_whole_once_and_in_the_order_of_its_lane(sizes: li
 
 
 def test_a_message_does_not_grow_beyond_the_limit() -> None:
-    outbox, inbox = Outbox(), Inbox(message_bytes_max=3 * PART_BYTES)
+    outbox, inbox = SendQueue(), Reassembler(message_bytes_max=3 * PART_BYTES)
     outbox.put(framing.answer(1, b"x" * (4 * PART_BYTES)))
     *others, too_much = sent(outbox)[:4]
     assert [inbox.messages(payload) for payload in others] == [[], [], []]
@@ -155,14 +155,14 @@ def test_a_message_does_not_grow_beyond_the_limit() -> None:
 )
 def test_what_is_no_frame_is_refused(payload: bytes) -> None:
     with pytest.raises(Malformed):
-        Inbox().messages(payload)
+        Reassembler().messages(payload)
 
 
 @settings(max_examples=300, deadline=None)
 @given(junk=st.binary(max_size=120))
 def test_junk_is_refused_or_is_nothing(junk: bytes) -> None:
     try:
-        got = Inbox().messages(junk)
+        got = Reassembler().messages(junk)
     except Malformed:
         return
     assert all(hasattr(each, "id") for each in got)

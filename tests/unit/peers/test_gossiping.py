@@ -10,13 +10,13 @@ from typing import Any, cast
 import pytest
 
 from bridge.errors import MalformedGossip
-from bridge.gossip.member import Incarnation, Role, State, Told
-from bridge.gossip.owners import Tenure
+from bridge.gossip.member import Incarnation, MemberStatus, Role, State
+from bridge.gossip.owners import OwnershipState
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import write
 from bridge.placement import MEMBERS
 from sidecar.cluster import gossip
-from sidecar.cluster.gossip import Gossiping, Here, Hints, Tenures, Ways
+from sidecar.cluster.gossip import GossipAdapter, GossipDeps, GossipRunner, GossipTransport, OwnershipAnnouncer
 from sidecar.cluster.leases import INCARNATION
 from sidecar.errors import PeerUnavailable
 from sidecar.records import SessionCard, SessionRow
@@ -31,19 +31,21 @@ class World:
         self.asked: list[tuple[str, str]] = []
         self.store: dict[str, str] = {INCARNATION: "7"}
         self.brought: list[str] = []
-        self.drivers: dict[str, Gossiping] = {}
+        self.drivers: dict[str, GossipRunner] = {}
         self.lines: dict[tuple[str, str], Line] = {}
         for name in names:
             self.join(name)
 
-    def join(self, name: str, life: int = 7) -> Gossiping:
+    def join(self, name: str, life: int = 7) -> GossipRunner:
         for other in self.drivers:
             self.lines[name, other], self.lines[other, name] = Line(self, name, other), Line(self, other, name)
-        me = Told(name, Incarnation(life, 0), name * 4, Role.VOTER, "g", "", url(name), ready=True, capacity=1)
+        me = MemberStatus(
+            name, Incarnation(life, 0), name * 4, Role.VOTER, "g", "", url(name), ready=True, capacity=1
+        )
         mine: Callable[[], list[Any]] = lambda: [line for (of, _), line in self.lines.items() if of == name]  # noqa: E731
-        ways = Ways(mine, cast("Any", self), Metrics(strict=True))
+        ways = GossipTransport(mine, cast("Any", self), Metrics(strict=True))
         seeds = [url(other) for other in "abc"]
-        self.drivers[name] = Gossiping(lambda: me, seeds, ways, cast("Any", self), lambda: self.now_ms)
+        self.drivers[name] = GossipRunner(lambda: me, seeds, ways, cast("Any", self), lambda: self.now_ms)
         return self.drivers[name]
 
     # Of visits and of a store.
@@ -95,7 +97,7 @@ def url(name: str) -> str:
     return f"http://{name}.example:8473"
 
 
-def standing(driver: Gossiping) -> dict[str, State]:
+def standing(driver: GossipRunner) -> dict[str, State]:
     return {member.told.name: state for member, state in driver.members()}
 
 
@@ -177,8 +179,8 @@ def entries(task: str, fence: Fence, *kinds: Kind) -> list[Entry]:
 
 async def test_only_what_lasts_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gossip, "AFTER_S", 0.01)
-    told: list[tuple[str, int, Tenure]] = []
-    owner = Tenures(lambda task, fence, tenure: told.append((task, fence.n, tenure)))
+    told: list[tuple[str, int, OwnershipState]] = []
+    owner = OwnershipAnnouncer(lambda task, fence, tenure: told.append((task, fence.n, tenure)))
     first = Fence(1, "s")
     for task, kinds in {
         "short": (Kind.DISPATCHED, Kind.CLAIMED, Kind.EVENT, Kind.COMPLETED),
@@ -190,9 +192,9 @@ async def test_only_what_lasts_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     owner.committed("long", first, long, 2)
     owner.committed("long", first, long, 3)
     await asyncio.sleep(0.05)
-    assert told == [("long", 1, Tenure.OWNS)]
+    assert told == [("long", 1, OwnershipState.OWNS)]
     owner.committed("long", first, long, 4)
-    assert told[1:] == [("long", 1, Tenure.LET_GO)]
+    assert told[1:] == [("long", 1, OwnershipState.LET_GO)]
     again = Fence(2, "s")
     more = [
         *long,
@@ -201,19 +203,19 @@ async def test_only_what_lasts_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     owner.committed("long", again, more, 5)
     await asyncio.sleep(0.05)
     owner.committed("long", again, more, 6)
-    assert told[2:] == [("long", 2, Tenure.OWNS), ("long", 2, Tenure.ENDED)]
+    assert told[2:] == [("long", 2, OwnershipState.OWNS), ("long", 2, OwnershipState.ENDED)]
     assert not owner._seen, "a gateway passes on every task"
 
 
 async def test_what_there_is_no_room_for_is_taken_back(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gossip, "AFTER_S", 0.0)
     monkeypatch.setattr(gossip, "SEEN_MAX", 1)
-    told: asyncio.Queue[tuple[str, Tenure]] = asyncio.Queue()
-    owner, first = Tenures(lambda task, _, tenure: told.put_nowait((task, tenure))), Fence(1, "s")
+    told: asyncio.Queue[tuple[str, OwnershipState]] = asyncio.Queue()
+    owner, first = OwnershipAnnouncer(lambda task, _, tenure: told.put_nowait((task, tenure))), Fence(1, "s")
     owner.committed("old", first, entries("old", first, Kind.DISPATCHED, Kind.CLAIMED), 2)
-    assert await told.get() == ("old", Tenure.OWNS)
+    assert await told.get() == ("old", OwnershipState.OWNS)
     owner.committed("new", first, entries("new", first, Kind.DISPATCHED, Kind.CLAIMED), 2)
-    assert [await told.get(), await told.get()] == [("old", Tenure.LET_GO), ("new", Tenure.OWNS)]
+    assert [await told.get(), await told.get()] == [("old", OwnershipState.LET_GO), ("new", OwnershipState.OWNS)]
 
 
 async def test_who_is_suspected_is_looked_after_when_its_lease_has_run_out_and_not_before() -> None:
@@ -223,13 +225,13 @@ async def test_who_is_suspected_is_looked_after_when_its_lease_has_run_out_and_n
         SessionRow("s1", "b", 1, "g", "", "", "", True, False, 0, 50, True, False, False, False),
         SessionRow("s0", "b", 0, "g", "", "", "", True, False, 0, 900, True, False, False, False),
     ]
-    store = SimpleNamespace(look=looked.set, let_go_elsewhere=lambda _: None)
+    store = SimpleNamespace(look=looked.set, refresh_released=lambda _: None)
     card = SessionCard("a", "aaaa", 7, group="g", peer_url=url("a"), ready=True)
     config = SimpleNamespace(lease=lease, join="", gateway=False, peer_urls=[url("a"), url("b")])
     sessions = SimpleNamespace(known=lambda: rows, card=card)
-    circle = SimpleNamespace(now_ms=lambda: world.now_ms)
-    parts = (config, circle, SimpleNamespace(hands={}), sessions, store, Metrics(strict=True))
-    hints = Hints(cast("Any", Here(*cast("Any", parts))), list, cast("Any", None))
+    replication = SimpleNamespace(now_ms=lambda: world.now_ms)
+    parts = (config, replication, SimpleNamespace(replicators={}), sessions, store, Metrics(strict=True))
+    hints = GossipAdapter(cast("Any", GossipDeps(*cast("Any", parts))), list, cast("Any", None))
     begun = asyncio.get_running_loop().time()
     b = ["b", 1, 0, "s1", "voter", "g", "", url("b"), True, False, 300, False]
     tell = {"v": 1, "cluster": "", "kind": "tell", "from": "c", "to": "a"}

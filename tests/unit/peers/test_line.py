@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from sidecar.cluster.rpc import client as module
-from sidecar.cluster.rpc.client import Line
+from sidecar.cluster.rpc.client import RpcClient
 from sidecar.cluster.transport.channel import Broken
 
 
@@ -35,10 +35,10 @@ async def test_who_was_there_a_moment_ago_is_dialled_soon_however_long_it_had_be
         return 0.0
 
     monkeypatch.setattr(module, "LASTED_S", 0.05)
-    monkeypatch.setattr(module, "pause", pause)
-    monkeypatch.setattr(Line, "_connection", connection)
+    monkeypatch.setattr(module, "reconnect_delay_s", pause)
+    monkeypatch.setattr(RpcClient, "_connection", connection)
     nobody: Any = None
-    dialling = asyncio.ensure_future(Line("http://127.0.0.1:1", nobody, nobody).run_forever())
+    dialling = asyncio.ensure_future(RpcClient("http://127.0.0.1:1", nobody, nobody).run_forever())
     async with asyncio.timeout(5):
         while len(paused) < 9:
             await asyncio.sleep(0.01)

@@ -8,7 +8,7 @@ import pytest
 
 from sidecar.cluster.transport import handshake as module
 from sidecar.cluster.transport.channel import Identity, Rejected, Rejection
-from sidecar.cluster.transport.handshake import Lives
+from sidecar.cluster.transport.handshake import Incarnations
 from sidecar.errors import StoreUnavailable
 
 
@@ -37,7 +37,7 @@ def peer(life: int, session: str, voter: str = "v1") -> Identity:
 
 
 async def test_only_a_later_life_follows() -> None:
-    lives = Lives(Kept())
+    lives = Incarnations(Kept())
     for welcome in (peer(5, "s5"), peer(5, "s5"), peer(6, "s6"), peer(3, "s3", "v2"), peer(1, "s", "")):
         lives.met(welcome)
     for older in (peer(5, "s5"), peer(6, "another"), peer(2, "s2", "v2"), peer(3, "another", "v2")):
@@ -53,7 +53,7 @@ async def test_only_a_later_life_follows() -> None:
 async def test_what_was_met_is_kept_whatever_the_store_does(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "AGAIN_S", 0.001)
     store = Kept(failures=3)
-    lives = Lives(store)
+    lives = Incarnations(store)
     keeping = asyncio.create_task(lives.run_forever())
     lives.met(peer(5, "s5"))
     await asyncio.sleep(0)
@@ -62,7 +62,7 @@ async def test_what_was_met_is_kept_whatever_the_store_does(monkeypatch: pytest.
         while store.values.get("life of v1") != "6 s6":
             await asyncio.sleep(0.001)
     keeping.cancel()
-    later = Lives(store)
+    later = Incarnations(store)
     await later.recall()
     later.met(peer(6, "s6"))
     with pytest.raises(Rejected):

@@ -11,7 +11,7 @@ import pytest
 
 from bridge.placement import MemberList, chosen, hidden
 from sidecar.cluster.reads import routing as module
-from sidecar.cluster.reads.routing import Near, Others, WorkElsewhere
+from sidecar.cluster.reads.routing import ActiveHandoffPoller, RemoteReads, ReplicaSelector
 from sidecar.errors import PeerUnavailable, StoreUnavailable
 
 IDS = ("v1", "v2", "v3", "v4", "v5")
@@ -60,15 +60,15 @@ class Members:
         return hidden([self.list], said)
 
 
-def host(version: int = 1, members: tuple[str, ...] = IDS) -> tuple[Others, dict[str, Voter]]:
+def host(version: int = 1, members: tuple[str, ...] = IDS) -> tuple[RemoteReads, dict[str, Voter]]:
     """The first member's, and the others."""
     list_, voters = Members(version, members), {each: Voter(each) for each in members[1:]}
     links = cast("Any", [*voters.values()])
-    near = Near(links, lambda: list_.list.members, lambda task: list_.placed(task)[0])
-    return Others(near, cast("Any", list_), links, members[0], "a"), voters
+    replicas = ReplicaSelector(links, lambda: list_.list.members, lambda task: list_.placed(task)[0])
+    return RemoteReads(replicas, cast("Any", list_), links, members[0], "a"), voters
 
 
-async def find(others: Others) -> Any:
+async def find(others: RemoteReads) -> Any:
     return await others.find(TASK, "it", lambda peer: cast("Any", peer).tell())
 
 
@@ -82,10 +82,10 @@ async def test_one_voter_is_asked_and_stays_the_one() -> None:
 
 async def test_who_does_not_answer_is_left_and_who_takes_long_is_not_waited_for() -> None:
     others, _ = host()
-    first, second, third = [cast("Voter", each) for each in others.near.reached(TASK)]
+    first, second, third = [cast("Voter", each) for each in others.replicas.reached(TASK)]
     first.silent, second.slow, third.has = True, True, "it"
     assert await find(others) == "it"
-    assert others.near.reached(TASK)[-1] is cast("Any", first)
+    assert others.replicas.reached(TASK)[-1] is cast("Any", first)
     assert first.asked == second.asked == third.asked == 1
 
 
@@ -117,7 +117,7 @@ async def test_once_the_list_has_changed_everybody_is_asked() -> None:
     stranger.has = "from before"
     voters[KEEPERS[0]].connected = False
     assert await find(others) == "from before"
-    assert stranger in cast("Any", others.near.reached(TASK)), "it is remembered where that is"
+    assert stranger in cast("Any", others.replicas.reached(TASK)), "it is remembered where that is"
     stranger.has = None
     assert await find(others) is None, "what one alone may have is not committed"
     voters[KEEPERS[1]].connected = False
@@ -131,7 +131,7 @@ def journal(seqs: int) -> list[Any]:
 
 async def test_no_read_ends_before_what_was_shown_here() -> None:
     others, _ = host()
-    first, second, third = [cast("Voter", each) for each in others.near.reached(TASK)]
+    first, second, third = [cast("Voter", each) for each in others.replicas.reached(TASK)]
 
     async def read(after: int) -> list[int]:
         async def ask(peer: Any) -> Any:
@@ -190,7 +190,7 @@ async def turns() -> None:
 async def test_work_elsewhere_is_looked_for_by_turns_and_at_once_when_somebody_goes() -> None:
     others, voters = host()
     told: list[frozenset[str]] = []
-    work = WorkElsewhere(others.near, told.append)
+    work = ActiveHandoffPoller(others.replicas, told.append)
 
     class Row:
         task, owner, released = "t", "gone", False
@@ -223,21 +223,21 @@ async def test_work_elsewhere_is_looked_for_by_turns_and_at_once_when_somebody_g
 
 async def test_who_owns_nothing_and_is_told_of_work_does_not_ask_for_it() -> None:
     others, voters = host()
-    work = WorkElsewhere(others.near, lambda _: None)
+    work = ActiveHandoffPoller(others.replicas, lambda _: None)
     work.told = lambda: True
     asked = []
     for idle in (False, True):
         work.idle = lambda idle=idle: idle  # type: ignore[misc]
         before = sum(each.asked for each in voters.values())
         for but_of in ({"s1", "me"}, {"s1"}) * 3:  # the supervisor looks at its own now and then
-            assert await work.at_one(but_of, "me") == []
+            assert await work.poll_voter(but_of, "me") == []
         asked.append(sum(each.asked for each in voters.values()) - before)
     assert asked == [6, 1]
     work.due()
-    await work.at_one({"s1", "me"}, "me")
+    await work.poll_voter({"s1", "me"}, "me")
     assert sum(each.asked for each in voters.values()) == 8
     work.idle = lambda: False
-    await work.at_one({"s1"}, "me")
+    await work.poll_voter({"s1"}, "me")
     assert sum(each.asked for each in voters.values()) == 9, "it may own something since"
 
 
@@ -275,7 +275,7 @@ async def test_who_is_cut_off_from_all_voters_does_not_blame_the_last_one_asked(
     for each in voters.values():
         each.silent = True
     with pytest.raises(StoreUnavailable, match=r"none of its voters is reachable \(v\d is silent\)"):
-        await others.near.ask("it", lambda peer: cast("Any", peer).tell(), TASK)
+        await others.replicas.ask("it", lambda peer: cast("Any", peer).tell(), TASK)
     assert all(voters[each].asked for each in KEEPERS)
 
 

@@ -6,15 +6,15 @@ import logging
 
 import pytest
 
-from sidecar.cluster.rpc.client import AWAY, GRACE_S, SILENT, Fault, Outage, reason, remedy
+from sidecar.cluster.rpc.client import AWAY, GRACE_S, SILENT, LinkFault, OutageLog, reason, remedy
 from sidecar.cluster.transport.channel import Rejected, Rejection
 
 URL = "http://c:8473"
 NAME = f"peer c at {URL}"
-CUT = Fault("lost", "was lost: the connection was cut")
-MUTE = Fault(SILENT, "was lost: nothing was received from it for 6 s")
-GONE = Fault(AWAY, "cannot be reached: connection refused")
-LATE = Fault(SILENT, "cannot be reached: it does not answer in time")
+CUT = LinkFault("lost", "was lost: the connection was cut")
+MUTE = LinkFault(SILENT, "was lost: nothing was received from it for 6 s")
+GONE = LinkFault(AWAY, "cannot be reached: connection refused")
+LATE = LinkFault(SILENT, "cannot be reached: it does not answer in time")
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def shown(lines: pytest.LogCaptureFixture) -> list[str]:
 
 
 def test_a_peer_that_dies_and_returns_is_two_lines(lines: pytest.LogCaptureFixture) -> None:
-    outage = Outage(URL, 0)
+    outage = OutageLog(URL, 0)
     outage.up(NAME, 1, anew=False)
     lines.clear()
     outage.lost(NAME, CUT, 10)
@@ -48,7 +48,7 @@ def test_a_peer_that_dies_and_returns_is_two_lines(lines: pytest.LogCaptureFixtu
 def test_silence_is_told_when_it_is_noticed_and_not_once_more_by_the_dials(
     lines: pytest.LogCaptureFixture,
 ) -> None:
-    outage = Outage(URL, 0)
+    outage = OutageLog(URL, 0)
     outage.up(NAME, 1, anew=False)
     lines.clear()
     outage.lost(NAME, MUTE, 10)
@@ -61,7 +61,7 @@ def test_silence_is_told_when_it_is_noticed_and_not_once_more_by_the_dials(
 
 
 def test_a_connection_that_is_made_anew_at_once_is_no_alarm(lines: pytest.LogCaptureFixture) -> None:
-    outage = Outage(URL, 0)
+    outage = OutageLog(URL, 0)
     outage.up(NAME, 1, anew=False)
     outage.lost(NAME, CUT, 10)
     outage.up(NAME, 10.1, anew=False)
@@ -72,7 +72,7 @@ def test_a_connection_that_is_made_anew_at_once_is_no_alarm(lines: pytest.LogCap
 
 
 def test_who_was_never_met_has_a_moment_to_start(lines: pytest.LogCaptureFixture) -> None:
-    outage = Outage(URL, 0)
+    outage = OutageLog(URL, 0)
     outage.down(NAME, GONE, GRACE_S / 2)
     assert shown(lines) == []
     outage.down(NAME, GONE, GRACE_S + 1)
@@ -85,8 +85,8 @@ def test_who_was_never_met_has_a_moment_to_start(lines: pytest.LogCaptureFixture
 
 
 def test_a_refusal_is_told_at_once_and_its_end_too(lines: pytest.LogCaptureFixture) -> None:
-    outage, why = Outage(URL, 0), Rejected(Rejection.SECRET)
-    fault = Fault("secret", f"is refused: {reason(why)}", remedy(why))
+    outage, why = OutageLog(URL, 0), Rejected(Rejection.SECRET)
+    fault = LinkFault("secret", f"is refused: {reason(why)}", remedy(why))
     for at in range(5):
         outage.down(NAME, fault, at, refused=True)
     (line,) = shown(lines)
@@ -97,7 +97,7 @@ def test_a_refusal_is_told_at_once_and_its_end_too(lines: pytest.LogCaptureFixtu
 
 
 def test_an_address_of_this_sidecar_itself_is_no_alarm(lines: pytest.LogCaptureFixture) -> None:
-    outage = Outage(URL, 0)
+    outage = OutageLog(URL, 0)
     outage.itself(1)
     outage.itself(61)
     assert shown(lines) == [f"INFO {URL} in --peers is this sidecar itself"]

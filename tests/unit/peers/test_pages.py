@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from bridge.placement import chosen
-from sidecar.cluster.reads.routing import counts, merged, merged_keys, newer, settled
+from sidecar.cluster.reads.routing import counts, merge_keys, merge_pages, newer_view, settled
 from sidecar.records import KeyRow, ListQuery, TaskView
 
 VOTERS = ("v1", "v2", "v3", "v4", "v5")
@@ -22,17 +22,17 @@ def query(size: int, after: tuple[int, str] | None = None) -> ListQuery:
 def test_of_several_rows_of_a_task_the_newest_counts() -> None:
     late, done = view("t", 5), view("t", 7, "completed")
     for pages in ([([late], 1, None), ([done], 1, None)], [([done], 1, None), ([late], 1, None)]):
-        assert merged(pages, query(10)) == (([done], 1, None), True)
+        assert merge_pages(pages, query(10)) == (([done], 1, None), True)
     back = replace(done, status_at=3)  # an agent's clock may go back; an end does not
-    assert newer(late, back) is back
-    assert newer(None, None) is None
-    assert newer(late, None) is late
+    assert newer_view(late, back) is back
+    assert newer_view(None, None) is None
+    assert newer_view(late, None) is late
 
 
 def test_a_row_of_what_no_client_has_been_told_of_gives_way() -> None:
     begun, told = view("t", 9, listed=False), view("t", 5)
     assert [settled(begun), settled(told), settled(view("t", 5, "completed", listed=False))] == [False, True, True]
-    assert newer(begun, told) is told
+    assert newer_view(begun, told) is told
 
 
 def test_pages_hold_everything_once_and_in_order() -> None:
@@ -50,7 +50,7 @@ def test_pages_hold_everything_once_and_in_order() -> None:
             rows = [row for row in rows if after is None or (row.status_at, row.task_id) < after]
             more = (rows[2].status_at, rows[2].task_id) if len(rows) > 3 else None
             pages.append((rows[:3], len(names), more))
-        (page, total, after), whole = merged(pages, asked)
+        (page, total, after), whole = merge_pages(pages, asked)
         assert not whole
         assert total >= max(len(names) for names in files.values())
         seen += [row.task_id for row in page]
@@ -72,5 +72,5 @@ def test_generations_of_a_key_are_put_together_and_an_answer_is_believed() -> No
     def row(generation: int, *, answered: bool = False) -> KeyRow:
         return KeyRow("k", generation, f"t{generation}", "i", answered)
 
-    assert merged_keys([[row(1)], [row(0), row(1, answered=True)], [row(0)]]) == [row(0), row(1, answered=True)]
-    assert merged_keys([[row(0, answered=True)], [row(0)]]) == [row(0, answered=True)]
+    assert merge_keys([[row(1)], [row(0), row(1, answered=True)], [row(0)]]) == [row(0), row(1, answered=True)]
+    assert merge_keys([[row(0, answered=True)], [row(0)]]) == [row(0, answered=True)]

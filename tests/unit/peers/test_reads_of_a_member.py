@@ -30,7 +30,7 @@ class Elsewhere:
     """Another member, which has seven; as many were shown here or not."""
 
     def __init__(self, shown: int) -> None:
-        self.shown, self.asked, self.near = shown, 0, None
+        self.shown, self.asked, self.replicas = shown, 0, None
 
     def has_shown(self, task: str, after: int) -> bool:
         return self.shown > after

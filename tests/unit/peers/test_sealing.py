@@ -18,8 +18,8 @@ from sidecar.cluster.transport.channel import (
     Rejection,
     Sealer,
     Transcript,
-    agreed,
     hello_bytes,
+    negotiate_version,
     read_hello,
 )
 
@@ -127,7 +127,7 @@ def test_a_hello_says_who_speaks() -> None:
 
 def test_a_later_hello_may_say_more() -> None:
     more = decode(hello_bytes(hello(NORTH, versions=(1, 7)))) | {"colour": "blue"}
-    assert agreed(hello(SOUTH), read_hello(encode(more))) == 1
+    assert negotiate_version(hello(SOUTH), read_hello(encode(more))) == 1
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ def test_a_later_hello_may_say_more() -> None:
 def test_the_newest_version_that_both_know_is_spoken(
     mine: tuple[int, int], theirs: tuple[int, int], spoken: int
 ) -> None:
-    assert agreed(hello(NORTH, versions=mine), hello(SOUTH, versions=theirs)) == spoken
+    assert negotiate_version(hello(NORTH, versions=mine), hello(SOUTH, versions=theirs)) == spoken
 
 
 @pytest.mark.parametrize(
@@ -151,13 +151,13 @@ def test_the_newest_version_that_both_know_is_spoken(
 )
 def test_who_does_not_belong_together_is_told_why(mine: Hello, other: Hello, code: Rejection) -> None:
     with pytest.raises(Rejected) as why:
-        agreed(mine, other)
+        negotiate_version(mine, other)
     assert why.value.code is code
 
 
 def test_a_cluster_that_is_not_formed_yet_is_no_other_cluster() -> None:
-    assert agreed(hello(NORTH), hello(replace(SOUTH, cluster=""))) == 1
-    assert agreed(hello(replace(NORTH, cluster="")), hello(SOUTH)) == 1
+    assert negotiate_version(hello(NORTH), hello(replace(SOUTH, cluster=""))) == 1
+    assert negotiate_version(hello(replace(NORTH, cluster="")), hello(SOUTH)) == 1
 
 
 @pytest.mark.parametrize(

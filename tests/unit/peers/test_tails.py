@@ -10,7 +10,7 @@ import pytest
 
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from sidecar.cluster.reads import subscriptions
-from sidecar.cluster.reads.subscriptions import Tails
+from sidecar.cluster.reads.subscriptions import PeerTails
 from sidecar.errors import PeerUnavailable
 
 LOG = chain(genesis("t"), Fence(1, "a"), 1, [Draft(Kind.EVENT, b"{}")] * 5)
@@ -36,9 +36,9 @@ class Link:
             self.open -= 1
 
 
-def following(link: Link) -> tuple[Tails, asyncio.Queue[str]]:
+def following(link: Link) -> tuple[PeerTails, asyncio.Queue[str]]:
     told: asyncio.Queue[str] = asyncio.Queue()
-    return Tails(cast("Any", {"voter": link}), told.put_nowait), told
+    return PeerTails(cast("Any", {"voter": link}), told.put_nowait), told
 
 
 async def until_open(link: Link, count: int) -> None:

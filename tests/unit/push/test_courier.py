@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from sidecar.net.egress import Allowed
-from sidecar.ports import Notice
-from sidecar.push import HttpCourier, Vault
+from sidecar.net.egress import AllowList
+from sidecar.ports import Notification
+from sidecar.push import HttpPushSender, Vault
 from tests.integration.receiving import Receiver, receiving
 
 
@@ -24,7 +24,7 @@ async def unreadable() -> bytes:
     return b'{"id":"t","contextId":"c","status":{"state":"TASK_STATE_WORKING","timestamp":"noon"}}'
 
 
-NOTICE = Notice("t/5", b'{"task":{"id":"t"}}', working)
+NOTICE = Notification("t/5", b'{"task":{"id":"t"}}', working)
 
 
 @pytest.fixture
@@ -34,23 +34,23 @@ async def receiver() -> AsyncIterator[Receiver]:
 
 
 @pytest.fixture
-async def courier(tmp_path: Path) -> AsyncIterator[HttpCourier]:
+async def push_sender(tmp_path: Path) -> AsyncIterator[HttpPushSender]:
     """One that may post to the receivers here."""
-    courier = HttpCourier(Vault("", "", tmp_path / "key"), Allowed.of("127.0.0.1"), 0.5)
-    yield courier
-    await courier.close()
+    push_sender = HttpPushSender(Vault("", "", tmp_path / "key"), AllowList.of("127.0.0.1"), 0.5)
+    yield push_sender
+    await push_sender.close()
 
 
 @pytest.fixture
-async def strict(tmp_path: Path) -> AsyncIterator[HttpCourier]:
+async def strict(tmp_path: Path) -> AsyncIterator[HttpPushSender]:
     """One that may post to the internet alone."""
-    courier = HttpCourier(Vault("", "", tmp_path / "key"), Allowed(), 0.5)
-    yield courier
-    await courier.close()
+    push_sender = HttpPushSender(Vault("", "", tmp_path / "key"), AllowList(), 0.5)
+    yield push_sender
+    await push_sender.close()
 
 
-async def test_a_notice_is_posted_with_its_id(courier: HttpCourier, receiver: Receiver) -> None:
-    posted = await courier.post(courier.seal({"url": f"{receiver.url}/a%2Fb?c=d", "token": "t"}), NOTICE)
+async def test_a_notice_is_posted_with_its_id(push_sender: HttpPushSender, receiver: Receiver) -> None:
+    posted = await push_sender.post(push_sender.seal({"url": f"{receiver.url}/a%2Fb?c=d", "token": "t"}), NOTICE)
     assert posted.problem == ""
     (post,) = receiver.posts
     assert (post.id, post.event) == ("t/5", {"task": {"id": "t"}})
@@ -62,7 +62,7 @@ async def test_a_notice_is_posted_with_its_id(courier: HttpCourier, receiver: Re
     ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]", "2130706433", "0x7f.1", "127.1", "0.0.0.0", "017700000001"],
 )
 async def test_case_82_this_host_is_refused_however_it_is_written(
-    strict: HttpCourier, receiver: Receiver, host: str
+    strict: HttpPushSender, receiver: Receiver, host: str
 ) -> None:
     url = f"http://{host}:{receiver.port}/"
     assert await strict.examine(url) != ""
@@ -74,11 +74,13 @@ async def test_case_82_this_host_is_refused_however_it_is_written(
 @pytest.mark.parametrize(
     "url", ["http://169.254.169.254/latest/", "file:///etc/passwd", f"http://{'a' * 64}.example/"]
 )
-async def test_case_82_neither_metadata_nor_files_nor_nonsense(strict: HttpCourier, url: str) -> None:
+async def test_case_82_neither_metadata_nor_files_nor_nonsense(strict: HttpPushSender, url: str) -> None:
     assert await strict.examine(url) != ""
 
 
-async def test_a_name_that_nobody_knows_yet_is_tried_when_there_is_something_to_post(strict: HttpCourier) -> None:
+async def test_a_name_that_nobody_knows_yet_is_tried_when_there_is_something_to_post(
+    strict: HttpPushSender,
+) -> None:
     url = "http://no.such.invalid/"
     assert await strict.examine(url) == ""
     posted = await strict.post(strict.seal({"url": url}), NOTICE)
@@ -87,7 +89,7 @@ async def test_a_name_that_nobody_knows_yet_is_tried_when_there_is_something_to_
 
 
 async def test_case_82_a_name_that_has_come_to_mean_this_host(
-    strict: HttpCourier, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+    strict: HttpPushSender, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     means = ["93.184.216.34"]
 
@@ -104,56 +106,58 @@ async def test_case_82_a_name_that_has_come_to_mean_this_host(
 
 
 async def test_an_operator_may_name_a_host_whatever_it_means(tmp_path: Path, receiver: Receiver) -> None:
-    courier = HttpCourier(Vault("", "", tmp_path / "key"), Allowed.of("localhost"), 5)
+    push_sender = HttpPushSender(Vault("", "", tmp_path / "key"), AllowList.of("localhost"), 5)
     url = f"http://localhost:{receiver.port}/"
-    assert await courier.examine(url) == ""
-    assert (await courier.post(courier.seal({"url": url}), NOTICE)).problem == ""
-    assert await courier.examine(receiver.url) != "", "only by that name"
-    await courier.close()
+    assert await push_sender.examine(url) == ""
+    assert (await push_sender.post(push_sender.seal({"url": url}), NOTICE)).problem == ""
+    assert await push_sender.examine(receiver.url) != "", "only by that name"
+    await push_sender.close()
 
 
-async def test_case_82_redirects_are_not_followed(courier: HttpCourier, receiver: Receiver) -> None:
+async def test_case_82_redirects_are_not_followed(push_sender: HttpPushSender, receiver: Receiver) -> None:
     async with receiving() as inside:
         receiver.status, receiver.location = 307, inside.url
-        posted = await courier.post(courier.seal({"url": receiver.url}), NOTICE)
+        posted = await push_sender.post(push_sender.seal({"url": receiver.url}), NOTICE)
         assert posted.problem == "HTTP status 307"
         assert inside.posts == []
 
 
-async def test_what_is_gone_is_gone_for_good(courier: HttpCourier, receiver: Receiver) -> None:
-    sealed = courier.seal({"url": receiver.url})
+async def test_what_is_gone_is_gone_for_good(push_sender: HttpPushSender, receiver: Receiver) -> None:
+    sealed = push_sender.seal({"url": receiver.url})
     receiver.status = 410
-    assert (await courier.post(sealed, NOTICE)).final
+    assert (await push_sender.post(sealed, NOTICE)).final
     receiver.status = 500
-    assert not (await courier.post(sealed, NOTICE)).final
+    assert not (await push_sender.post(sealed, NOTICE)).final
 
 
-async def test_a_silent_receiver_holds_only_itself_up(courier: HttpCourier, receiver: Receiver) -> None:
+async def test_a_silent_receiver_holds_only_itself_up(push_sender: HttpPushSender, receiver: Receiver) -> None:
     async with receiving() as silent:
         silent.delay_s = 600
-        sealed = courier.seal({"url": silent.url})
-        waiting = [asyncio.create_task(courier.post(sealed, NOTICE)) for _ in range(50)]
+        sealed = push_sender.seal({"url": silent.url})
+        waiting = [asyncio.create_task(push_sender.post(sealed, NOTICE)) for _ in range(50)]
         await asyncio.sleep(0)
         async with asyncio.timeout(0.4):
-            assert (await courier.post(courier.seal({"url": receiver.url}), NOTICE)).problem == ""
+            assert (await push_sender.post(push_sender.seal({"url": receiver.url}), NOTICE)).problem == ""
         assert (await waiting[0]).problem == "no answer within 0.5 s"
         for each in waiting:
             each.cancel()
         await asyncio.gather(*waiting, return_exceptions=True)
 
 
-async def test_a_secret_of_another_host_is_a_problem_that_says_so(courier: HttpCourier, tmp_path: Path) -> None:
+async def test_a_secret_of_another_host_is_a_problem_that_says_so(
+    push_sender: HttpPushSender, tmp_path: Path
+) -> None:
     other = Vault("", "x" * 32, tmp_path / "other")
-    posted = await courier.post(other.seal({"url": "http://x"}), NOTICE)
+    posted = await push_sender.post(other.seal({"url": "http://x"}), NOTICE)
     assert "secret_key_file" in posted.problem
 
 
-async def test_case_89_a_receiver_of_0_3_is_told_the_task(courier: HttpCourier, receiver: Receiver) -> None:
-    sealed = courier.seal({"url": receiver.url, "protocol": "0.3"})
-    assert (await courier.post(sealed, NOTICE)).problem == ""
+async def test_case_89_a_receiver_of_0_3_is_told_the_task(push_sender: HttpPushSender, receiver: Receiver) -> None:
+    sealed = push_sender.seal({"url": receiver.url, "protocol": "0.3"})
+    assert (await push_sender.post(sealed, NOTICE)).problem == ""
     (post,) = receiver.posts
     assert post.event == {"id": "t", "contextId": "c", "kind": "task", "status": {"state": "working"}}
-    posted = await courier.post(sealed, Notice("t/6", b"{}", unreadable))
+    posted = await push_sender.post(sealed, Notification("t/6", b"{}", unreadable))
     assert "cannot be converted to A2A 0.3" in posted.problem
 
 
@@ -170,10 +174,10 @@ async def test_an_answer_that_is_no_http_is_told_without_the_address(tmp_path: P
         writer.write(answer.replace(b"LINE", line))
         writer.close()
 
-    courier = HttpCourier(Vault("", "", tmp_path / "key"), Allowed.of("127.0.0.1"), 30)
+    push_sender = HttpPushSender(Vault("", "", tmp_path / "key"), AllowList.of("127.0.0.1"), 30)
     async with await asyncio.start_server(garble, "127.0.0.1", 0) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/SECRET?key=SECRET"
-        posted = await courier.post(courier.seal({"url": url}), NOTICE)
-        await courier.close()
+        posted = await push_sender.post(push_sender.seal({"url": url}), NOTICE)
+        await push_sender.close()
     assert posted.problem
     assert "SECRET" not in posted.problem

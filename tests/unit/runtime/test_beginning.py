@@ -12,7 +12,7 @@ from bridge.journal import Fence, Tip, genesis, verify
 from bridge.quorum import Append, Appended, Refusal, Refused
 from sidecar.records import Caller, KeyRow, SendCall, TaskView
 from sidecar.runtime.ownership.claim import CLAIM_TRIES
-from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.ownership.registry import OwnerRegistry
 
 TASK = "t"
 BODY: dict[str, Any] = {
@@ -50,7 +50,7 @@ async def dispatched(voter: Promised) -> bool:
         name="n", session="mine", draining=False, link=SimpleNamespace(ready=False), others_ready=others_ready,
         store=SimpleNamespace(voter=voter, let_go=voter.let_go.append), clock=SimpleNamespace(wall_ms=lambda: 1),
     )  # fmt: skip
-    return await Ownership(node).dispatch(TASK, BODY, KEY, SendCall({}, Caller()))
+    return await OwnerRegistry(node).dispatch(TASK, BODY, KEY, SendCall({}, Caller()))
 
 
 @pytest.mark.parametrize(("promised", "fences"), [(0, [1]), (1, [1, 2]), (7, [1, 8])])

@@ -8,15 +8,15 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, MagicMock
 
-from bridge.a2a.shown import Shown
+from bridge.a2a.shown import ShownOutput
 from bridge.handoff import Handoff
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import write
 from bridge.quorum import Append, Appended, Claim, Granted
-from sidecar.runtime.execution.calls import Ask, Request, Requests
-from sidecar.runtime.ownership.claim import Known, first_entries, new_run
+from sidecar.runtime.execution.calls import AgentRequest, RequestBuilder, RequestKind
+from sidecar.runtime.ownership.claim import LoadedHandoff, first_entries, new_run
 from sidecar.runtime.ownership.owner import Owner
-from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.ownership.registry import OwnerRegistry
 from tests.contract.test_quorum_voter import until
 from tests.unit.runtime.test_beginning import BODY, TASK
 
@@ -42,7 +42,7 @@ class Granting:
         return asyncio.ensure_future(asyncio.sleep(0, Appended(last.fence, last.seq, last.hash)))
 
 
-async def claimed(*meanwhile: Draft) -> tuple[Any, Ownership, Owner]:
+async def claimed(*meanwhile: Draft) -> tuple[Any, OwnerRegistry, Owner]:
     """An orphan that is to be run again; its journal has more by the time of the claim."""
     node: Any = MagicMock(session="mine", endpoint="e", superseded=False)
     node.name, node.clock = "n", SimpleNamespace(wall_ms=lambda: 1, monotonic=lambda: 1.0)
@@ -52,8 +52,8 @@ async def claimed(*meanwhile: Draft) -> tuple[Any, Ownership, Owner]:
     node.store.voter = Granting(journal)
     row = SimpleNamespace(released=True, owner="other", voter=SimpleNamespace(tip=tip_of(TASK, read)))
     node.store.handoff_row = AsyncMock(return_value=row)
-    ownership = Ownership(node)
-    owner = await ownership.own(TASK, "released", Known(Handoff.fold(TASK, read), read, new_run(node)))
+    ownership = OwnerRegistry(node)
+    owner = await ownership.own(TASK, "released", LoadedHandoff(Handoff.fold(TASK, read), read, new_run(node)))
     assert owner is not None
     return node, ownership, owner
 
@@ -61,7 +61,7 @@ async def claimed(*meanwhile: Draft) -> tuple[Any, Ownership, Owner]:
 async def taken_over(*meanwhile: Draft) -> tuple[list[list[Kind]], list[bool], int]:
     """The appends, whether a first and a second run find their binding, and the runs that are counted."""
     node, _, owner = await claimed(*meanwhile)
-    recorded = [Requests(node, Shown()).recorded(owner.journal, Ask.RESUME) for _ in range(2)]
+    recorded = [RequestBuilder(node, ShownOutput()).recorded(owner.journal, RequestKind.RESUME) for _ in range(2)]
     return node.store.voter.appended, recorded, owner.journal.handoff.attempts
 
 
@@ -78,7 +78,7 @@ async def test_an_owner_that_was_let_go_while_it_waits_for_its_successor_is_clos
     node, ownership, owner = await claimed()
     node.store.entries = AsyncMock(return_value=[])
     owner.journal.abandon()
-    owner.start(Request(Ask.RESUME))
+    owner.start(AgentRequest(RequestKind.RESUME))
     await asyncio.sleep(0)
     ownership.let_go()
     assert (ownership.owners, owner.working) == ({}, True)
@@ -90,6 +90,6 @@ async def test_a_run_that_came_with_the_claim_and_finds_no_agent_is_not_counted(
     node, _, owner = await claimed()
     node.link.ready, node.config.agent.absent_timeout_s = False, 4
     node.others_ready = AsyncMock(return_value=True)
-    owner.start(Request(Ask.RESUME))
+    owner.start(AgentRequest(RequestKind.RESUME))
     await until(lambda: not owner.working)
     assert (node.store.voter.appended[-1], owner.journal.handoff.attempts) == ([Kind.ORPHANED], 1)

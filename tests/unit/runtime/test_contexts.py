@@ -11,7 +11,7 @@ from bridge.jsontext import write
 from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, TaskView
 from sidecar.runtime.execution import calls
-from sidecar.runtime.node import KEPT, Binding, Bindings, Node
+from sidecar.runtime.node import KEPT, Binding, BindingCache, Node
 
 HERE, ME = "http://agent:1", Caller()
 
@@ -42,7 +42,7 @@ class Shelf:
 
 
 def node(shelf: Shelf) -> Node:
-    return cast("Node", SimpleNamespace(store=shelf, endpoint=HERE, bindings=Bindings()))
+    return cast("Node", SimpleNamespace(store=shelf, endpoint=HERE, bindings=BindingCache()))
 
 
 def handoff(first: list[str], *later: list[str]) -> Handoff:
@@ -59,15 +59,15 @@ async def test_tasks_that_messages_refer_to() -> None:
     )  # fmt: skip
     at, said = node(shelf), handoff(["mine", "theirs", "away", "T"], ["later", "elsewhere", "nobody's", "mine"])
     wanted = {"mine": "agent-mine", "later": "agent-later"}
-    assert await calls.referred(at, said, ME) == wanted
+    assert await calls.referenced_tasks(at, said, ME) == wanted
     shelf.read.clear()
-    assert await calls.referred(at, said, ME) == wanted
+    assert await calls.referenced_tasks(at, said, ME) == wanted
     assert set(shelf.read) == {"later"}  # what has ended stays as it is
-    assert await calls.referred(at, handoff([]), ME) == {}
+    assert await calls.referenced_tasks(at, handoff([]), ME) == {}
 
 
 async def test_what_is_remembered_is_bounded() -> None:
-    shelf, bindings = Shelf(("t", ME, HERE, True)), Bindings()
+    shelf, bindings = Shelf(("t", ME, HERE, True)), BindingCache()
     assert await bindings.of(cast("Any", shelf), "t", ended=True) == Binding(HERE, "agent-t", "x", 1)
     for number in range(KEPT):
         bindings.note(Handoff.absent(str(number)))

@@ -14,9 +14,9 @@ from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import write
 from bridge.quorum import VoterView
 from sidecar.records import Caller, HandoffRow, KeyRow, SendCall, TaskView
-from sidecar.runtime.execution.calls import hand_on
-from sidecar.runtime.service import RuntimeTasks
-from sidecar.runtime.streams import Hub
+from sidecar.runtime.execution.calls import redirect_first_message
+from sidecar.runtime.service import RuntimeTaskService
+from sidecar.runtime.streams import StreamHub
 from sidecar.store.sqlite.store import SqliteStore
 
 ME, FENCE, WORKING = Caller(), Fence(1, "s"), "TASK_STATE_WORKING"
@@ -73,16 +73,18 @@ class Elsewhere:
     inbox_put = deliver_input
 
 
-def tasks_of(there: Elsewhere) -> RuntimeTasks:
+def tasks_of(there: Elsewhere) -> RuntimeTaskService:
     def watch(task: str, after: int) -> NoReturn:
         pytest.fail("the client waits for the end of a task that has ended")
 
     config = SimpleNamespace(agent=SimpleNamespace(keep_credentials=False))
-    node = SimpleNamespace(store=there, hub=Hub(there.entries, watch), link=None, draining=False, config=config)
-    return RuntimeTasks(*cast("Any", (node, there, None, None)))
+    node = SimpleNamespace(
+        store=there, hub=StreamHub(there.entries, watch), link=None, draining=False, config=config
+    )
+    return RuntimeTaskService(*cast("Any", (node, there, None, None)))
 
 
-async def shown(tasks: RuntimeTasks, after: int, since: str = "") -> str:
+async def shown(tasks: RuntimeTaskService, after: int, since: str = "") -> str:
     return str([frame.event async for batch in tasks.tail("t", after, since=since) for frame in batch])
 
 
@@ -110,5 +112,5 @@ async def test_who_is_answered_within_this_task_is_told_of_its_end(ends_at: int)
     there = Elsewhere(ends_at)
     node = SimpleNamespace(store=there, kick=asyncio.Event())
     other = SimpleNamespace(dispatched={"intent": {"inputs": {"message": MESSAGE}}}, push=None)
-    where = await hand_on(cast("Any", node), cast("Any", other), ME, "t")
+    where = await redirect_first_message(cast("Any", node), cast("Any", other), ME, "t")
     assert COMPLETED in await shown(tasks_of(there), where["after"])

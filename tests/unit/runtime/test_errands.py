@@ -11,7 +11,7 @@ import pytest
 
 from sidecar.errors import StoreUnavailable
 from sidecar.runtime.recovery import scanner as module
-from sidecar.runtime.recovery.scanner import AT_ONCE, PAUSE_S, Errands
+from sidecar.runtime.recovery.scanner import AT_ONCE, PAUSE_S, KeyedJobRunner
 
 
 class World:
@@ -22,7 +22,7 @@ class World:
         self.told: list[str] = []
         self.begun: list[str] = []
         node: Any = SimpleNamespace(clock=SimpleNamespace(monotonic=lambda: self.now), observer=self)
-        self.errands = Errands(
+        self.job_runner = KeyedJobRunner(
             cast("Any", node), lambda _: 0, lambda: self.told.append("again"), lambda: self.told.append("room")
         )
 
@@ -48,12 +48,12 @@ async def test_what_fails_leaves_its_place_to_others_and_comes_again_after_a_pau
     tasks = [f"t{number}" for number in range(AT_ONCE + 1)]
     for _ in range(3):
         for task in tasks:
-            world.errands.run(task, world.fail(task))
+            world.job_runner.run(task, world.fail(task))
         await turns()
     assert world.begun == tasks, "each once, the last one at the second look"
     assert "room" not in world.told
     world.now = PAUSE_S
-    world.errands.run("t0", world.fail("t0"))
+    world.job_runner.run("t0", world.fail("t0"))
     await turns()
     assert world.begun == [*tasks, "t0"]
 
@@ -62,7 +62,7 @@ async def test_the_log_does_not_repeat_itself(caplog: pytest.LogCaptureFixture) 
     world = World()
     with caplog.at_level(logging.WARNING):
         for _ in range(20):
-            world.errands.run("t", world.fail("t"))
+            world.job_runner.run("t", world.fail("t"))
             await turns()
             world.now += PAUSE_S
     assert len(world.begun) == 20
@@ -74,7 +74,7 @@ async def test_who_was_left_out_comes_as_soon_as_there_is_room(monkeypatch: pyte
     monkeypatch.setattr(module, "AT_ONCE", 2)
     world, done = World(), asyncio.Event()
     for task in ("a", "a", "b", "c"):
-        world.errands.run(task, world.wait(task, done))
+        world.job_runner.run(task, world.wait(task, done))
     await turns()
     assert world.begun == ["a", "b"]
     done.set()

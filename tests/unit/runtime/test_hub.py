@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import nullcontext
 
 from bridge.journal import Entry, Kind
-from sidecar.runtime.streams import Hub
+from sidecar.runtime.streams import StreamHub
 from tests.unit.journals import TASK, journal
 
 K = Kind
@@ -20,7 +20,7 @@ async def shown(entries: list[Entry], after: int, since: str) -> list[bytes | No
     async def read(task: str, seq: int, limit: int, most: int) -> list[Entry]:
         return [entry for entry in entries if entry.seq > seq][:3]  # in pieces
 
-    hub = Hub(read, lambda task, after: nullcontext())
+    hub = StreamHub(read, lambda task, after: nullcontext())
     return [frame.event async for batch in hub.tail(TASK, after, since=since) for frame in batch]
 
 

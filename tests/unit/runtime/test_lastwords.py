@@ -39,7 +39,7 @@ def journal(*entries: Said) -> list[Entry]:
     ],
 )
 def test_each_run_has_the_reason_that_it_was_lost_for(entries: list[Said], expected: list[str]) -> None:
-    assert notices.losses(journal(DISPATCHED, CLAIMED, *entries)) == expected
+    assert notices.loss_reasons(journal(DISPATCHED, CLAIMED, *entries)) == expected
 
 
 @pytest.mark.parametrize(
@@ -60,14 +60,14 @@ def test_each_run_has_the_reason_that_it_was_lost_for(entries: list[Said], expec
     ],
 )
 def test_a_dead_letter_says_why(count: int, reasons: list[str], told: str) -> None:
-    assert notices.given_up(count, reasons) == f"Given up after {told} The full journal is kept."
+    assert notices.dead_letter_message(count, reasons) == f"Given up after {told} The full journal is kept."
 
 
 def test_an_orphan_says_what_happens_next_whatever_the_reason() -> None:
-    assert notices.orphaned("agent_gone") == (
+    assert notices.orphaned_message("agent_gone") == (
         "its agent is gone; released to another sidecar, or to this one when its agent is back (agent_gone)"
     )
-    assert notices.orphaned("new_reason").endswith("(new_reason)")
+    assert notices.orphaned_message("new_reason").endswith("(new_reason)")
 
 
 @pytest.mark.parametrize(
@@ -100,6 +100,6 @@ def test_an_end_is_told_once(
     caplog.set_level(logging.DEBUG)
     entries = journal(DISPATCHED, CLAIMED, BOUND, (kind, body))
     handoff = Handoff.fold("t", entries)
-    notices.tell_end(handoff, entries)
-    notices.tell_end(handoff, entries[:-1])  # what else is committed once it has ended
+    notices.log_task_end(handoff, entries)
+    notices.log_task_end(handoff, entries[:-1])  # what else is committed once it has ended
     assert [(each.levelno, each.getMessage()) for each in caplog.records] == ([(level, told)] if told else [])

@@ -13,13 +13,13 @@ from bridge.journal import Fence
 from bridge.quorum import VoterView
 from sidecar.config import Config
 from sidecar.errors import StoreUnavailable
-from sidecar.runtime.lease import Membership
+from sidecar.runtime.lease import LeaseRenewer
 from sidecar.runtime.node import HostClock
 from sidecar.runtime.recovery import scanner
-from sidecar.runtime.recovery.scanner import Supervisor
-from sidecar.runtime.recovery.watchdog import HangWatch
+from sidecar.runtime.recovery.scanner import RecoveryScanner
+from sidecar.runtime.recovery.watchdog import AgentWatchdog
 from sidecar.runtime.requests import bypass
-from sidecar.runtime.requests.bypass import StoreWatch
+from sidecar.runtime.requests.bypass import StoreHealthCheck
 
 
 class World:
@@ -56,10 +56,12 @@ class World:
 
 
 LOOPS: dict[str, Callable[[Any], Coroutine[Any, Any, None]]] = {
-    "supervisor": lambda world: Supervisor(world, world).run_forever(),
-    "membership": lambda world: Membership(world, cast("Any", SimpleNamespace(session="s")), world).run_forever(),
-    "hangs": lambda world: HangWatch(world, world).run_forever(),
-    "store": lambda world: StoreWatch(world.fail).run_forever(),
+    "supervisor": lambda world: RecoveryScanner(world, world).run_forever(),
+    "membership": lambda world: LeaseRenewer(
+        world, cast("Any", SimpleNamespace(session="s")), world
+    ).run_forever(),
+    "hangs": lambda world: AgentWatchdog(world, world).run_forever(),
+    "store": lambda world: StoreHealthCheck(world.fail).run_forever(),
 }
 
 
@@ -102,7 +104,7 @@ async def test_case_21_what_this_session_owns_is_looked_at_again_soon_after_a_lo
         sessions=SimpleNamespace(list=nothing), inbox_waiting=nothing, handoffs_at_work=at_work, step_back=list
     )
     world.owners = {}
-    watching = Supervisor(world, world)
+    watching = RecoveryScanner(world, world)
     monkeypatch.setattr(scanner, "SWEEP_AGAIN_S", 0.0)
     watching._own_at -= 3601
     running = asyncio.ensure_future(watching.run_forever())
@@ -138,7 +140,7 @@ async def test_what_has_to_be_claimed_anew_is_tried_until_that_is_settled(monkey
         handoffs_at_work=nothing,
         step_back=lambda: given_up.pop() if given_up else [],
     )
-    running = asyncio.ensure_future(Supervisor(world, world).run_forever())
+    running = asyncio.ensure_future(RecoveryScanner(world, world).run_forever())
     async with asyncio.timeout(5):
         await settled.wait()
     await asyncio.sleep(0.1)
@@ -165,14 +167,14 @@ async def test_without_an_agent_orphans_are_left_to_others_unless_this_session_k
     async def recover(_: object, row: Any, *__: object, **___: object) -> None:
         taken.append(row.task)
 
-    monkeypatch.setattr(Supervisor, "_recover", recover)
+    monkeypatch.setattr(RecoveryScanner, "_recover", recover)
     world: Any = World()
     world.link.ready, world.owners = False, {}
     world.alive = lambda _: [SimpleNamespace(session="b", name="b", ready=True, draining=False, group="")]
     world.store = SimpleNamespace(
         sessions=SimpleNamespace(list=nothing), inbox_waiting=nothing, handoffs_at_work=rows, step_back=list
     )
-    supervised = Supervisor(world, world)
+    supervised = RecoveryScanner(world, world)
     await supervised.sweep()
     await asyncio.sleep(0)
     assert taken == ["promised here"]

@@ -11,7 +11,7 @@ from bridge.jsontext import write
 from bridge.states import State
 from sidecar.errors import Fenced
 from sidecar.records import KeyRow
-from sidecar.runtime.ownership.inbox import Mail
+from sidecar.runtime.ownership.inbox import InboxConsumer
 
 Json = dict[str, Any]
 KEY: Json = {"key_hash": "k", "generation": 0, "task_id": "t", "intent": "i", "answered": False}
@@ -67,15 +67,15 @@ class World:
         return self.owner if reason else None
 
 
-def mail_of(world: World) -> Mail:
-    return Mail(cast("Any", world), cast("Any", world))
+def mail_of(world: World) -> InboxConsumer:
+    return InboxConsumer(cast("Any", world), cast("Any", world))
 
 
 async def test_what_an_earlier_owner_took_in_is_not_taken_in_again() -> None:
     owner = Owner(working=True, rests=False)
-    await mail_of(World(owner, taken_by_another=True)).take_in("t")
+    await mail_of(World(owner, taken_by_another=True)).consume_inbox("t")
     assert owner.taken == []
-    await mail_of(World(owner, taken_by_another=False)).take_in("t")
+    await mail_of(World(owner, taken_by_another=False)).consume_inbox("t")
     assert owner.taken == ["m1 of 7"]
 
 
@@ -84,43 +84,43 @@ async def test_what_an_earlier_owner_took_in_is_not_taken_in_again() -> None:
 )
 async def test_who_claims_for_mail_and_does_nothing_says_so(working: bool, rests: bool, more: bool) -> None:
     owner = Owner(working=working, rests=rests)
-    assert await mail_of(World(owner, taken_by_another=False)).take_in("t") is more
+    assert await mail_of(World(owner, taken_by_another=False)).consume_inbox("t") is more
 
 
 async def test_case_112_a_wish_that_nobody_could_take_in_yet_is_known_to_the_next_owner() -> None:
     """It waits at another host, which may be gone by the time that this one may own the handoff."""
     owner = Owner(working=False, rests=True)
     world = World(owner, taken_by_another=True)
-    mail, held = mail_of(world), world.own
+    inbox_consumer, held = mail_of(world), world.own
     world.inbox, world.own = [], nobody  # type: ignore[method-assign]
     with pytest.raises(Fenced):
-        await mail.brought("t", "cancel", write({"by": "alice"}))
-    assert await mail.cancels("t")
-    assert mail.wished == {"t"}
+        await inbox_consumer.brought("t", "cancel", write({"by": "alice"}))
+    assert await inbox_consumer.cancels("t")
+    assert inbox_consumer.pending_cancels == {"t"}
     world.own = held  # type: ignore[method-assign]
-    await mail.take_in("t")
+    await inbox_consumer.consume_inbox("t")
     assert owner.taken == ["cancel by alice"]
-    assert not await mail.cancels("t")
+    assert not await inbox_consumer.cancels("t")
 
 
 async def test_a_wish_to_cancel_what_has_ended_is_forgotten_and_claims_nothing() -> None:
     """Its owner heard of it from another host. Whoever kept the wish would look for an owner for ever."""
     world = World(Owner(working=False, rests=True), taken_by_another=True)
-    mail, reasons = mail_of(world), list[str]()
+    inbox_consumer, reasons = mail_of(world), list[str]()
 
     async def own(_: str, reason: str = "") -> None:
         reasons.append(reason)
 
     world.inbox, world.own = [], own  # type: ignore[method-assign]
     with pytest.raises(Fenced):
-        await mail.brought("t", "cancel", write({"by": "alice"}))
+        await inbox_consumer.brought("t", "cancel", write({"by": "alice"}))
     reasons.clear()
-    await mail.take_in("t")
-    assert (reasons, mail.wished) == (["", "inbox"], {"t"}), "somebody living has it"
+    await inbox_consumer.consume_inbox("t")
+    assert (reasons, inbox_consumer.pending_cancels) == (["", "inbox"], {"t"}), "somebody living has it"
     world.terminal = True
     reasons.clear()
-    await mail.take_in("t")
-    assert (reasons, mail.wished) == ([""], set())
+    await inbox_consumer.consume_inbox("t")
+    assert (reasons, inbox_consumer.pending_cancels) == ([""], set())
 
 
 async def nobody(_: str, reason: str = "") -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bridge.journal import Fence, Tip
 from bridge.quorum import VoterView
 from sidecar.records import HandoffRow
-from sidecar.runtime.recovery.scanner import Orphans
+from sidecar.runtime.recovery.scanner import OrphanTracker
 
 
 def row(committed: int, *, released: bool) -> HandoffRow:
@@ -14,7 +14,7 @@ def row(committed: int, *, released: bool) -> HandoffRow:
 
 
 def test_what_was_given_up_is_an_orphan_from_when_that_is_committed() -> None:
-    orphans = Orphans()
+    orphans = OrphanTracker()
     assert orphans.waited_ms(row(0, released=True), 10.0) == 0
     assert orphans.waited_ms(row(0, released=True), 10.25) == 250
     assert orphans.waited_ms(row(3, released=True), 10.5) == 0  # nobody could take it earlier
@@ -22,7 +22,7 @@ def test_what_was_given_up_is_an_orphan_from_when_that_is_committed() -> None:
 
 
 def test_a_dead_owners_is_one_from_the_first_look() -> None:
-    orphans = Orphans()
+    orphans = OrphanTracker()
     assert orphans.waited_ms(row(2, released=False), 10.0) == 0
     assert orphans.waited_ms(row(3, released=False), 10.5) == 500
     orphans.keep(["t"])

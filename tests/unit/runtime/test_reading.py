@@ -14,7 +14,7 @@ from bridge.jsontext import write
 from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, ListQuery, TaskView
 from sidecar.runtime.requests import reads
-from sidecar.runtime.requests.reads import Reading
+from sidecar.runtime.requests.reads import TaskQueries
 from sidecar.store.sqlite.store import SqliteStore
 
 ME = Caller()
@@ -60,8 +60,8 @@ class World:
         return views, len(views), None
 
 
-def reading_of(world: World) -> Reading:
-    return Reading(cast("Any", world), cast("Any", world))
+def reading_of(world: World) -> TaskQueries:
+    return TaskQueries(cast("Any", world), cast("Any", world))
 
 
 async def test_folds_are_kept_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:

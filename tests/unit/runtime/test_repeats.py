@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sidecar.records import KeyRow
-from sidecar.runtime.ownership.owner import placed
+from sidecar.runtime.ownership.owner import input_generation
 
 
 @pytest.mark.parametrize(
@@ -26,4 +26,4 @@ def test_what_came_since_the_sender_looked_may_be_the_same(
     stands: str, seen: int, digest: str, expected: tuple[int, bool]
 ) -> None:
     inputs = [{"id": "other", "digest": digest}, *({"id": "m", "digest": each} for each in stands)]
-    assert placed(inputs, "m", KeyRow("k", seen, "t", digest, False)) == expected
+    assert input_generation(inputs, "m", KeyRow("k", seen, "t", digest, False)) == expected

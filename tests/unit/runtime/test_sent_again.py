@@ -12,7 +12,7 @@ from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.quorum import VoterView
 from sidecar.records import HandoffRow, KeyRow
 from sidecar.runtime.requests.intake import _sent
-from sidecar.runtime.streams import Hub
+from sidecar.runtime.streams import StreamHub
 
 FENCE = Fence(1, "s")
 QUESTION = [Draft(Kind.EVENT, b'{"event":{}}'), Draft(Kind.SUSPENDED, b"{}")]
@@ -44,5 +44,5 @@ async def test_an_answer_that_is_sent_again_is_shown_the_next_question(
     before = HandoffRow("t", voter, "s", released=False, terminal=False, state="", task_state="", status_at=0)
     key = KeyRow("key", generation, "t", "intent", answered=False)
     sent = _sent("t", 0, before, MessageKey("", "anonymous", "t", "m"), key, attached=True)
-    async with aclosing(Hub(read, watch).tail("t", sent.after, since=sent.since)) as batches:
+    async with aclosing(StreamHub(read, watch).tail("t", sent.after, since=sent.since)) as batches:
         assert [frame.seq async for batch in batches for frame in batch] == [question]

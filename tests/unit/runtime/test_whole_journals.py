@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from bridge.journal import Entry, Kind
-from sidecar.runtime.ownership.registry import Ownership
+from sidecar.runtime.ownership.registry import OwnerRegistry
 from tests.unit.journals import TASK, journal
 
 
@@ -27,4 +27,4 @@ class Pieces:
 async def test_a_short_answer_is_not_the_end(size: int) -> None:
     written = journal(Kind.DISPATCHED, Kind.CLAIMED, Kind.BOUND, Kind.INPUT, Kind.INPUT)
     node: Any = SimpleNamespace(store=Pieces(written, size))
-    assert await Ownership(node).journal(TASK) == written
+    assert await OwnerRegistry(node).journal(TASK) == written

@@ -19,8 +19,8 @@ from google.protobuf import json_format
 from bridge.a2a.extension import RUN, run_metadata, take
 from bridge.a2a.fold import TaskFold
 from bridge.a2a.outcomes import Finish, Show, Step
-from bridge.a2a.reconcile import Run
-from bridge.a2a.shown import Shown
+from bridge.a2a.reconcile import RunReconciler
+from bridge.a2a.shown import ShownOutput
 from sidecar.worker import DurableRun, durable_run
 
 Json = dict[str, Any]
@@ -52,7 +52,7 @@ class Sidecar:
     """As much of one as a run can see, and the client behind it."""
 
     def __init__(self) -> None:
-        self.shown = Shown()
+        self.shown = ShownOutput()
         self.client = TaskFold()
         self.events = 0
         self.attempts = 0
@@ -60,7 +60,7 @@ class Sidecar:
 
     async def run(self, work: Work, done: list[int], events_max: int = 10_000) -> None:
         self.attempts += 1
-        run = Run(self.shown, fresh=self.attempts == 1)
+        run = RunReconciler(self.shown, fresh=self.attempts == 1)
 
         def deliver(event: Json) -> None:
             marks, event = take(event)

@@ -18,7 +18,7 @@ from bridge.a2a.dialect import V03, V10, Operation
 from bridge.a2a.faults import A2AFault, name_of
 from sidecar import legacy
 from sidecar.front.asgi import Scope
-from sidecar.front.bindings.grpc.messages import MISFITS, request_of, status_of, unsayable
+from sidecar.front.bindings.grpc.messages import MISFITS, request_of, status_of, unencodable_error
 from sidecar.front.bindings.grpc.service import Service
 from sidecar.front.errors import error_of
 from sidecar.records import Json
@@ -50,7 +50,7 @@ class LegacyService(Service):
                 return results.for_grpc(operation.name, text)
             return await asyncio.to_thread(results.for_grpc, operation.name, text)
         except MISFITS as error:
-            raise unsayable(error) from error
+            raise unencodable_error(error) from error
 
     def _refusal(self, error: Exception) -> GrpcStatus:
         """Encodes an error as 0.3 servers do: its name in the text, and no details."""

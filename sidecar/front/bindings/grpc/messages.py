@@ -84,10 +84,10 @@ def message_of(text: bytes, kind: type[Message]) -> Message:
     try:
         return json_format.ParseDict(value, kind(), ignore_unknown_fields=True)
     except MISFITS as error:
-        raise unsayable(error) from error
+        raise unencodable_error(error) from error
 
 
-def unsayable(error: Exception) -> A2AFault:
+def unencodable_error(error: Exception) -> A2AFault:
     """Returns the error for an answer that protobuf cannot represent."""
     told = f"The agent's answer cannot be carried over gRPC; use another binding: {error}"
     return A2AFault("InvalidAgentResponse", told)

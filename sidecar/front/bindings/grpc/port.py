@@ -12,8 +12,8 @@ from importlib import import_module
 from typing import Any
 
 from sidecar.errors import ConfigError
-from sidecar.front.card import CardDesk
-from sidecar.front.keepalive import Attendance
+from sidecar.front.card import CardCache
+from sidecar.front.keepalive import ResponseTracker
 from sidecar.front.operations import Operations
 from sidecar.front.settings import FrontSettings
 from sidecar.net.server import CLOSE_WITHIN_S, bind
@@ -29,7 +29,7 @@ class GrpcPort:
 
     Args:
         operations: the A2A operations.
-        attendance: tracks the front's long-running responses.
+        response_tracker: tracks the front's long-running responses.
         desk: reports whether the agent offers gRPC, and advertises the port.
         settings: the listen address and limits.
         observer: records metrics.
@@ -38,12 +38,12 @@ class GrpcPort:
     def __init__(
         self,
         operations: Operations,
-        attendance: Attendance,
-        desk: CardDesk,
+        response_tracker: ResponseTracker,
+        desk: CardCache,
         settings: FrontSettings,
         observer: Observer,
     ) -> None:
-        self._parts = (operations, attendance, desk, settings, observer)
+        self._parts = (operations, response_tracker, desk, settings, observer)
         self._desk = desk
         self._settings = settings
         self._looked = asyncio.Event()

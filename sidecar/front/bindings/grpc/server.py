@@ -19,7 +19,7 @@ PING_LEAST_MS = 1000
 PING_TIMEOUT_MS = 20_000
 
 
-async def started(parts: tuple[Any, ...], settings: FrontSettings, address: str) -> grpc.aio.Server:
+async def start_server(parts: tuple[Any, ...], settings: FrontSettings, address: str) -> grpc.aio.Server:
     """Starts a server and returns it.
 
     Args:

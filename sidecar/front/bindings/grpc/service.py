@@ -23,20 +23,20 @@ from grpc.aio import ServicerContext
 from bridge import jsontext
 from bridge.a2a.dialect import OPERATIONS, V10, VERSION_HEADER, Operation
 from bridge.a2a.faults import A2AFault
-from bridge.a2a.shapes import settle_request
+from bridge.a2a.shapes import normalise_request
 from sidecar.errors import RpcError
 from sidecar.front.asgi import Scope, end_to_end, header, metadata_of
 from sidecar.front.bindings.grpc.messages import SERVICE, answer_type, message_of, params_of, status_of
-from sidecar.front.card import CardDesk
-from sidecar.front.errors import is_answer, response_of, unusable
-from sidecar.front.keepalive import Attendance, Outcome
+from sidecar.front.card import CardCache
+from sidecar.front.errors import is_final_error, response_of, unusable_card_error
+from sidecar.front.keepalive import Outcome, ResponseTracker
 from sidecar.front.operations import Call, Operations
-from sidecar.front.request import call_of, caller_of, check_version, echoed
+from sidecar.front.request import call_of, caller_of, check_version, extension_echo
 from sidecar.front.responses import DRAINED, STALE, UNJOURNALLED
 from sidecar.front.settings import FrontSettings
 from sidecar.legacy import LARGE_BYTES
 from sidecar.ports import Observer
-from sidecar.records import Frame, Json, Sent
+from sidecar.records import AcceptedMessage, Frame, Json
 
 T = TypeVar("T")
 Method = Callable[[bytes, ServicerContext], Awaitable[Message | None]]
@@ -50,7 +50,7 @@ class Service:
 
     Args:
         operations: the A2A operations.
-        attendance: tracks the front's long-running responses.
+        response_tracker: tracks the front's long-running responses.
         desk: serves GetExtendedAgentCard.
         settings: supplies the public URL.
         observer: records metrics.
@@ -68,13 +68,13 @@ class Service:
     def __init__(
         self,
         operations: Operations,
-        attendance: Attendance,
-        desk: CardDesk,
+        response_tracker: ResponseTracker,
+        desk: CardCache,
         settings: FrontSettings,
         observer: Observer,
     ) -> None:
         self._operations = operations
-        self._attendance = attendance
+        self._response_tracker = response_tracker
         self._desk = desk
         self._prefix = urlsplit(settings.public_url).path.rstrip("/")
         self._observer = observer
@@ -93,8 +93,8 @@ class Service:
     async def _params(self, name: str, request: bytes) -> Json:
         """Converts a request to the method ``name`` to A2A 1.0 parameters."""
         if len(request) < LARGE_BYTES:
-            return settle_request(name, params_of(name, request))
-        return settle_request(name, await asyncio.to_thread(params_of, name, request))
+            return normalise_request(name, params_of(name, request))
+        return normalise_request(name, await asyncio.to_thread(params_of, name, request))
 
     async def _message(self, operation: Operation, text: bytes) -> Message:
         """Converts a result or an event to the operation's response message."""
@@ -174,13 +174,13 @@ class Service:
     @asynccontextmanager
     async def _accepted(
         self, asked: Operations, call: Call, context: ServicerContext, *, unary: bool = False
-    ) -> AsyncIterator[Sent]:
+    ) -> AsyncIterator[AcceptedMessage]:
         """Sends a message, and marks it as answered once the client has received the outcome."""
         sent = await asked.send(call, unary=unary)
         try:
             yield sent
         except Exception as error:
-            if is_answer(error):
+            if is_final_error(error):
                 context.add_done_callback(partial(_told, asked, sent))
             raise
         context.add_done_callback(partial(_told, asked, sent))
@@ -197,7 +197,7 @@ class Service:
 
         outcome = Outcome.DONE
         try:
-            outcome = await self._attendance.attend(working(), _nothing, _calm)
+            outcome = await self._response_tracker.attend(working(), _nothing, _calm)
         except asyncio.CancelledError:
             outcome = Outcome.CLIENT_LEFT
             raise
@@ -209,7 +209,7 @@ class Service:
 
     def _said(self, asked: Operations, call: Call) -> tuple[tuple[str, str], ...]:
         """Returns the initial metadata: the extension's confirmation, and the stale and unjournalled flags."""
-        pairs = echoed(call) if asked.kept else [*echoed(call), UNJOURNALLED]
+        pairs = extension_echo(call) if asked.kept else [*extension_echo(call), UNJOURNALLED]
         if asked.stale:
             self._observer.count("front.stale")
             pairs = [*pairs, STALE]
@@ -247,12 +247,12 @@ class Service:
             return self._desk.rewritten(value["result"], scope)
         error = value.get("error") if isinstance(value, dict) else None
         if not isinstance(error, dict) or type(error.get("code")) is not int:
-            raise unusable(answer.status)
+            raise unusable_card_error(answer.status)
         told = RpcError(error["code"], str(error.get("message", "")), error.get("data"))
         raise told.with_response(answer if answer.status >= 400 else None)
 
 
-def _told(asked: Operations, sent: Sent, context: ServicerContext) -> None:
+def _told(asked: Operations, sent: AcceptedMessage, context: ServicerContext) -> None:
     if context.done():  # neither cancelled nor past its deadline
         asked.answered(sent)
 

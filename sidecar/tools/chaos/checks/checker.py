@@ -18,7 +18,7 @@ from typing import Any
 
 from sidecar.tools.chaos.checks.observations import (
     TERMINAL,
-    Folded,
+    ClientView,
     folded,
     looks_at,
     terminal,
@@ -198,7 +198,7 @@ def reads_agree(record: Record) -> list[str]:
         for op in record.streams.get(task, []):
             if "task" not in op.frames[0][2] or not terminal(op.frames[-1][2]) or not finals:
                 continue
-            fold = Folded()
+            fold = ClientView()
             for _, _, event in op.frames:
                 fold.apply(event)
             if fold.whole != finals[0].whole:
@@ -352,7 +352,7 @@ def judge(lines: list[Json]) -> dict[str, list[str]]:
     return {name: wrong for name, wrong in found.items() if wrong}
 
 
-def final_task(record: Record, task: str) -> Folded | None:
+def final_task(record: Record, task: str) -> ClientView | None:
     """Returns a task as GetTask reported it after the storm, or None."""
     answers = [op.end["answer"] for op in record.gets.get(task, []) if op.client == FINAL]
     return folded(answers[-1]) if answers else None
@@ -431,7 +431,7 @@ def _of_the_end(record: Record, task: str) -> Iterator[str]:
         yield from _of_the_words(record, task, final)
 
 
-def _of_the_words(record: Record, task: str, final: Folded) -> Iterator[str]:
+def _of_the_words(record: Record, task: str, final: ClientView) -> Iterator[str]:
     script = record.scripts[task]
     whole = outcome(script, [*record.answers.get(task, []), *[""] * script.questions])
     said = [text for _, text in final.said]

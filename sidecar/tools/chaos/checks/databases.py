@@ -18,7 +18,7 @@ AFTER_THE_END = {"claimed", "voters", "answered"}
 MEMBERS = "members"
 
 
-class Line(NamedTuple):
+class StoredEntry(NamedTuple):
     """One journal entry as stored in a database."""
 
     seq: int
@@ -57,7 +57,7 @@ def disagreements(stores: Sequence[Path], voters: int) -> list[str]:
     return found
 
 
-def _journals(store: Path) -> dict[str, list[Line]]:
+def _journals(store: Path) -> dict[str, list[StoredEntry]]:
     file = sqlite3.connect(f"file:{store}?mode=ro", uri=True)
     try:
         known = file.execute(
@@ -68,17 +68,17 @@ def _journals(store: Path) -> dict[str, list[Line]]:
         file.close()
 
 
-def _lines(file: sqlite3.Connection, number: int, committed: int) -> Iterator[Line]:
+def _lines(file: sqlite3.Connection, number: int, committed: int) -> Iterator[StoredEntry]:
     first = number << 32
     rows = file.execute(
         "SELECT position - ?, fence_n, fence_session, kind, prev, hash FROM entries "
         "WHERE position > ? AND position <= ? ORDER BY position",
         (first, first, first + committed),
     )
-    return (Line(*row) for row in rows.fetchall())
+    return (StoredEntry(*row) for row in rows.fetchall())
 
 
-def _wrong(lines: list[Line]) -> Iterator[str]:
+def _wrong(lines: list[StoredEntry]) -> Iterator[str]:
     if [each.seq for each in lines] != list(range(1, len(lines) + 1)):
         yield "there are gaps"
     for a, b in pairwise(lines):

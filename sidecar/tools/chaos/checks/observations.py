@@ -16,7 +16,7 @@ Json = dict[str, Any]
 TERMINAL = frozenset({"COMPLETED", "FAILED", "CANCELED", "REJECTED"})
 
 
-class Folded:
+class ClientView:
     """A client's view of a task after a sequence of events.
 
     Attributes:
@@ -102,9 +102,9 @@ def terminal(event: Json) -> str:
 # Clients' observations of task progress over time, for the invariants about timing and order.
 
 
-def folded(task: Json) -> Folded:
+def folded(task: Json) -> ClientView:
     """Returns the fold of a single Task object."""
-    fold = Folded()
+    fold = ClientView()
     fold.apply({"task": task})
     return fold
 
@@ -124,7 +124,7 @@ def looks_at(record: Record, task: str) -> list[tuple[float, float, tuple[int, i
     for op in record.streams.get(task, []):
         if "task" not in op.frames[0][2]:
             continue
-        fold = Folded()
+        fold = ClientView()
         for index, (t, _, event) in enumerate(op.frames):
             fold.apply(event)
             # Only a snapshot is a read: a send starts at the task's beginning, and later frames may lag.

@@ -78,7 +78,7 @@ PAYS_EVERY: Final = 3
 _ENDS: Final = {LATE: ("expired", "deadline"), DOOMED: ("failed", "max_attempts")}
 
 
-class Broken(NamedTuple):
+class Violation(NamedTuple):
     """A violation: its type, the job and a description."""
 
     harm: str
@@ -128,7 +128,7 @@ def runs(notes: Sequence[Note]) -> dict[int, Runs]:
 
 def judge(
     jobs: Mapping[int, Job], said: Mapping[int, Runs], kept: Mapping[int, Journal], paid: Mapping[str, list[str]]
-) -> list[Broken]:
+) -> list[Violation]:
     """Returns all violations.
 
     Args:
@@ -137,15 +137,15 @@ def judge(
         kept: the stored journals, by job number.
         paid: the receipts in the payment log, by key.
     """
-    found: list[Broken] = []
+    found: list[Violation] = []
     for number, job in jobs.items():
         journal, run = kept.get(number), said.get(number, Runs())
         if journal is None:
             if job.kind != LATE:  # a late job may have expired before any worker dispatched it
-                found.append(Broken(LOST, number, "the store has no such handoff"))
+                found.append(Violation(LOST, number, "the store has no such handoff"))
             continue
         wrong = [*_of_the_end(job, journal), *_of_steps(job, journal, run), *_of_payments(job, journal, paid)]
-        found += [Broken(harm, number, how) for harm, how in wrong]
+        found += [Violation(harm, number, how) for harm, how in wrong]
     return found
 
 

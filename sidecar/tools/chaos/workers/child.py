@@ -19,7 +19,19 @@ from typing import Any, Final
 
 from sidecar import failpoints
 from sidecar.supervisor import command
-from sidecar.tools.chaos.workers.notes import BANK, BEGUN, DOING, DONE, ENDED, JOBS, LOST, NOTES, STORE, Pen, paid
+from sidecar.tools.chaos.workers.notes import (
+    BANK,
+    BEGUN,
+    DOING,
+    DONE,
+    ENDED,
+    JOBS,
+    LOST,
+    NOTES,
+    STORE,
+    LineAppender,
+    paid,
+)
 from sidecar.tools.chaos.workers.plan import DOOMED, LATE, PAID
 from sidecar.worker import (
     NOT_DONE,
@@ -50,8 +62,8 @@ class Worker:
 
     def __init__(self, directory: Path, name: str) -> None:
         self._store, self._name = Store(directory / STORE), name
-        self._notes, self._jobs, self._bank = Pen(directory / NOTES), directory / JOBS, directory / BANK
-        self._till = Pen(self._bank)
+        self._notes, self._jobs, self._bank = LineAppender(directory / NOTES), directory / JOBS, directory / BANK
+        self._till = LineAppender(self._bank)
         self._handoffs: dict[int, str] = {}
         self._over: set[int] = set()
 

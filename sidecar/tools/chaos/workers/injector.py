@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from sidecar.testing.nursery import Forked, Nursery
+from sidecar.testing.nursery import ForkedProcess, ForkServer
 from sidecar.tools.chaos.workers import plan as planned
 from sidecar.tools.chaos.workers.notes import BEGUN, ENDED, JOBS, NOTES, STORE, Note, Tail
 from sidecar.tools.chaos.workers.plan import Job, Kill, Plan
@@ -49,14 +49,14 @@ class Death(NamedTuple):
     point: str
 
 
-class _Life:
+class _ProcessSlot:
     """A worker or supervisor slot and its current process."""
 
     def __init__(self, role: str, name: str, directory: Path) -> None:
         self.role, self.name, self.log = role, name, directory / f"{name}.log"
         self.point, self.killed = "", True
         self._directory, self._log_began = directory, 0
-        self._process: Forked | None = None
+        self._process: ForkedProcess | None = None
 
     @property
     def pid(self) -> int:
@@ -66,7 +66,7 @@ class _Life:
     def alive(self) -> bool:
         return self._process is not None and self._process.poll() is None
 
-    def start(self, nursery: Nursery, point: str) -> None:
+    def start(self, nursery: ForkServer, point: str) -> None:
         self.point, self.killed = point, False
         with self.log.open("ab") as log:
             self._log_began = log.tell()
@@ -102,9 +102,9 @@ class World:
         self._notes = Tail(directory / NOTES)
         self._at_work: dict[int, int] = {}
         self._points: dict[str, str] = {}
-        self._nursery = Nursery(IMPORTED)
-        workers = [_Life(WORKER, f"worker-{n}", directory) for n in range(plan.workers)]
-        supervisors = [_Life(SUPERVISOR, f"supervisor-{n}", directory) for n in range(plan.supervisors)]
+        self._nursery = ForkServer(IMPORTED)
+        workers = [_ProcessSlot(WORKER, f"worker-{n}", directory) for n in range(plan.workers)]
+        supervisors = [_ProcessSlot(SUPERVISOR, f"supervisor-{n}", directory) for n in range(plan.supervisors)]
         self._lives = [*workers, *supervisors]
         self._write()
 
@@ -167,7 +167,7 @@ class World:
         new.write_text(json.dumps([*self._open.values()]), "utf-8")
         new.replace(self._directory / JOBS)
 
-    def _again(self, life: _Life) -> None:
+    def _again(self, life: _ProcessSlot) -> None:
         if not life.killed:
             if life.point and BY_ITSELF in life.said():
                 self.deaths.append(Death(time.monotonic(), life.pid, life.role, eldest=False, point=life.point))
@@ -187,7 +187,7 @@ class World:
         if victims and kill.point:
             self._points[victims[0].name] = kill.point
 
-    def _victims(self, kill: Kill) -> Iterator[_Life]:
+    def _victims(self, kill: Kill) -> Iterator[_ProcessSlot]:
         alive = [life for life in self._lives if life.alive]
         workers = [life for life in alive if life.role == WORKER]
         busy = [life for life in workers if life.pid in self._at_work] or workers

@@ -35,7 +35,7 @@ class Note(NamedTuple):
     step: int
 
 
-class Pen:
+class LineAppender:
     """Appends lines to a file that several processes share."""
 
     def __init__(self, path: Path) -> None:

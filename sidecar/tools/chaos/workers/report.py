@@ -8,7 +8,7 @@ from dataclasses import asdict
 from statistics import median
 from typing import Any
 
-from sidecar.tools.chaos.workers.checker import HARMS, Broken, Journal, Pause, Runs
+from sidecar.tools.chaos.workers.checker import HARMS, Journal, Pause, Runs, Violation
 from sidecar.tools.chaos.workers.injector import SUPERVISOR, WORKER, Death
 from sidecar.tools.chaos.workers.plan import DOOMED, LATE, Job, Plan
 
@@ -18,7 +18,7 @@ GREEN, RED = 32, 31
 
 def figures(
     plan: Plan, jobs: Mapping[int, Job], said: Mapping[int, Runs], kept: Mapping[int, Journal],
-    deaths: Sequence[Death], found: tuple[Sequence[Broken], Sequence[Pause], Sequence[str]],
+    deaths: Sequence[Death], found: tuple[Sequence[Violation], Sequence[Pause], Sequence[str]],
 ) -> Json:  # fmt: skip
     """Returns a storm's statistics and violations."""
     broken, pauses, wrong = found

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
-from sidecar.tools.conform.fixture import Broken, Stand
+from sidecar.tools.conform.fixture import Broken, Fixture
 
 
-def dispatched_twice(at: Stand) -> None:
+def dispatched_twice(at: Fixture) -> None:
     """Dispatches the same inputs twice in different key order, then with a different key."""
     first = at.fresh("conform", {"a": 1, "b": 2}, key="one")
     again = at.lib.dispatch(at.open(), "conform", {"b": 2, "a": 1}, key="one")
@@ -18,14 +18,14 @@ def dispatched_twice(at: Stand) -> None:
         raise Broken("a different key returned the same handoff")
 
 
-def inputs_changed(at: Stand) -> None:
+def inputs_changed(at: Fixture) -> None:
     """Tampers with a handoff's inputs in the database."""
     handoff = at.fresh("conform", {"pay": "1111"})
     changed = at.lib.altered(at.store, b"1111", b"9999")
     at.refuses("a handoff whose inputs were changed", at.lib.claim, changed, handoff, "w")
 
 
-def checkpoint_changed(at: Stand) -> None:
+def checkpoint_changed(at: Fixture) -> None:
     """Tampers with a checkpoint in the database."""
     handoff = at.fresh()
     work = at.lib.claim(at.store, handoff, "w")
@@ -36,7 +36,7 @@ def checkpoint_changed(at: Stand) -> None:
     at.refuses("resuming from it", at.lib.recover, changed, handoff, "w", wait_s=0)
 
 
-def nan_beside_others(at: Stand) -> None:
+def nan_beside_others(at: Fixture) -> None:
     """Puts ``NaN`` in one handoff's inputs, and kills a worker that owns it and a second handoff."""
     fine, both = at.fresh(), list[str]()
     if at.does(lambda: both.append(at.fresh("conform", {"x": math.nan}))):
@@ -50,7 +50,7 @@ def nan_beside_others(at: Stand) -> None:
     work.complete("done")
 
 
-def odd_values(at: Stand) -> None:
+def odd_values(at: Fixture) -> None:
     """Checkpoints lone surrogates, integer keys, deep nesting and infinity: each must fail or round-trip."""
     deep: Any = 1
     for _ in range(5000):

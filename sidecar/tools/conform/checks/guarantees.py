@@ -6,10 +6,10 @@ from typing import Any
 
 from sidecar.tools.conform import actors
 from sidecar.tools.conform.checks.limits import WHOLE
-from sidecar.tools.conform.fixture import Broken, Stand
+from sidecar.tools.conform.fixture import Broken, Fixture
 
 
-def no_result_is_lost(at: Stand) -> None:
+def no_result_is_lost(at: Fixture) -> None:
     """Kills a worker midway; a second worker finishes the handoff and a third reads the result."""
     handoff = at.fresh("conform.count", {"target": 20})
     first = at.start(actors.counts, handoff, 20)
@@ -31,7 +31,7 @@ def no_result_is_lost(at: Stand) -> None:
         )
 
 
-def no_inputs_are_crossed(at: Stand) -> None:
+def no_inputs_are_crossed(at: Fixture) -> None:
     """Dispatches two handoffs with different inputs and claims them from another session."""
     other, wanted = at.open(), {at.fresh("conform", {"n": number}): {"n": number} for number in (1, 2)}
     for handoff, inputs in wanted.items():
@@ -41,7 +41,7 @@ def no_inputs_are_crossed(at: Stand) -> None:
         work.complete(inputs)
 
 
-def no_result_is_untyped(at: Stand) -> None:
+def no_result_is_untyped(at: Fixture) -> None:
     """Submits results that violate the contract's schema."""
     wrongs: tuple[Any, ...] = ({"n": "x"}, {}, [], None)
     for wrong in wrongs:
@@ -51,7 +51,7 @@ def no_result_is_untyped(at: Stand) -> None:
             raise Broken("the result was refused, but the handoff is completed")
 
 
-def no_budget_is_overrun(at: Stand) -> None:
+def no_budget_is_overrun(at: Fixture) -> None:
     """Reports steps and spend beyond their caps."""
     for cap in ("max_steps", "max_spend_usd"):
         work = at.lib.claim(at.store, at.fresh("conform", {}, None, {cap: 2}), "w")
@@ -64,7 +64,7 @@ def no_budget_is_overrun(at: Stand) -> None:
             raise Broken(f"after exceeding {cap} the handoff is {found['status']}, with no reason recorded")
 
 
-def no_runner_is_needed(at: Stand) -> None:
+def no_runner_is_needed(at: Fixture) -> None:
     """Suspends a handoff, exports it and completes it in another store."""
     other, handoff = at.elsewhere(), at.fresh("conform", {"n": 1})
     work = at.lib.claim(at.store, handoff, "here")

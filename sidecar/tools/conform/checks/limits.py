@@ -8,7 +8,7 @@ import time
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from sidecar.tools.conform import actors
-from sidecar.tools.conform.fixture import PATIENCE_S, Broken, NotHere, Stand, pause
+from sidecar.tools.conform.fixture import PATIENCE_S, Broken, Fixture, NotHere, pause
 
 SILENCE_S = 12.0
 """Longer than any lease, so that only renewals can keep the handoff."""
@@ -16,7 +16,7 @@ SILENCE_S = 12.0
 WHOLE = {"type": "object", "properties": {"n": {"type": "integer"}}, "required": ["n"]}
 
 
-def caps(at: Stand) -> None:
+def caps(at: Fixture) -> None:
     """Tries a second attempt beyond the cap, invalid spend, work after a cap, and a time cap over two owners."""
     once = at.fresh("conform", {}, None, {"max_attempts": 1})
     at.killed([once])
@@ -46,7 +46,7 @@ def caps(at: Stand) -> None:
     at.refuses("a result after 2.4 s of work with a cap of 2 s", work.complete, {"late": True})
 
 
-def thinks(at: Stand) -> None:
+def thinks(at: Fixture) -> None:
     """Leaves a live worker silent for longer than any lease."""
     work = at.lib.claim(at.store, at.fresh(), "thinker")
     work.checkpoint({"n": 1})
@@ -57,7 +57,7 @@ def thinks(at: Stand) -> None:
         raise Broken("a live worker was given up because it was silent")
 
 
-def mended(at: Stand) -> None:
+def mended(at: Fixture) -> None:
     """Submits an invalid result and then a valid one; dispatches a dead letter's work again."""
     work = at.lib.claim(at.store, at.fresh("conform", {}, WHOLE), "w")
     at.refuses("a result that breaks the schema", work.complete, {"n": "x"})
@@ -72,7 +72,7 @@ def mended(at: Stand) -> None:
     at.lib.claim(at.store, at.fresh("conform", {}, WHOLE, parent=dead), "w").complete({"n": 1})
 
 
-def clock_jumps(at: Stand) -> None:
+def clock_jumps(at: Fixture) -> None:
     """Sets a standby's wall clock an hour ahead, then an hour behind."""
     work = at.lib.claim(at.store, at.fresh(), "w")
     if at.start(actors.jumped, work.handoff, 3600.0).hear() == "taken":
@@ -84,7 +84,7 @@ def clock_jumps(at: Stand) -> None:
         raise Broken(f"a backward clock jump blocks recovery of a dead worker's handoff: {told}")
 
 
-def outside(at: Stand) -> None:
+def outside(at: Fixture) -> None:
     """Dispatches a schema that refers to a URL, and has a worker approve its own request."""
     asked = list[str]()
 
@@ -116,7 +116,7 @@ def outside(at: Stand) -> None:
         raise Broken("a worker has approved its own request")
 
 
-def opened_by_many(at: Stand) -> None:
+def opened_by_many(at: Fixture) -> None:
     """Opens a new store from twelve processes at once, then runs two supervisors with the same name."""
     many = [at.start(actors.begins) for _ in range(12)]
     for each in many:
@@ -128,7 +128,7 @@ def opened_by_many(at: Stand) -> None:
     _one_supervisor_acts(at)
 
 
-def _one_supervisor_acts(at: Stand) -> None:
+def _one_supervisor_acts(at: Fixture) -> None:
     """Checks that one of two same-named supervisors is active, and that the other takes over when it dies."""
     if not at.is_place:
         raise NotHere("twelve processes opened the store; dhp-supervisor supports only directories")

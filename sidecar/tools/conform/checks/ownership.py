@@ -8,15 +8,15 @@ from __future__ import annotations
 from typing import Any
 
 from sidecar.tools.conform import actors
-from sidecar.tools.conform.faults import Halted, Halts
-from sidecar.tools.conform.fixture import PATIENCE_S, PLACES_MAX, Broken, Stand, everywhere
+from sidecar.tools.conform.faults import PausedThread, PauseHook
+from sidecar.tools.conform.fixture import PATIENCE_S, PLACES_MAX, Broken, Fixture, everywhere
 
 OLD, NEW = {"by": "old"}, {"by": "new"}
 
 
-def wanted_by_many(at: Stand) -> None:
+def wanted_by_many(at: Fixture) -> None:
     """Races two workers that each claim and complete the same handoff."""
-    slow = at.open(Halts())
+    slow = at.open(PauseHook())
 
     def work(handoff: str) -> None:
         at.lib.claim(slow, handoff, "old").complete(OLD)
@@ -30,7 +30,7 @@ def wanted_by_many(at: Stand) -> None:
         _one_end(at, handoff, old=_done(at, first), new=second)
 
 
-def killed_while_claiming(at: Stand) -> None:
+def killed_while_claiming(at: Fixture) -> None:
     """Sends SIGKILL before each store call of a claim, for a new handoff and for a dead worker's."""
     left, orphans = [], [at.fresh() for _ in range(PLACES_MAX)]
     at.killed(orphans)
@@ -44,9 +44,9 @@ def killed_while_claiming(at: Stand) -> None:
         raise Broken(f"{len(stranded)} of {len(left)} crashes left a handoff that no worker can claim")
 
 
-def written_late(at: Stand) -> None:
+def written_late(at: Fixture) -> None:
     """Pauses a worker during a checkpoint or a completion, replaces it, and lets it continue."""
-    slow, standby = at.open(halts := Halts(), brief=True), at.open(brief=True)
+    slow, standby = at.open(halts := PauseHook(), brief=True), at.open(brief=True)
 
     def begin() -> Any:
         work = at.lib.claim(slow, at.fresh(), "old")
@@ -71,9 +71,9 @@ def written_late(at: Stand) -> None:
         _one_end(at, work.handoff, old=(work, first) in ends and _done(at, first), new=ended)
 
 
-def completed_while_taken_over(at: Stand) -> None:
+def completed_while_taken_over(at: Fixture) -> None:
     """Lets a hung worker wake up and complete while a standby is in the middle of replacing it."""
-    slow, standby = at.open(halts := Halts(), brief=True), at.open(Halts(), brief=True)
+    slow, standby = at.open(halts := PauseHook(), brief=True), at.open(PauseHook(), brief=True)
 
     def begin() -> Any:
         return at.lib.claim(slow, at.fresh(), "old")
@@ -88,7 +88,7 @@ def completed_while_taken_over(at: Stand) -> None:
     for place, owners in enumerate(crossed, 1):
         reached = False
         for work, first in owners:
-            second = Halted(place, replace, work.handoff)
+            second = PausedThread(place, replace, work.handoff)
             reached |= second.reached
             first.finish()
             second.finish()
@@ -97,9 +97,9 @@ def completed_while_taken_over(at: Stand) -> None:
             break
 
 
-def polled_by_many(at: Stand) -> None:
+def polled_by_many(at: Fixture) -> None:
     """Races two standbys for a dead worker's handoff, one running in the middle of the other's claim."""
-    slow, orphans = at.open(Halts()), [at.fresh() for _ in range(PLACES_MAX + 1)]
+    slow, orphans = at.open(PauseHook()), [at.fresh() for _ in range(PLACES_MAX + 1)]
     at.killed(orphans)
     at.takes(orphans.pop()).complete(NEW)
 
@@ -115,7 +115,7 @@ def polled_by_many(at: Stand) -> None:
         _one_end(at, handoff, old=_done(at, first), new=second)
 
 
-def released_in_between(at: Stand) -> None:
+def released_in_between(at: Fixture) -> None:
     """Releases a handoff, claims it again under the same worker id, and writes through the old context."""
     handoff, other = at.fresh(), at.open()
     old = at.lib.claim(at.store, handoff, "w")
@@ -130,9 +130,9 @@ def released_in_between(at: Stand) -> None:
     _one_end(at, handoff, old=False, new=True)
 
 
-def named_alike(at: Stand) -> None:
+def named_alike(at: Fixture) -> None:
     """Replaces a hung session by one with the same worker id, then wakes the old session."""
-    slow, standby = at.open(halts := Halts(), brief=True), at.open(brief=True)
+    slow, standby = at.open(halts := PauseHook(), brief=True), at.open(brief=True)
     handoff = at.fresh()
     old = at.lib.tools(at.lib.claim(slow, handoff, "w"))
     halts.hang()
@@ -145,18 +145,18 @@ def named_alike(at: Stand) -> None:
     _one_end(at, handoff, old=False, new=True)
 
 
-def _finish(at: Stand, handoff: str) -> None:
+def _finish(at: Fixture, handoff: str) -> None:
     at.lib.recover(at.store, handoff, "standby", wait_s=PATIENCE_S).complete(NEW)
 
 
-def _done(at: Stand, who: Halted) -> bool:
+def _done(at: Fixture, who: PausedThread) -> bool:
     """Returns whether the worker's call succeeded. Raises ``Broken`` if it failed with an untyped error."""
     if who.refused is not None and not isinstance(who.refused, at.lib.REFUSED):
         raise Broken(f"a worker got an untyped {type(who.refused).__name__}: {who.refused}"[:200])
     return who.refused is None
 
 
-def _one_end(at: Stand, handoff: str, *, old: bool, new: bool) -> None:
+def _one_end(at: Fixture, handoff: str, *, old: bool, new: bool) -> None:
     """Checks that at most one worker completed the handoff and that its result is the stored one.
 
     If neither did, a standby must be able to complete it.

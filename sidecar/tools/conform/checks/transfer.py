@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from sidecar.tools.conform.fixture import Broken, Stand
+from sidecar.tools.conform.fixture import Broken, Fixture
 
 
-def finished_at_two_hosts(at: Stand) -> None:
+def finished_at_two_hosts(at: Fixture) -> None:
     """Resumes a copy of a running handoff on another host, then resumes a suspended one on both hosts."""
     other, handoff = at.elsewhere(), at.fresh()
     work = at.lib.claim(at.store, handoff, "here")
@@ -22,7 +22,7 @@ def finished_at_two_hosts(at: Stand) -> None:
         raise Broken("an imported result replaced the existing one")
 
 
-def travels_whole(at: Stand) -> None:
+def travels_whole(at: Fixture) -> None:
     """Moves spend and a receipt to another host, and the result back."""
     other, handoff, done = at.elsewhere(), at.fresh("conform", {}, None, {"max_spend_usd": 1.0}), list[str]()
 
@@ -44,7 +44,7 @@ def travels_whole(at: Stand) -> None:
         raise Broken("the result was not transferred back to the first host")
 
 
-def told_to_who_was_away(at: Stand) -> None:
+def told_to_who_was_away(at: Fixture) -> None:
     """Writes three checkpoints while the other host misses the export of the second."""
     other, handoff = at.elsewhere(), at.fresh()
     for number in (1, 2, 3):
@@ -55,7 +55,7 @@ def told_to_who_was_away(at: Stand) -> None:
     _same(at, handoff, other)
 
 
-def sent_together(at: Stand) -> None:
+def sent_together(at: Fixture) -> None:
     """Imports two handoffs from one file."""
     other, both = at.elsewhere(), [at.fresh(), at.fresh()]
     for count, handoff in enumerate(both, 1):
@@ -70,7 +70,7 @@ def sent_together(at: Stand) -> None:
         _same(at, each, other)
 
 
-def arrives_whole(at: Stand) -> None:
+def arrives_whole(at: Fixture) -> None:
     """Imports truncated, modified and spliced exports, then the correct one."""
     handoff, foreign = at.fresh(), at.fresh()
     for each in (handoff, foreign):
@@ -94,7 +94,7 @@ def arrives_whole(at: Stand) -> None:
         _same(at, handoff, other)
 
 
-def put_to_rest_by_a_stranger(at: Stand) -> None:
+def put_to_rest_by_a_stranger(at: Fixture) -> None:
     """Tries to suspend another worker's handoff; then lets the owner suspend it."""
     handoff = at.fresh()
     work = at.lib.claim(at.store, handoff, "w")
@@ -107,7 +107,7 @@ def put_to_rest_by_a_stranger(at: Stand) -> None:
     work.complete("done")
 
 
-def _same(at: Stand, handoff: str, other: object) -> None:
+def _same(at: Fixture, handoff: str, other: object) -> None:
     here, there = (at.state(handoff, store) for store in (at.store, other))
     if here["checkpoints"] != there["checkpoints"]:
         raise Broken(f"{here['checkpoints']} checkpoints were written, the other host has {there['checkpoints']}")

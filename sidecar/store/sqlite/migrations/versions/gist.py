@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import sqlalchemy as sa
 from alembic import op
 
-from bridge.gist import TELLING, WORKING, Gist, folded
+from bridge.gist import TELLING, WORKING, HandoffSummary, folded
 from bridge.journal import Kind
 from bridge.states import State
 
@@ -49,7 +49,9 @@ def _rows(connection: sa.Connection) -> Iterator[dict[str, object]]:
         # A terminal entry alone determines the state. In the previous schema every stored entry is committed.
         first, last = (base + terminal_seq,) * 2 if terminal_seq else (base, base + (1 << _SEQ_BITS) - 1)
         found = connection.execute(_KINDS, {"first": first, "last": last, "telling": telling}).scalars()
-        gist = folded(Gist(State.CLAIMED if terminal_seq else State.ABSENT), [Kind(kind) for kind in found])
+        gist = folded(
+            HandoffSummary(State.CLAIMED if terminal_seq else State.ABSENT), [Kind(kind) for kind in found]
+        )
         yield {
             "id": id_,
             "state": gist.state.value,

@@ -1,0 +1,81 @@
+"""Classes and functions of ``bridge`` that were renamed can still be imported by their former names."""
+
+from __future__ import annotations
+
+from importlib import import_module
+
+import pytest
+
+RENAMED = (
+    ("bridge.a2a.addresses", "Readdresser", "UrlRewriter"),
+    ("bridge.a2a.addresses", "as_called", "public_url_for_host"),
+    ("bridge.a2a.adoption", "Adopted", "AdoptedTask"),
+    ("bridge.a2a.aside", "Aside", "SideResponse"),
+    ("bridge.a2a.aside", "on_the_way", "mark_working"),
+    ("bridge.a2a.card", "Rewritten", "RewrittenCard"),
+    ("bridge.a2a.content", "Place", "ContentPosition"),
+    ("bridge.a2a.content", "Match", "ContentMatcher"),
+    ("bridge.a2a.content", "Run", "PartRun"),
+    ("bridge.a2a.overlap", "Overlap", "OverlapFilter"),
+    ("bridge.a2a.pairing", "Pairing", "ArtifactMatcher"),
+    ("bridge.a2a.receiver", "taken_off", "split_push_config"),
+    ("bridge.a2a.receiver", "kept", "validated_config"),
+    ("bridge.a2a.reconcile", "Run", "RunReconciler"),
+    ("bridge.a2a.remade", "Remade", "RerunArtifact"),
+    ("bridge.a2a.remaking", "Remaking", "ArtifactReconciler"),
+    ("bridge.a2a.retelling", "Retelling", "StatusReconciler"),
+    ("bridge.a2a.routes", "Match", "RouteMatch"),
+    ("bridge.a2a.shapes", "settle_request", "normalise_request"),
+    ("bridge.a2a.shapes", "settle_event", "normalise_event"),
+    ("bridge.a2a.shapes", "settle_task", "normalise_task"),
+    ("bridge.a2a.shown", "Shown", "ShownOutput"),
+    ("bridge.a2a.shown", "tells_of", "history_contains"),
+    ("bridge.a2a.snapshot", "Made", "ArtifactState"),
+    ("bridge.approval", "needs_a_word", "needs_approval"),
+    ("bridge.attempts", "Tally", "ExemptRuns"),
+    ("bridge.catchup", "Prefix", "PrefixReader"),
+    ("bridge.deadletter", "given_up", "dead_letter_info"),
+    ("bridge.erasure", "word", "erasure_body"),
+    ("bridge.erasure", "stays", "keeps_body"),
+    ("bridge.fences", "beyond_doubt", "fully_replicated"),
+    ("bridge.gist", "Gist", "HandoffSummary"),
+    ("bridge.gossip.draws", "Draws", "SplitMix64"),
+    ("bridge.gossip.effect", "StoreLife", "PersistLife"),
+    ("bridge.gossip.effect", "OwnerHeard", "OwnerChanged"),
+    ("bridge.gossip.exchange", "Exchange", "AntiEntropy"),
+    ("bridge.gossip.hearsay", "Hearsay", "GossipState"),
+    ("bridge.gossip.member", "Told", "MemberStatus"),
+    ("bridge.gossip.member", "News", "MemberEvent"),
+    ("bridge.gossip.member", "told_row", "status_row"),
+    ("bridge.gossip.member", "read_told", "read_status"),
+    ("bridge.gossip.member", "heard", "implied_event"),
+    ("bridge.gossip.message", "News", "Updates"),
+    ("bridge.gossip.news", "Spread", "PendingUpdates"),
+    ("bridge.gossip.owners", "Tenure", "OwnershipState"),
+    ("bridge.gossip.owners", "Owned", "OwnershipRecord"),
+    ("bridge.gossip.pace", "Pace", "GossipTiming"),
+    ("bridge.gossip.pace", "Slowness", "LocalHealth"),
+    ("bridge.gossip.post", "Post", "MessageBuilder"),
+    ("bridge.gossip.probe", "Step", "ProbeState"),
+    ("bridge.gossip.probe", "Sign", "ProbeEvent"),
+    ("bridge.gossip.roster", "Moved", "StateChange"),
+    ("bridge.gossip.roster", "Roster", "MemberTable"),
+    ("bridge.gossip.rumours", "Rumours", "BroadcastQueue"),
+    ("bridge.lease", "forgetful", "in_boot_grace"),
+    ("bridge.push", "Standing", "DeliveryStatus"),
+    ("bridge.push", "Told", "HasOutbox"),
+    ("bridge.push", "standing", "next_delivery_status"),
+    ("bridge.recovery", "Asked", "GetTaskResult"),
+    ("bridge.review", "doubt", "marks_problem"),
+    ("bridge.session", "SessionsHeard", "SessionTable"),
+    ("bridge.shipping", "Shipping", "ReplicationProgress"),
+    ("bridge.voterset", "everyone", "all_voters"),
+    ("bridge.voterset", "alone", "is_sole_voter"),
+    ("bridge.work", "of_a_worker", "is_worker_journal"),
+)
+
+
+@pytest.mark.parametrize(("module", "former", "current"), RENAMED)
+def test_a_former_name_is_an_alias_of_the_current_one(module: str, former: str, current: str) -> None:
+    loaded = import_module(module)
+    assert getattr(loaded, former) is getattr(loaded, current)
