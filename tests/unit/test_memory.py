@@ -11,7 +11,7 @@ from sidecar.main import trim
 
 ASKED = """
 import ctypes, sys
-from sidecar.memory import settle
+from sidecar.main import tune_memory
 
 
 class Info(ctypes.Structure):
@@ -23,7 +23,7 @@ class Info(ctypes.Structure):
 mallinfo = ctypes.CDLL(None).mallinfo2
 mallinfo.restype = Info
 if sys.argv[1:]:
-    settle()
+    tune_memory()
 large = bytearray(8 << 20)
 del large
 before = mallinfo().mapped
