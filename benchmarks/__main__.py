@@ -49,7 +49,7 @@ from benchmarks.scale import SCALES, Scale
 from benchmarks.stand import standing
 from sidecar.console import file
 from sidecar.tools.chaos import network as namespaces
-from tests.integration.processes import ROOT
+from tests.integration.support.processes import ROOT
 
 Part = Callable[..., Coroutine[Any, Any, None]]
 Said = dict[str, Any]

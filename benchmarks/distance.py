@@ -19,7 +19,7 @@ from benchmarks.scale import Scale
 from benchmarks.stand import Agent, Sidecar, Stand
 from benchmarks.takeovers import heard_of, measured, started
 from sidecar.tools.chaos.network import CLEAR, CUT, Hosts, LinkQuality
-from tests.integration.processes import AgentProcess, SidecarProcess, wait_for
+from tests.integration.support.processes import AgentProcess, SidecarProcess, wait_for
 
 NAMES = ("a", "b", "gate")
 PORT, CONTROL_PORT, PEER_PORT = 8470, 8472, 8473

@@ -11,7 +11,7 @@ import orjson
 from benchmarks.figures import Figures
 from benchmarks.scale import Scale
 from benchmarks.stand import Stand
-from tests.integration.processes import ROOT
+from tests.integration.support.processes import ROOT
 
 
 async def writers(stand: Stand, scale: Scale, figures: Figures) -> None:

@@ -20,8 +20,8 @@ from benchmarks.scale import Scale
 from benchmarks.stand import Stand
 from benchmarks.takeovers import Pair, measured, started
 from sidecar.store.sqlite import writer
-from tests.integration.agents import free_port
-from tests.integration.processes import AgentProcess, SidecarProcess, wait_for
+from tests.integration.support.agents import free_port
+from tests.integration.support.processes import AgentProcess, SidecarProcess, wait_for
 
 AGENT, HOST, PROVEN, ALL = "another host's agent", "host killed", "host killed, refused is dead", "slowest of all"
 ONE, THREE = "one voter", "three voters"

@@ -10,7 +10,7 @@ from benchmarks.figures import Figures
 from benchmarks.load import Stream, closed_loop, rpc_body, send_body, stream
 from benchmarks.scale import Scale
 from benchmarks.stand import KB, MB, Stand, cpu_s, resident
-from tests.integration.processes import SidecarProcess, wait_for
+from tests.integration.support.processes import SidecarProcess, wait_for
 
 IDLE_KEPT_S = 6.0  # after which a sidecar has let go of what it does not need
 

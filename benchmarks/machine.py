@@ -15,7 +15,7 @@ from typing import Any
 
 from benchmarks.requests import WRK
 from benchmarks.stand import NGINX
-from tests.integration.processes import ROOT
+from tests.integration.support.processes import ROOT
 
 DISTRIBUTIONS = ("a2a-sdk", "aiohttp", "httptools", "orjson", "sqlalchemy", "starlette", "uvicorn", "uvloop")
 BUSY_PER_CORE = 0.3

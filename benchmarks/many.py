@@ -20,7 +20,7 @@ from benchmarks.load import Stream, closed_loop, send_body, stream
 from benchmarks.scale import Scale
 from benchmarks.stand import MB, Stand, cpu_s, resident
 from benchmarks.takeovers import heard_of
-from tests.integration.processes import AgentProcess, SidecarProcess, wait_for
+from tests.integration.support.processes import AgentProcess, SidecarProcess, wait_for
 
 MEMBERS = 3
 STEPS, PACE_S, BEGUN = 400, 0.01, 10

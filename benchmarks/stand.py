@@ -20,9 +20,9 @@ import httpx
 import psutil
 
 from sidecar.testing.processes import Running
-from tests.integration.agent_card import RPC_PATH
-from tests.integration.agents import free_port
-from tests.integration.processes import AgentProcess, Process, SidecarProcess, wait_for
+from tests.integration.support.agent_card import RPC_PATH
+from tests.integration.support.agents import free_port
+from tests.integration.support.processes import AgentProcess, Process, SidecarProcess, wait_for
 
 P = TypeVar("P", bound=Process)
 
@@ -73,10 +73,10 @@ class Stand:
         return self._agent("canned", "/rpc", "benchmarks.canned_agent")
 
     def sdk(self, kind: str) -> AgentProcess:
-        """An agent on the SDK's own server (``tests.integration.agents``), with its log of executions."""
+        """An agent on the SDK's own server (``tests.integration.support.agents``), with its log of executions."""
         name = self.next_name(kind)
         log = str(self.directory / f"{name}.jsonl")
-        return self._agent(name, RPC_PATH, "tests.integration.agents", "--agent", kind, "--exec-log", log)
+        return self._agent(name, RPC_PATH, "tests.integration.support.agents", "--agent", kind, "--exec-log", log)
 
     def sidecar(
         self, agent: AgentProcess | None, store: str = "journal", rpc_path: str = "", **more: object

@@ -12,7 +12,7 @@ from benchmarks.hosts import Cluster, cluster
 from benchmarks.load import Stream, send_body, stream
 from benchmarks.scale import Scale
 from benchmarks.stand import Stand
-from tests.integration.processes import SidecarProcess
+from tests.integration.support.processes import SidecarProcess
 
 DEFAULT_MS = 3000
 BRIEFER_MS = (1600, 800, 400, 200)

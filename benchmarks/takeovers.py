@@ -13,7 +13,7 @@ from benchmarks.figures import GATEWAY, SIDECAR, Figures
 from benchmarks.load import Stream, send_body, stream
 from benchmarks.scale import Scale
 from benchmarks.stand import Stand
-from tests.integration.processes import AgentProcess, Process, SidecarProcess, wait_for
+from tests.integration.support.processes import AgentProcess, Process, SidecarProcess, wait_for
 
 STEPS, PACE_S = 60, 0.01
 

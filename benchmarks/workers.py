@@ -25,7 +25,7 @@ import psutil
 from benchmarks.figures import Figures
 from benchmarks.scale import Scale
 from benchmarks.stand import Stand
-from tests.integration.processes import ROOT
+from tests.integration.support.processes import ROOT
 
 OURS, THEIRS = "this", "dhp-protocol"
 BESIDE = "DHP_BENCHMARKS_BESIDE"

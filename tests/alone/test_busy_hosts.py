@@ -8,10 +8,10 @@ import sys
 
 import pytest
 
-from tests.hosts.peers import LEASE, cluster, verify
+from tests.hosts.support.cluster import LEASE, cluster, verify
 from tests.integration.conftest import stage
-from tests.integration.stage import Stage
-from tests.integration.test_takeover import as_if_nothing_had_happened, steps, whole
+from tests.integration.support.stage import Stage
+from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 
 __all__ = ["stage"]
 

@@ -8,10 +8,16 @@ from pathlib import Path
 import pytest
 
 from sidecar.testing.nursery import ForkServer
-from tests.integration.processes import ROOT, Process
-from tests.integration.stage import Stage, staged
+from tests.integration.support.processes import ROOT, Process
+from tests.integration.support.stage import Stage, staged
 
-IMPORTED = ("sidecar.main", "tests.integration.agents", "uvicorn", "starlette.applications", "uvicorn.lifespan.on")
+IMPORTED = (
+    "sidecar.main",
+    "tests.integration.support.agents",
+    "uvicorn",
+    "starlette.applications",
+    "uvicorn.lifespan.on",
+)
 
 
 @pytest.fixture(scope="session")

@@ -17,8 +17,8 @@ from typing import Any
 import httpx
 
 from bridge.handoff import Handoff
-from tests.integration.recording import Json, Recording
-from tests.integration.stage import SidecarProcess, Stage, message, wait_for
+from tests.integration.support.recording import Json, Recording
+from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 
 COMPLETED, CANCELED, INPUT_REQUIRED = "TASK_STATE_COMPLETED", "TASK_STATE_CANCELED", "TASK_STATE_INPUT_REQUIRED"
 PATIENCE_S = 25.0

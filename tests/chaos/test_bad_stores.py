@@ -14,10 +14,10 @@ import pytest
 from bridge.handoff import Handoff
 from bridge.states import State
 from tests.chaos.written import Journal, write_all
-from tests.integration.raw_agent import Exchange, RawAgent
-from tests.integration.scripted import COMPLETED, WORKING, Play, status, stream, task
-from tests.integration.stage import SidecarProcess, Stage, message, wait_for
-from tests.integration.test_takeover import as_if_nothing_had_happened, steps, whole
+from tests.integration.support.raw_agent import Exchange, RawAgent
+from tests.integration.support.scripted import COMPLETED, WORKING, Play, status, stream, task
+from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
+from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 
 pytestmark = pytest.mark.chaos
 GROUP = "raw"

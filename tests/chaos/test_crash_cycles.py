@@ -11,8 +11,8 @@ import httpx
 import pytest
 
 from bridge.handoff import Handoff
-from tests.integration.stage import V1, SidecarProcess, Stage, message, wait_for
-from tests.integration.test_takeover import as_if_nothing_had_happened, steps, whole
+from tests.integration.support.stage import V1, SidecarProcess, Stage, message, wait_for
+from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 
 pytestmark = pytest.mark.chaos
 CYCLES = 20

@@ -15,8 +15,8 @@ import pytest
 
 from sidecar.failpoints import POINTS
 from tests.chaos.dying import PATIENCE_S, Cast, plain, tagged
-from tests.integration.recording import Json
-from tests.integration.stage import wait_for
+from tests.integration.support.recording import Json
+from tests.integration.support.stage import wait_for
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(400), pytest.mark.usefixtures("quick")]
 AT_ONCE = 4
@@ -232,7 +232,7 @@ def test_every_failpoint_has_a_story() -> None:
         point.partition("=")[0] for story in STORIES for point in story.points
     }  # the same on both sides of "|"
     # A divergent run and a silent one: their deaths are those of any event. Of members there are several hosts.
-    # Who was told of events is shown where somebody listens: tests/integration/test_push.py.
+    # Who was told of events is shown where somebody listens: tests/integration/push/test_delivery.py.
     untold = {"rewound", "review", "members", "push", "pushed"}
     failing = {
         "session.before_renew",

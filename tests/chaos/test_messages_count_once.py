@@ -16,10 +16,10 @@ import pytest
 
 from bridge.handoff import Handoff
 from tests.chaos.dying import PATIENCE_S, Cast, plain, tagged
-from tests.integration.agent_card import RPC_PATH
-from tests.integration.processes import ROOT, AgentProcess
-from tests.integration.recording import Json
-from tests.integration.stage import Stage, message, wait_for
+from tests.integration.support.agent_card import RPC_PATH
+from tests.integration.support.processes import ROOT, AgentProcess
+from tests.integration.support.recording import Json
+from tests.integration.support.stage import Stage, message, wait_for
 
 pytestmark = pytest.mark.chaos
 COMPLETED = "TASK_STATE_COMPLETED"

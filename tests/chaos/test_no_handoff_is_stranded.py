@@ -15,7 +15,7 @@ from bridge.journal import Kind
 from bridge.states import FINAL, State
 from sidecar.runtime.recovery.scanner import SWEEP_OWN_S
 from tests.chaos.written import Journal, write_all
-from tests.integration.stage import Stage, wait_for
+from tests.integration.support.stage import Stage, wait_for
 
 pytestmark = pytest.mark.chaos
 GROUP = "test input"

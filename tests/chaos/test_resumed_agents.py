@@ -7,10 +7,10 @@ import sys
 import pytest
 
 from bridge.jsontext import parse
-from tests.integration.agent_card import RPC_PATH
-from tests.integration.agents import free_port
-from tests.integration.processes import AgentProcess
-from tests.integration.stage import Stage, message, wait_for
+from tests.integration.support.agent_card import RPC_PATH
+from tests.integration.support.agents import free_port
+from tests.integration.support.processes import AgentProcess
+from tests.integration.support.stage import Stage, message, wait_for
 
 pytestmark = pytest.mark.chaos
 

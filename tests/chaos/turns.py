@@ -1,4 +1,4 @@
-"""Adds to ``tests.integration.agents`` an agent that stores its conversations and pays for each page.
+"""Adds to ``tests.integration.support.agents`` an agent that stores its conversations and pays for each page.
 
     python -m tests.chaos.turns --agent steady …    (``steady``: the kind whose card declares durability)
 
@@ -17,7 +17,7 @@ from a2a.server.events import EventQueue
 from a2a.types import Part
 
 from sidecar.worker import NOT_DONE, durable_run
-from tests.integration import agents
+from tests.integration.support import agents
 
 
 class Turns(agents.TestAgent):

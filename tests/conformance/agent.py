@@ -30,7 +30,7 @@ from a2a.server.tasks import InMemoryTaskStore, TaskUpdater
 from a2a.types import AgentCard, AgentExtension, Part, Task, TaskState, TaskStatus, a2a_pb2_grpc
 
 from tests.conformance import guard, keys
-from tests.integration.agent_card import REST_PATH, RPC_PATH, card_of
+from tests.integration.support.agent_card import REST_PATH, RPC_PATH, card_of
 
 REQUIRED_EXTENSION = "urn:example:conformance:required"
 PAUSE_S = 0.02

@@ -22,8 +22,8 @@ from hypothesis.errors import Flaky, Unsatisfiable
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.conformance.programs import Program, asked_at
-from tests.integration.agent_card import RPC_PATH
-from tests.integration.stage import Stage, staged
+from tests.integration.support.agent_card import RPC_PATH
+from tests.integration.support.stage import Stage, staged
 
 AGENT = [sys.executable, "-m", "tests.conformance.agent", "--port", "{port}"]
 SHOWN = 3000

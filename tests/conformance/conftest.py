@@ -28,8 +28,8 @@ from tests.conformance.guard import TOKENS
 from tests.conformance.known import KNOWN, LACKING
 from tests.conformance.reaching import BINDINGS, Reach
 from tests.conformance.wire import Binding, Json
-from tests.integration.agent_card import RPC_PATH
-from tests.integration.stage import Stage
+from tests.integration.support.agent_card import RPC_PATH
+from tests.integration.support.stage import Stage
 
 PLACES = ("agent", "sidecar", "gateway")
 ELSEWHERE = "elsewhere"

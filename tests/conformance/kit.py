@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any
 
 from sidecar.testing.processes import AgentProcess, free_port
-from tests.hosts.peers import LEASE, cluster
-from tests.integration.stage import Stage, staged
+from tests.hosts.support.cluster import LEASE, cluster
+from tests.integration.support.stage import Stage, staged
 
 PLACES = ("agent", "sidecar", "gateway")
 HOSTS = 3

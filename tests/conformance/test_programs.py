@@ -13,8 +13,8 @@ from hypothesis.stateful import run_state_machine_as_test
 from sidecar.testing.processes import AgentProcess
 from tests.conformance.conftest import ready
 from tests.conformance.programs import Program, asked_at
-from tests.integration.agent_card import RPC_PATH
-from tests.integration.stage import Stage
+from tests.integration.support.agent_card import RPC_PATH
+from tests.integration.support.stage import Stage
 
 PROGRAMS, STEPS = 25, 12
 

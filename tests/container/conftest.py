@@ -9,7 +9,7 @@ import pytest
 
 from tests.container.engine import PEERS, SHARED, Engine, NoEngine, Project, find
 from tests.container.walk import Walk, until
-from tests.integration.agents import free_port
+from tests.integration.support.agents import free_port
 
 PACE_S = 0.1
 READY_S = 60.0

@@ -10,9 +10,9 @@ import pytest
 from sidecar.ports import Voter
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.voter import LocalVoter
-from tests.contract.cluster import Cluster
-from tests.contract.memory_voter import MemoryVoter
-from tests.contract.peering import Said
+from tests.contract.support.cluster import Cluster
+from tests.contract.support.memory_voter import MemoryVoter
+from tests.contract.support.peering import Said
 
 
 @pytest.fixture

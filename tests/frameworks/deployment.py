@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 
-import tests.integration.processes  # noqa: F401 - makes the stage fork its sidecars, which is quicker
+import tests.integration.support.processes  # noqa: F401 - makes the stage fork its sidecars, which is quicker
 from sidecar.testing.processes import CARD_PATH, free_port, wait_for
 from tests.frameworks import wire
 from tests.frameworks.catalog import CLIENTS

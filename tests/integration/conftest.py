@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.front_clients import BINDINGS, ClientOf, clients_over
-from tests.integration.stage import Stage, staged
+from tests.integration.support.front_clients import BINDINGS, ClientOf, clients_over
+from tests.integration.support.stage import Stage, staged
 
 
 @pytest.fixture
 async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    """Processes that share a store, and die with the test (see ``tests.integration.stage``)."""
+    """Processes that share a store, and die with the test (see ``tests.integration.support.stage``)."""
     async with staged(tmp_path) as stage:
         yield stage
 

@@ -14,10 +14,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.integration.receiving import receiving
-from tests.integration.stage import Stage, staged
-from tests.malformed.field import alone, among_peers
-from tests.malformed.siege import GRPC, HTTP, PEERS, Siege
+from tests.integration.support.stage import Stage, staged
+from tests.integration.support.webhook import receiving
+from tests.malformed.campaign import GRPC, HTTP, PEERS, Siege
+from tests.malformed.deployment import alone, among_peers
 
 LOOK_S = 30.0
 

@@ -11,7 +11,7 @@ import argparse
 import asyncio
 import itertools
 
-from tests.integration.raw_agent import Exchange, Json, RawAgent
+from tests.integration.support.raw_agent import Exchange, Json, RawAgent
 
 VERSIONS = ("1.0", "0.3")
 PLACES = {"/rpc": "JSONRPC", "/rest": "HTTP+JSON"}

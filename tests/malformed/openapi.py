@@ -23,9 +23,9 @@ from typing import Any
 
 from a2a.types import a2a_pb2
 
-from tests.integration.stage import Stage, message, staged
-from tests.malformed.field import alone
-from tests.malformed.siege import Siege
+from tests.integration.support.stage import Stage, message, staged
+from tests.malformed.campaign import Siege
+from tests.malformed.deployment import alone
 
 Json = dict[str, Any]
 

@@ -13,7 +13,7 @@ from grpc import StatusCode
 
 from bridge.a2a.dialect import OPERATIONS
 from tests.conformance.wire import Json
-from tests.malformed.dice import changed, damaged
+from tests.malformed.mutate import changed, damaged
 
 SERVICE = a2a_pb2.DESCRIPTOR.services_by_name["A2AService"]
 CALL_S = 2.0

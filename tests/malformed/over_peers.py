@@ -23,7 +23,7 @@ from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import Broken, Hello, Identity, Rejected, hello_bytes, receive_binary
 from sidecar.cluster.transport.handshake import HandshakeConfig, client_handshake
 from sidecar.records import AppendMetadata, Caller, KeyRow, ListQuery, SessionCard, TaskView
-from tests.malformed.dice import ODD, RAW, changed, damaged
+from tests.malformed.mutate import ODD, RAW, changed, damaged
 
 WITHIN_S = 30.0
 PROBE = 4711

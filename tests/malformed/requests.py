@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import quote
 
 from tests.conformance.wire import PLACES, Json
-from tests.malformed.dice import ODD, changed, damaged, text_of
+from tests.malformed.mutate import ODD, changed, damaged, text_of
 
 V1, V03 = (b"A2A-Version", b"1.0"), (b"A2A-Version", b"0.3")
 VERBS = ("GET", "POST", "HEAD", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "QUERY")

@@ -9,10 +9,10 @@ from random import Random
 import psutil
 
 from bridge.a2a.dialect import STREAM_KINDS
-from tests.integration.agent_side import PARAMS, Linked, drain, until
-from tests.integration.raw_agent import Exchange, Json
-from tests.integration.raw_scripts import COMPLETED, WORKING, artifact
-from tests.malformed.dice import changed, damaged, text_of
+from tests.integration.support.agent_link import PARAMS, Linked, drain, until
+from tests.integration.support.raw_agent import Exchange, Json
+from tests.integration.support.raw_scripts import COMPLETED, WORKING, artifact
+from tests.malformed.mutate import changed, damaged, text_of
 
 SEED, RUNS, AT_ONCE = 5, 200, 4
 BETWEEN = (

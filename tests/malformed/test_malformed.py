@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.hosts.peers import verify
-from tests.integration.scripted import COMPLETED
-from tests.integration.stage import Stage, message
-from tests.malformed.field import alone, among_peers
-from tests.malformed.siege import GRPC, HTTP, PEERS, Siege
+from tests.hosts.support.cluster import verify
+from tests.integration.support.scripted import COMPLETED
+from tests.integration.support.stage import Stage, message
+from tests.malformed.campaign import GRPC, HTTP, PEERS, Siege
+from tests.malformed.deployment import alone, among_peers
 
 SEED = 11
 EACH = 100

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
-from tests.integration.raw_scripts import COMPLETED, WORKING, artifact
-from tests.malformed.dice import changed, damaged, text_of
+from tests.integration.support.raw_scripts import COMPLETED, WORKING, artifact
+from tests.malformed.mutate import changed, damaged, text_of
 from tests.malformed.parsers import one
 from tests.malformed.requests import Maker
 

@@ -17,8 +17,8 @@ from tests.simulation.doers import NOTHING, Doer, Doing, random_errand
 from tests.simulation.exchange import Heard, Resumed, Told
 from tests.simulation.kernel import MS, Process
 from tests.simulation.network import Connection
-from tests.unit.a2a.model_agents import FORMS, Style
-from tests.unit.a2a.model_scripts import Script, divergent, random_script
+from tests.unit.bridge.a2a.support.model_agents import FORMS, Style
+from tests.unit.bridge.a2a.support.model_scripts import Script, divergent, random_script
 
 if TYPE_CHECKING:
     from tests.simulation.hand import Hand

@@ -13,7 +13,7 @@ from bridge.journal import Kind
 from tests.simulation.front import GONE
 from tests.simulation.kernel import MS, Process
 from tests.simulation.network import Connection
-from tests.unit.a2a import model_client
+from tests.unit.bridge.a2a.support import model_client
 
 if TYPE_CHECKING:
     from tests.simulation.sidecar import Sidecar

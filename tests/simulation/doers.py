@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 from bridge.a2a.extension import NO_MARKS, Marks
 from tests.simulation.outside import ASKABLE, BLIND, DONE, ENFORCES, INTENDED, Outside
-from tests.unit.a2a.model_agents import Agent, Style
-from tests.unit.a2a.model_scripts import Script, State
+from tests.unit.bridge.a2a.support.model_agents import Agent, Style
+from tests.unit.bridge.a2a.support.model_scripts import Script, State
 
 Json = dict[str, Any]
 SEGMENTS_MAX = 3

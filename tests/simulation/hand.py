@@ -38,7 +38,7 @@ from tests.simulation.waits import Waits
 
 if TYPE_CHECKING:
     from tests.simulation.sidecar import Sidecar
-    from tests.unit.a2a.model_scripts import State as Made
+    from tests.unit.bridge.a2a.support.model_scripts import State as Made
 
 Json = dict[str, Any]
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.simulation.hand import Hand
     from tests.simulation.pursuit import Pursuit
     from tests.simulation.waits import Then
-    from tests.unit.a2a.model_scripts import State as Made
+    from tests.unit.bridge.a2a.support.model_scripts import State as Made
 
 
 class Lapse:

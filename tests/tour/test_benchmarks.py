@@ -15,7 +15,7 @@ from benchmarks.budgets import BUDGETS
 from benchmarks.figures import Figures
 from benchmarks.plots import bars
 from benchmarks.scale import SMOKE
-from tests.integration import forking
+from tests.integration.support import forking
 
 KINDS = ("rate", "p50", "p99", "cpu")
 GROUPS = {

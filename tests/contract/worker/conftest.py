@@ -10,7 +10,7 @@ import pytest
 
 from sidecar.worker import Store, TaskContext, Voter, claim, dispatch
 from sidecar.worker.store import FILE
-from tests.contract.worker.memory import MemoryVoter, Shelf
+from tests.contract.worker.support.memory import MemoryVoter, Shelf
 
 OpenStore = Callable[[], Store]
 

@@ -4,11 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sqlite3
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from typing import Any
 
 import pytest
 
 from sidecar import worker
-from sidecar.worker import CapabilityDenied, Fenced, Held, Store, TaskContext, aio, dispatch
+from sidecar.worker import (
+    BadInput,
+    CapabilityDenied,
+    Fenced,
+    Held,
+    SqlEffect,
+    Store,
+    TaskContext,
+    aio,
+    dispatch,
+    export,
+    status,
+)
 
 
 async def test_a_handoff_from_an_event_loop(store: Store) -> None:
@@ -52,3 +69,61 @@ def test_the_twin_has_every_call() -> None:
     public = {name for name, call in inspect.getmembers(TaskContext, callable) if not name.startswith("_")}
     public |= {name for name, value in vars(TaskContext).items() if isinstance(value, property)}
     assert public <= set(vars(aio.AsyncTaskContext))
+
+
+# Slow asyncio calls can be cancelled and do not block other calls.
+
+
+async def all_gone() -> None:
+    async with asyncio.timeout(30):
+        for thread in threading.enumerate():
+            if thread.name == "dhp-apart":
+                await asyncio.to_thread(thread.join)
+
+
+async def test_a_standby_that_was_cancelled_claims_nothing(store: Store, work: TaskContext) -> None:
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(aio.recover(store, work.handoff, "ghost", wait_s=40), 0.1)
+    await all_gone()
+    work.release()
+    await asyncio.get_running_loop().shutdown_default_executor()
+    assert status(store, work.handoff)["owner"] == "w"
+
+
+@pytest.mark.parametrize(("leave", "state"), [("release", "orphaned"), ("suspend", "suspended")])
+async def test_a_claim_that_is_cancelled_too_late_is_taken_back(
+    store: Store, work: TaskContext, monkeypatch: pytest.MonkeyPatch, leave: str, state: str
+) -> None:
+    getattr(work, leave)()
+    cancelled, real = threading.Event(), store.voter.claim
+    monkeypatch.setattr(store.voter, "claim", lambda *given: cancelled.wait(30) and real(*given))
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(aio.resume(store, work.handoff, "ghost"), 0.1)
+    cancelled.set()
+    await all_gone()
+    await asyncio.get_running_loop().shutdown_default_executor()
+    found = status(store, work.handoff)
+    assert (found["status"], found["attempts"]) == (state, 1)
+
+
+async def test_who_waits_keeps_no_checkpoint_waiting(store: Store) -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    work, asking = [await aio.claim(store, dispatch(store, kind), "w") for kind in ("do", "ask")]
+    waiting: list[asyncio.Future[Any]] = [
+        asyncio.ensure_future(aio.recover(store, work.handoff, "standby", wait_s=40)),
+        asyncio.ensure_future(asking.require_approval("drop it", wait_s=40)),
+    ]
+    await asyncio.sleep(0)
+    await work.checkpoint(1)
+    assert [each.cancel() for each in waiting] == [True, True]
+    await asyncio.wait(waiting)
+    await all_gone()
+
+
+async def test_a_connection_for_one_thread_is_refused_before_the_intent(store: Store, work: TaskContext) -> None:
+    twin, before = aio.AsyncTaskContext(work), export(store, work.handoff)
+    with closing(sqlite3.connect(":memory:")) as database, pytest.raises(BadInput, match="thread"):
+        await twin.effect("book", SqlEffect(database, lambda _: 1))
+    assert export(store, work.handoff) == before
+    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as database:
+        assert await twin.effect("book", SqlEffect(database, lambda _: 1)) == 1

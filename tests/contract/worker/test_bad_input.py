@@ -30,7 +30,7 @@ from sidecar.worker import (
     recover,
     status,
 )
-from tests.contract.worker.memory import MemoryVoter
+from tests.contract.worker.support.memory import MemoryVoter
 
 
 @pytest.fixture

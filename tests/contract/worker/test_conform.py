@@ -15,7 +15,7 @@ from sidecar.tools.conform.catalog import KINDS
 from sidecar.tools.conform.command import carry_out, line
 from sidecar.tools.conform.runner import Verdict
 
-CAREFUL, CARELESS = (f"tests.contract.worker.voters:{name}" for name in ("careful", "careless"))
+CAREFUL, CARELESS = (f"tests.contract.worker.support.voters:{name}" for name in ("careful", "careless"))
 
 
 def test_a_voter_of_ones_own_is_tried(capsys: pytest.CaptureFixture[str]) -> None:

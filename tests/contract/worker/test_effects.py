@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import sqlite3
 import threading
-from contextlib import closing
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,11 +19,14 @@ from bridge.journal import Draft, Fence, Kind, chain, tip_of
 from bridge.jsontext import write
 from bridge.quorum import Append, Claim, Refused
 from bridge.work import task_of_work
+from sidecar.records import TaskOrder
 from sidecar.worker import (
     NOT_DONE,
     BadInput,
+    BudgetExhausted,
     FileEffect,
     HttpEffect,
+    NoReceipt,
     NotNow,
     SqlEffect,
     Store,
@@ -30,9 +35,11 @@ from sidecar.worker import (
     aio,
     claim,
     dispatch,
+    export,
     status,
 )
-from tests.contract.worker.memory import Killed, MemoryVoter, Shelf
+from sidecar.worker.admin import carry_out
+from tests.contract.worker.support.memory import Killed, MemoryVoter, Shelf
 
 
 class Service:
@@ -257,3 +264,144 @@ async def test_effects_from_an_event_loop(store: Store) -> None:
         with pytest.raises(UnknownOutcome):
             await work.effect("four", send)
     assert (await aio.status(store, handoff))["status"] == "review"
+
+
+# Effects at the end of a handoff: no receipt is lost, and no unresolved effect is skipped.
+
+
+@pytest.mark.parametrize("noticed", [False, True])
+def test_a_receipt_is_kept_although_time_ran_out(
+    store: Store, monkeypatch: pytest.MonkeyPatch, noticed: bool
+) -> None:
+    work = claim(store, dispatch(store, "do", deadline="2100-01-01T00:00:00Z"), "w")
+
+    def pay(_: str) -> str:
+        monkeypatch.setattr("sidecar.worker.validation.time.time", lambda: 4_102_444_801)
+        if noticed:
+            with work.hold.lock, suppress(BudgetExhausted):
+                work.hold.look()
+        return "receipt 17"
+
+    with pytest.raises(BudgetExhausted):
+        work.effect("pay", pay)
+    assert status(store, work.handoff)["reason"] == "deadline"
+    assert b"receipt 17" in export(store, work.handoff)
+
+
+def test_nothing_but_the_receipt_is_accepted_after_a_cap(store: Store) -> None:
+    work = claim(store, dispatch(store, "do", budget={"max_spend_usd": 1}), "w")
+
+    def pay(_: str) -> str:
+        for call in (work.note_spend, work.note_spend, work.checkpoint, work.complete):
+            with pytest.raises(BudgetExhausted):
+                call(2)
+        with pytest.raises(BudgetExhausted):
+            work.effect("more", pytest.fail)
+        return "receipt 17"
+
+    with pytest.raises(BudgetExhausted):
+        work.effect("pay", pay)
+    found = status(store, work.handoff)
+    assert (found["status"], found["spend_usd"], found["checkpoints"]) == ("failed", 2, 0)
+    assert b"receipt 17" in export(store, work.handoff)
+
+
+def test_an_effect_that_fails_at_a_cap_leaves_a_dead_letter(store: Store) -> None:
+    handoff = dispatch(store, "do", budget={"max_steps": 0})
+    with pytest.raises(BudgetExhausted), claim(store, handoff, "w") as work:
+        work.effect("pay", lambda _: work.note_step())
+    assert status(store, handoff)["reason"] == "max_steps"
+
+
+def test_an_effect_that_hangs_is_not_waited_for_for_ever(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    work = claim(store, dispatch(store, "do", budget={"max_steps": 0}), "w")
+
+    def hangs(_: str) -> None:
+        with pytest.raises(BudgetExhausted):
+            work.note_step()
+        monkeypatch.setattr("sidecar.worker.journal.RECEIPT_WAIT_S", 0)
+        until = time.monotonic() + 30
+        while status(store, work.handoff)["status"] != "failed":
+            assert time.monotonic() < until
+            time.sleep(0.01)
+
+    with pytest.raises(BudgetExhausted):
+        work.effect("pay", hangs)
+
+
+def test_a_result_does_not_pass_over_what_an_earlier_attempt_began(store: Store) -> None:
+    handoff = dispatch(store, "do")
+    with pytest.raises(ZeroDivisionError), claim(store, handoff, "w1") as work:
+        work.effect("pay", lambda _: 1 / 0)
+    with pytest.raises(UnknownOutcome, match="pay"):
+        claim(store, handoff, "w2").complete(1)
+    carry_out(store, TaskOrder("resolve", task_of_work(handoff), "ada", not_done=("pay",)))
+    claim(store, handoff, "w3").complete(1)
+
+
+def test_a_result_waits_for_an_effect_and_not_for_one_that_its_worker_saw_fail(work: TaskContext) -> None:
+    with pytest.raises(NotNow, match="is still running"):
+        work.effect("pay", work.complete)
+    work.complete("not paid")
+
+
+# Effects without a receipt: which never start, which are in doubt, and how they are resolved.
+
+
+def no_key() -> Any: ...
+
+
+async def later(key: str) -> Any:
+    return key
+
+
+UNCALLABLE: dict[str, dict[str, Any]] = {
+    "nothing to call": {"call": None},
+    "a call without a key": {"call": no_key},
+    "a coroutine function": {"call": later},
+    "a reconcile that is none": {"reconcile": 5},
+    "a checkpoint that is none": {"checkpoint": 5},
+    "a checkpoint without a result": {"checkpoint": no_key},
+    "a checkpoint to be awaited": {"checkpoint": later},
+}
+
+
+@pytest.mark.parametrize("wrong", UNCALLABLE.values(), ids=UNCALLABLE)
+async def test_what_cannot_be_called_is_refused_before_it_is_in_question(
+    work: TaskContext, wrong: dict[str, Any]
+) -> None:
+    called: list[str] = []
+    with pytest.raises(BadInput):
+        work.effect("pay", **{"call": called.append, **wrong})
+    if wrong != {"call": later}:
+        with pytest.raises(BadInput):
+            await aio.AsyncTaskContext(work).effect("pay", **{"call": called.append, **wrong})
+    assert called == []
+    assert work.effect("pay", lambda _: 5) == 5
+
+
+def test_a_result_that_is_no_json_has_no_receipt_until_somebody_says_what_was_done(work: TaskContext) -> None:
+    with pytest.raises(NoReceipt, match="may have happened") as found:
+        work.effect("pay", lambda _: object())
+    assert "reconcile=" in found.value.hint
+    assert work.effect("pay", lambda _: 6, reconcile=lambda key: [key]) == [found.value.key]
+
+
+def test_a_checkpoint_that_cannot_be_made_leaves_the_receipt(work: TaskContext) -> None:
+    paid: list[str] = []
+
+    def pay(key: str) -> int:
+        paid.append(key)
+        return len(paid)
+
+    wrong: list[tuple[type[Exception], Callable[[Any], Any]]] = [
+        (ZeroDivisionError, lambda paid: paid / 0), (BadInput, lambda _: object()), (BadInput, lambda _: None)
+    ]  # fmt: skip
+    for error, state in wrong:
+        with pytest.raises(error):
+            work.effect("pay", pay, checkpoint=state)
+        assert work.last_checkpoint is None
+    for _ in range(2):
+        assert work.effect("pay", pay, checkpoint=lambda paid: {"paid": paid}) == 1
+    assert work.last_checkpoint == {"paid": 1}
+    assert len(paid) == 1

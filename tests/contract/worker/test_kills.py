@@ -24,7 +24,7 @@ TARGET = 40
 def start(where: Path, key: str, failpoint: str = "") -> subprocess.Popen[str]:
     armed = {"DHP_FAILPOINTS": failpoint, "DHP_FAILPOINTS_OK": "1"} if failpoint else {}
     return subprocess.Popen(
-        [sys.executable, "-m", "tests.contract.worker.counter", str(where), key, str(TARGET)],
+        [sys.executable, "-m", "tests.contract.worker.support.counter", str(where), key, str(TARGET)],
         cwd=ROOT, env={**os.environ, **armed}, stdout=subprocess.PIPE, text=True,
     )  # fmt: skip
 

@@ -23,7 +23,7 @@ from sidecar.worker import (
     status,
 )
 from tests.contract.worker.conftest import OpenStore
-from tests.contract.worker.memory import MemoryVoter, Shelf
+from tests.contract.worker.support.memory import MemoryVoter, Shelf
 
 
 def test_the_same_is_dispatched_once_and_another_key_is_another_handoff(opened: OpenStore) -> None:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.simulation.sidecar import Sidecar
     from tests.simulation.voter import Asked, Voter
     from tests.simulation.world import World
-    from tests.unit.a2a.model_scripts import State
+    from tests.unit.bridge.a2a.support.model_scripts import State
 
 Json = dict[str, Any]
 

@@ -15,8 +15,8 @@ from bridge.journal import TERMINAL, Entry, Fence, Kind
 from bridge.jsontext import parse_stored
 from tests.simulation.checkers.promise import Checker
 from tests.simulation.checkers.the_cut_is_exact import told_all, worded
-from tests.unit.a2a.model_agents import said
-from tests.unit.a2a.model_client import said_status, withdrawn
+from tests.unit.bridge.a2a.support.model_agents import said
+from tests.unit.bridge.a2a.support.model_client import said_status, withdrawn
 
 if TYPE_CHECKING:
     from tests.simulation.exchange import Told

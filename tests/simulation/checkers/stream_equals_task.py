@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from tests.simulation.checkers.promise import Checker
-from tests.unit.a2a.model_client import trimmed
+from tests.unit.bridge.a2a.support.model_client import trimmed
 
 if TYPE_CHECKING:
     from tests.simulation.clients import Client

@@ -10,12 +10,12 @@ import copy
 from typing import TYPE_CHECKING, Any
 
 from tests.simulation.checkers.promise import Checker
-from tests.unit.a2a.model_client import text_of
+from tests.unit.bridge.a2a.support.model_client import text_of
 
 if TYPE_CHECKING:
     from tests.simulation.clients import Client
     from tests.simulation.world import World
-    from tests.unit.a2a.model_scripts import State
+    from tests.unit.bridge.a2a.support.model_scripts import State
 
 
 class TaskIsWhatWasMade(Checker):

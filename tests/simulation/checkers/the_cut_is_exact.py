@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 from bridge.journal import Kind
 from bridge.jsontext import parse_stored
 from tests.simulation.checkers.promise import Checker
-from tests.unit.a2a.model_agents import said
-from tests.unit.a2a.model_client import said_status
+from tests.unit.bridge.a2a.support.model_agents import said
+from tests.unit.bridge.a2a.support.model_client import said_status
 
 if TYPE_CHECKING:
     from bridge.a2a.cut import Cut

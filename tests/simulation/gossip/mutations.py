@@ -19,7 +19,7 @@ from tests.simulation.mutations.mutation import Edit, Mutation
 from tests.simulation.mutations.patch import apply
 
 SIMULATION = "tests/simulation/gossip/test_gossip.py"
-UNIT = "tests/unit/gossip/test_"
+UNIT = "tests/unit/bridge/gossip/test_"
 HEALED = f"{SIMULATION}::test_when_all_is_healed_nobody_that_lives_is_held_for_anything_else"
 
 
@@ -144,14 +144,14 @@ MUTATIONS = (
     ),
     broken(
         "an owner does not deny what it does not have",
-        f"{UNIT}passing_on.py::test_an_owner_that_hears_of_a_handoff_that_it_does_not_have_says_so_to_all",
+        f"{UNIT}dissemination.py::test_an_owner_that_hears_of_a_handoff_that_it_does_not_have_says_so_to_all",
         "owners",
         "if record.tenure is not Tenure.OWNS:\n                return None",
         "return None",
     ),
     broken(
         "news is passed on for ever",
-        f"{UNIT}passing_on.py::test_an_owners_announcements_reach_all_within_a_few_rounds",
+        f"{UNIT}dissemination.py::test_an_owners_announcements_reach_all_within_a_few_rounds",
         "rumours",
         "if times + 1 >= repeats:",
         "if times + 1 >= 10**9:",
@@ -165,7 +165,7 @@ MUTATIONS = (
     ),
     broken(
         "tables are not compared",
-        f"{UNIT}passing_on.py::test_what_every_rumour_missed_is_found_by_comparing",
+        f"{UNIT}dissemination.py::test_what_every_rumour_missed_is_found_by_comparing",
         "exchange",
         "if not of_members and not of_owners:",
         "if True:",
@@ -179,7 +179,7 @@ MUTATIONS = (
     ),
     broken(
         "what a newcomer learns goes round",
-        f"{UNIT}passing_on.py::test_what_does_not_fit_into_one_comparison_follows_at_once",
+        f"{UNIT}dissemination.py::test_what_does_not_fit_into_one_comparison_follows_at_once",
         "hearsay",
         "if known or not compared or heard.owner == self.me.name:",
         "if True:",

@@ -18,7 +18,7 @@ from tests.simulation.kernel import MS, Killed, Process
 from tests.simulation.network import Message
 from tests.simulation.options import Options
 from tests.simulation.world import HEALED_MS, World
-from tests.unit.a2a.model_scripts import Script, Segment
+from tests.unit.bridge.a2a.support.model_scripts import Script, Segment
 
 if TYPE_CHECKING:
     from tests.simulation.hand import Hand

@@ -25,9 +25,9 @@ from tests.simulation.kernel import MS
 from tests.simulation.options import Options
 from tests.simulation.scenarios.scenario import Scenario, play
 from tests.simulation.scenarios.story import TASK, Story
-from tests.unit.a2a.model_agents import Agent, Style
-from tests.unit.a2a.model_client import answer_of, text_of
-from tests.unit.a2a.model_scripts import Script, Segment
+from tests.unit.bridge.a2a.support.model_agents import Agent, Style
+from tests.unit.bridge.a2a.support.model_client import answer_of, text_of
+from tests.unit.bridge.a2a.support.model_scripts import Script, Segment
 
 Json = dict[str, Any]
 #: A question, two artifacts that interleave, one of them replaced by the run itself.

@@ -18,7 +18,7 @@ from tests.simulation.scenarios.scenario import Scenario, play
 from tests.simulation.scenarios.story import LONG, SHORT, TASK, Story
 from tests.simulation.sidecar import Sidecar
 from tests.simulation.voter import Voter
-from tests.unit.a2a.model_scripts import Script
+from tests.unit.bridge.a2a.support.model_scripts import Script
 
 WRITER, OWNER = "the voter dies with its write durable", "the owner dies at the voter's write"
 VOTER_AWAY, OWNER_GONE = "the voter is away", "the owner is gone for good"

@@ -13,7 +13,7 @@ import pytest
 from sidecar.net.egress import AllowList
 from sidecar.ports import Notification
 from sidecar.push import HttpPushSender, Vault
-from tests.integration.receiving import Receiver, receiving
+from tests.integration.support.webhook import Receiver, receiving
 
 
 async def working() -> bytes:

@@ -17,8 +17,8 @@ from sidecar.runtime.execution.calls import AgentRequest, RequestBuilder, Reques
 from sidecar.runtime.ownership.claim import LoadedHandoff, first_entries, new_run
 from sidecar.runtime.ownership.owner import Owner
 from sidecar.runtime.ownership.registry import OwnerRegistry
-from tests.contract.test_quorum_voter import until
-from tests.unit.runtime.test_beginning import BODY, TASK
+from tests.contract.cluster.test_quorum import until
+from tests.unit.runtime.test_new_journal import BODY, TASK
 
 OLD = Fence(1, "other")
 

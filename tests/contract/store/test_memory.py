@@ -1,0 +1,21 @@
+"""A store's memory use depends on running tasks, not on its history."""
+
+from __future__ import annotations
+
+from bridge.journal import Fence, Kind
+from bridge.quorum import Appended
+from sidecar.store.sqlite.store import SqliteStore
+from tests.contract.support.journals import beginning, events, following
+
+A = Fence(1, "aa")
+
+
+async def test_a_writer_holds_no_handoff_that_is_over(store: SqliteStore) -> None:
+    for task in ("a", "b", "c"):
+        first = beginning(task, A)
+        await store.voter.append(first)
+        await store.voter.append(following(first, A, events(1, Kind.COMPLETED, b"{}")))
+    running = beginning("running", A)
+    await store.voter.append(running)
+    assert isinstance(await store.voter.append(following(running, A, events(1))), Appended)
+    assert [*store.writer._transactions._rows._held] == ["running"]

@@ -1,0 +1,52 @@
+"""On-demand connections are opened when needed, reused, and closed when idle."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from sidecar.cluster import gossip as module
+from sidecar.cluster.gossip import TemporaryLinks
+from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.net.server import bind
+from sidecar.telemetry.metrics import Metrics
+from tests.hosts.support.rpc_endpoint import port, side, until
+
+
+def visiting() -> TemporaryLinks:
+    return TemporaryLinks(
+        lambda url, changed: PeerLink(url, lambda: side("north"), Metrics(strict=True), on_change=changed)
+    )
+
+
+async def test_a_message_reaches_whom_no_line_leads_to(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "IDLE_S", 0.2)
+    async with port() as south:
+        visits = visiting()
+        used: list[PeerLink] = []
+        for _ in range(2):
+            visits.bring(south.url, used.append, lambda: None)
+        await until(lambda: len(used) == 2)
+        assert await used[0].gossip(b"news") == b"swen"
+        assert used[0] is used[1], "it is dialled once"
+        await until(lambda: not len(visits) and not used[0].connected)
+        visits.bring(south.url, used.append, lambda: None)
+        await until(lambda: len(used) == 3)
+        visits.close()
+        await until(lambda: not used[2].connected)
+
+
+async def test_who_does_not_listen_is_told_of_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "VISITS_MAX", 2)
+    listener = bind("127.0.0.1", 0, "nobody's port")
+    nobody = f"http://127.0.0.1:{listener.getsockname()[1]}"
+    listener.close()
+    visits, refused = visiting(), asyncio.Event()
+    visits.bring(nobody, lambda _: None, refused.set)
+    await asyncio.wait_for(refused.wait(), 5)
+    for number in range(3):
+        visits.bring(f"{nobody}/{number}", lambda _: None, lambda: None)
+    await until(lambda: len(visits) == 2)
+    visits.close()
+    assert not len(visits)

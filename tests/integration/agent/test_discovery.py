@@ -1,0 +1,435 @@
+"""The link finds the card, and calls the agent as its endpoint answers, whatever the card says.
+
+The odd cards are model-written, in shapes that cards in public repositories have.
+"""
+
+import asyncio
+import gzip
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+
+from bridge.a2a.source import split
+from sidecar.agent import AgentSettings, HttpAgentLink
+from sidecar.ports import EndKind, Probe
+from tests.integration.support.agent_link import PARAMS, drain
+from tests.integration.support.labelled_agent import (
+    OLD,
+    REST_03,
+    REST_1,
+    RPC_03,
+    RPC_1,
+    WELL_KNOWN,
+    LabelledAgent,
+    new_card,
+    old_card,
+    page,
+)
+
+CARD = page(body=old_card())
+TEXT = json.dumps(old_card())
+HTML = page(body=b"<html>welcome</html>", Content_Type="text/html")
+
+
+@asynccontextmanager
+async def linked(url, **settings):
+    link = HttpAgentLink(url, AgentSettings(**settings))
+    try:
+        yield link
+    finally:
+        await link.close()
+
+
+async def works(link, agent, headers=None):
+    """One message gets its result, and the agent ran it once."""
+    before = len(agent.runs)
+    run = await link.start(PARAMS, headers or {})
+    events = await drain(run)
+    assert run.end.kind is EndKind.CLEAN, run.end
+    assert events[-1]["task"]["artifacts"][0]["parts"][0]["text"] == "done"
+    assert len(agent.runs) == before + 1
+
+
+def only_for(token, answer=CARD, status=401):
+    return lambda request: (answer if request.headers.get("Authorization") == token[0] else page(status))(request)
+
+
+PLACES = {
+    "old path": ("", {OLD: CARD}),
+    "old path below the prefix": ("/a2a", {f"/a2a{OLD}": CARD, WELL_KNOWN: page(body=old_card("/other"))}),
+    "old path at the origin": ("/a2a", {OLD: CARD}),
+    "catch-all page": ("", {OLD: CARD, "*": HTML}),
+    "catch-all JSON": ("", {OLD: CARD, "*": page(body={"name": "service", "status": "ok"})}),
+    "405": ("/a2a/", {OLD: CARD, "*": page(405)}),
+    "500 for unknown paths": ("/a2a", {OLD: CARD, "*": page(500)}),
+    "401 for all but the card": ("/a2a", {OLD: CARD, "*": page(401)}),
+    "trailing slash": ("", {f"{WELL_KNOWN}/": CARD}),
+    "redirect": ("", {WELL_KNOWN: page(301, Location="../static/card"), "/static/card": CARD}),
+    "full URL": (OLD, {OLD: CARD, WELL_KNOWN: page(body=old_card("/other"))}),
+    "file": ("/cards/one.json", {"/cards/one.json": CARD}),
+    "any path": ("/v1/card", {"/v1/card": CARD, WELL_KNOWN: page(body=old_card("/other"))}),
+    "BOM": ("", {WELL_KNOWN: page(body=TEXT.encode("utf-8-sig"))}),
+    "UTF-16": ("", {WELL_KNOWN: page(body=TEXT.encode("utf-16"))}),
+    "gzip": ("", {WELL_KNOWN: page(body=gzip.compress(TEXT.encode()), Content_Encoding="gzip")}),
+}
+
+
+@pytest.mark.parametrize("place", PLACES)
+async def test_the_card_is_found_and_then_read_with_one_request(place):
+    given, pages = PLACES[place]
+    async with LabelledAgent(pages=pages) as agent, linked(agent.url + given) as link:
+        assert await link.refresh(), link.reason
+        assert link.card["url"].endswith("/a2a")
+        await works(link, agent)
+        assert await link.probe() is Probe.ALIVE
+        agent.seen.clear()
+        assert await link.refresh()
+        assert len(agent.seen) == (2 if place == "redirect" else 1)
+    async with linked(agent.url + given) as link:
+        assert await link.probe() is Probe.REFUSED
+
+
+@pytest.mark.parametrize("status", [401, 403, 404])
+async def test_a_private_card_is_read_with_the_file_s_current_token(tmp_path, status):
+    token, file = ["Bearer one"], tmp_path / "token"
+    file.write_text("Bearer one\n")
+    async with (
+        LabelledAgent(pages={WELL_KNOWN: only_for(token, status=status)}) as agent,
+        linked(agent.url, authorization_file=str(file)) as link,
+    ):
+        assert await link.refresh()
+        assert split(link.card)[1].private
+        assert await link.probe() is Probe.ALIVE
+        token[0] = "Bearer two"
+        assert not await link.refresh()
+        assert "Bearer one" not in link.reason
+        file.write_text("Bearer two")
+        assert await link.refresh()
+        assert split(link.card)[1].private
+
+
+@pytest.mark.parametrize("content", [None, "", "Bearer wrong", "Bearer a\nX-Other: b"])
+async def test_a_refused_card_names_the_fix(tmp_path, content):
+    file = tmp_path / "token"
+    file.write_text(content or "")
+    async with (
+        LabelledAgent(pages={WELL_KNOWN: only_for(["Bearer right"])}) as agent,
+        linked(agent.url, authorization_file="" if content is None else str(file)) as link,
+    ):
+        assert not await link.refresh()
+        assert "--agent-authorization-file" in link.reason
+
+
+async def test_a_public_card_is_read_without_credentials(tmp_path):
+    (file := tmp_path / "token").write_text("Bearer one")
+    async with LabelledAgent(old_card()) as agent, linked(agent.url, authorization_file=str(file)) as link:
+        assert await link.refresh()
+        assert not split(link.card)[1].private
+        assert "Authorization" not in agent.seen[0].headers
+
+
+async def test_a_neighbour_s_card_does_not_stand_in_for_a_refused_one():
+    pages = {f"/two{WELL_KNOWN}": page(401)}
+    async with LabelledAgent(old_card("/one"), pages=pages) as agent, linked(f"{agent.url}/two") as link:
+        assert not await link.refresh()
+
+
+async def test_a_query_selects_the_card_and_tells_agents_apart():
+    def by_query(request):
+        return page(body=old_card(f"/a2a/{request.query['assistant_id']}") if request.query else {})(request)
+
+    async with (
+        LabelledAgent(pages={WELL_KNOWN: by_query}, at="/a2a/one") as agent,
+        linked(f"{agent.url}{WELL_KNOWN}?assistant_id=one") as one,
+        linked(f"{agent.url}?assistant_id=two") as two,
+    ):
+        await works(one, agent)
+        assert await two.refresh()
+        assert two.card["url"].endswith("/a2a/two")
+        assert one.endpoint != two.endpoint
+        assert not split(one.card)[1].private
+
+
+async def test_a_key_in_the_query_makes_the_card_private_and_is_not_kept():
+    pages = {WELL_KNOWN: lambda request: (CARD if request.query else page(403))(request)}
+    async with LabelledAgent(pages=pages) as agent, linked(f"{agent.url}?key=s3cret") as link:
+        assert await link.refresh()
+        assert split(link.card)[1].private
+        assert "s3cret" not in json.dumps(link.card) + link.endpoint
+
+
+async def test_credentials_do_not_follow_the_card_to_another_origin(tmp_path):
+    (file := tmp_path / "token").write_text("Bearer one")
+    async with LabelledAgent(pages={"/card": CARD}) as other:
+        moved = only_for(["Bearer one"], page(302, Location=f"{other.url}/card"))
+        async with (
+            LabelledAgent(pages={WELL_KNOWN: moved}) as agent,
+            linked(f"{agent.url}?key=1", authorization_file=str(file)) as link,
+        ):
+            await works(link, agent)
+    assert [(each.target, each.headers.get("Authorization")) for each in other.seen] == [("/card", None)]
+
+
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [
+        (page(302, Location=WELL_KNOWN), "redirects"),
+        (page(body=gzip.compress(b" " * 2**24), Content_Encoding="gzip"), "larger than"),
+        (HTML, "not JSON"),
+    ],
+)
+async def test_an_answer_that_is_no_card_says_why(answer, reason):
+    async with LabelledAgent(pages={WELL_KNOWN: answer}) as agent, linked(agent.url) as link:
+        assert not await link.refresh()
+        assert reason in link.reason
+
+
+@pytest.mark.parametrize(
+    ("answer", "ready"), [(page(429), True), (page(503, Retry_After="9"), True), (page(503), False)]
+)
+async def test_a_rate_limit_on_the_card_is_no_outage(answer, ready):
+    async with LabelledAgent(old_card()) as agent, linked(agent.url) as link:
+        assert await link.refresh()
+        agent.pages[WELL_KNOWN] = answer
+        assert await link.refresh() is ready
+
+
+LABELS = {
+    **{f"version {v!r}": (old_card(protocolVersion=v), RPC_03) for v in ("0.2.6", "0.2", 0.3, None, "2.0", "1.0")},
+    **{f"new, version {v!r}": (new_card(version=v), RPC_1) for v in ("1", "1.0.0", "v1", 1, 1.0, None, "1.1")},
+    **{
+        f"transport {t!r}": (old_card(preferredTransport=t), RPC_03)
+        for t in ("REST", "jsonrpc", "JSON-RPC", "HTTP", "HTTP+JSON", "", ["JSONRPC"])
+    },
+    "REST that is REST": (old_card(preferredTransport="REST"), REST_03),
+    "says 1.0, is 0.3": (new_card(), RPC_03),
+    "says 0.3, is 1.0": (old_card(), RPC_1),
+    "says JSON-RPC, is REST": (new_card(), REST_1),
+    "says REST 1.0, is REST 0.3": (new_card(binding="HTTP+JSON"), REST_03),
+    "says REST, is JSON-RPC": (new_card(binding="HTTP+JSON"), RPC_1),
+    **{f"url {u!r}": (old_card(u), RPC_03) for u in ("/a2a", "a2a", "localhost:9/a2a", "http://lb/x/y/a2a")},
+    "endpoints instead of url": (old_card(None, endpoints={"a2a": "/a2a"}), RPC_03),
+    "transport in the new list": (
+        old_card(None, supportedInterfaces=[{"url": "/a2a", "transport": "REST"}]),
+        REST_03,
+    ),
+    "snake case": ({"name": "a", "supported_interfaces": [{"url": "/a2a", "protocol_binding": "JSONRPC"}]}, RPC_1),
+    "nothing but a url": ({"url": "http://h/a2a"}, RPC_03),
+}
+
+
+@pytest.mark.parametrize("streaming", [True, False])
+@pytest.mark.parametrize("label", LABELS)
+async def test_the_agent_is_called_as_it_answers(label, streaming):
+    card, speaks = LABELS[label]
+    card = {**card, "capabilities": {"streaming": str(streaming).lower()}}
+    async with LabelledAgent(card, [speaks]) as agent, linked(agent.url) as link:
+        await works(link, agent)
+        assert link.streaming is streaming
+        agent.seen.clear()
+        assert await link.refresh()
+        await works(link, agent)
+        assert len(agent.seen) == 2  # the card and the message: what was learned is kept
+
+
+@pytest.mark.parametrize("url", [None, ""])
+async def test_a_card_without_a_url_means_the_place_where_it_was_found(url):
+    pages = {f"/a2a{OLD}": page(body=old_card(url))}
+    async with LabelledAgent(pages=pages, at="/a2a/") as agent, linked(f"{agent.url}/a2a") as link:
+        await works(link, agent)
+
+
+@pytest.mark.parametrize("card", [old_card(), old_card(protocolVersion="0.2.6"), new_card()])
+async def test_a_well_labelled_agent_is_never_probed(card):
+    async with LabelledAgent(card, [RPC_1, RPC_03]) as agent, linked(agent.url) as link:
+        await works(link, agent)
+        assert [each.method for each in agent.seen] == ["GET", "POST"]
+
+
+@pytest.mark.parametrize("card", [new_card(), old_card(preferredTransport="REST", protocolVersion="1.0")])
+async def test_an_agent_without_get_task_is_tried_with_the_message_itself(card):
+    async with LabelledAgent(card, get_task=False) as agent, linked(agent.url) as link:
+        await works(link, agent)
+        agent.seen.clear()
+        await works(link, agent)
+        assert len(agent.seen) == 1
+
+
+async def test_a_restarted_sidecar_finds_its_run_at_a_mislabelled_agent():
+    async with LabelledAgent(new_card()) as agent:
+        async with linked(agent.url) as link:
+            (event,) = await drain(await link.start(PARAMS, {}))
+        async with linked(agent.url) as link:
+            assert await link.get(event["task"]["id"]) == event["task"]
+
+
+async def test_messages_that_meet_a_wrong_label_together_each_run_once():
+    async with LabelledAgent(new_card(), at="/") as agent, linked(agent.url) as link:
+        assert await link.refresh()
+        runs = [await link.start(PARAMS, {}) for _ in range(10)]
+        assert all(await asyncio.gather(*map(drain, runs)))
+        assert len(agent.runs) == 10
+
+
+async def test_probes_use_the_caller_s_credentials():
+    pages = {"/a2a": only_for(["Bearer mine"], lambda _: None)}
+    async with LabelledAgent(old_card(protocolVersion="1.0"), pages=pages) as agent, linked(agent.url) as link:
+        await works(link, agent, {"authorization": "Bearer mine"})
+
+
+@pytest.mark.parametrize(
+    "answer", [page(500), page(502), HTML, page(303, Location="/a2a/"), page(302, Location="/b")]
+)
+async def test_a_message_that_may_have_run_is_not_sent_again(answer):
+    async with LabelledAgent(new_card(), pages={"/a2a": answer}, at="/a2a/") as agent, linked(agent.url) as link:
+        run = await link.start(PARAMS, {})
+        assert await drain(run) == []
+        assert [each.target for each in agent.seen if each.method == "POST"] == ["/a2a"]
+
+
+@pytest.mark.parametrize("get_task", [True, False])
+@pytest.mark.parametrize("status", [400, 404, 422])
+async def test_an_agent_s_own_refusal_of_a_message_is_not_taken_for_a_wrong_label(status, get_task):
+    def refuses_messages(request):
+        return page(status, {"detail": "no"})(request) if request.content_length > 140 else None
+
+    params = {"message": {**PARAMS["message"], "parts": [{"text": "x" * 140}]}}
+    async with (
+        LabelledAgent(new_card(), [RPC_1, RPC_03], pages={"/a2a": refuses_messages}, get_task=get_task) as agent,
+        linked(agent.url) as link,
+    ):
+        run = await link.start(params, {})
+        await drain(run)
+        assert run.end.status == status
+        assert [int(each.headers["Content-Length"]) > 140 for each in agent.seen[1:]] == [True, False]
+
+
+async def test_a_card_that_changes_at_each_read_does_not_undo_what_was_learned():
+    def changing(request):
+        return page(body=new_card(served=len(agent.seen)))(request)
+
+    async with LabelledAgent(pages={WELL_KNOWN: changing}) as agent, linked(agent.url) as link:
+        await works(link, agent)
+        agent.seen.clear()
+        assert await link.refresh()
+        await works(link, agent)
+        assert (len(agent.seen), link.card["served"]) == (2, 1)
+
+
+async def test_overrides_replace_the_card_s_labels_without_a_probe():
+    settings = {"binding": "JSONRPC", "version": "0.3", "endpoint": "/a2a"}
+    card = new_card("http://h/wrong", "websocket")
+    async with LabelledAgent(card) as agent, linked(agent.url, **settings) as link:
+        await works(link, agent)
+        assert [each.target for each in agent.seen] == [WELL_KNOWN, "/a2a"]
+
+
+async def test_an_override_is_not_overruled_by_the_agent_s_answers():
+    async with LabelledAgent(new_card()) as agent, linked(agent.url, version="1.0") as link:
+        run = await link.start(PARAMS, {})
+        await drain(run)
+        assert (run.end.error["code"], agent.runs) == (-32601, [])
+
+
+async def test_the_endpoint_may_be_on_another_server_than_the_card():
+    async with LabelledAgent(old_card(), speaks=[]) as site:
+        async with LabelledAgent() as agent, linked(site.url, endpoint=f"{agent.url}/a2a") as link:
+            await works(link, agent)
+        async with linked(site.url, endpoint=f"{agent.url}/a2a") as link:
+            await drain(await link.start(PARAMS, {}))
+            assert not await link.refresh()
+
+
+@pytest.mark.parametrize("public_url", ["", "http://balancer/helper"])
+@pytest.mark.parametrize(("path", "speaks"), [("/", RPC_1), ("/a2a", RPC_1), ("/", REST_1)])
+async def test_the_agent_need_not_know_its_public_prefix(public_url, path, speaks):
+    card, pages = new_card(f"http://balancer/helper{path}", speaks[0]), {"/health": page(204)}
+    async with (
+        LabelledAgent(card, [speaks], path, pages) as agent,
+        linked(agent.url, public_url=public_url) as link,
+    ):
+        await works(link, agent)
+        passed = await link.raw("GET", "/helper/health", [])
+        await passed.close()
+        assert passed.status == 204
+
+
+@pytest.mark.parametrize(
+    "missing",
+    [
+        page(404, {"error": "Not Found", "status": 404}),
+        page(404, {"error": {"code": 404, "message": "Not Found"}}),
+        page(405, {"detail": "Method Not Allowed"}),
+    ],
+)
+async def test_a_web_server_s_error_in_json_is_not_taken_for_an_endpoint(missing):
+    card = old_card("http://balancer/helper/")
+    async with LabelledAgent(card, at="/", pages={"*": missing}) as agent, linked(agent.url) as link:
+        await works(link, agent)
+
+
+@pytest.mark.parametrize("error", ["Unknown method", {"code": -32000, "message": "Method not found: X"}])
+async def test_method_not_found_is_recognised_by_its_text(error):
+    def only_legacy(request):
+        return page(body={"error": error})(request) if request.headers["A2A-Version"] == "1.0" else None
+
+    async with LabelledAgent(new_card(), pages={"/a2a": only_legacy}) as agent, linked(agent.url) as link:
+        await works(link, agent)
+
+
+async def test_an_agent_that_serves_its_public_prefix_is_called_there():
+    async with (
+        LabelledAgent(old_card("http://balancer/helper/"), at="/helper/") as agent,
+        linked(agent.url, public_url="http://balancer/helper") as link,
+    ):
+        await works(link, agent)
+
+
+async def test_a_missing_endpoint_is_not_looked_for_at_a_neighbour_s():
+    pages = {f"/two{WELL_KNOWN}": page(body=old_card("http://h/two/"))}
+    async with LabelledAgent(pages=pages, at="/") as agent, linked(f"{agent.url}/two") as link:
+        run = await link.start(PARAMS, {})
+        await drain(run)
+        assert (run.end.status, agent.runs) == (404, [])
+
+
+@pytest.mark.parametrize("status", [301, 307, 308])
+@pytest.mark.parametrize("location", ["/a2a/", "https://balancer/a2a/", "http://balancer/helper/a2a/"])
+async def test_a_redirect_to_the_trailing_slash_is_followed_and_remembered(status, location):
+    pages = {"/a2a": page(status, Location=location)}
+    async with (
+        LabelledAgent(old_card("http://balancer/a2a?x=1"), at="/a2a/", pages=pages) as agent,
+        linked(agent.url, public_url="http://balancer/helper") as link,
+    ):
+        await works(link, agent, {"authorization": "Bearer mine"})
+        await works(link, agent)
+        assert [each.target for each in agent.seen[1:]] == ["/a2a?x=1", "/a2a/?x=1", "/a2a/?x=1"]
+        assert agent.seen[2].headers["authorization"] == "Bearer mine"
+
+
+@pytest.mark.parametrize(("status", "requests"), [(307, 4), (308, 3)])
+async def test_only_a_permanent_redirect_to_another_path_is_remembered(status, requests):
+    pages = {"/old/message:stream": page(status, Location="/a2a/message:stream")}
+    card = new_card("http://h/old", "HTTP+JSON")
+    async with LabelledAgent(card, [REST_1], pages=pages) as agent, linked(agent.url) as link:
+        await works(link, agent)
+        await works(link, agent)
+        assert len(agent.seen) == 1 + requests
+
+
+async def test_a_message_does_not_follow_a_redirect_to_another_origin():
+    async with LabelledAgent(at="/b") as other:
+        pages = {"/a2a": page(307, Location=f"{other.url}/b")}
+        async with LabelledAgent(old_card(), pages=pages) as agent, linked(agent.url) as link:
+            run = await link.start(PARAMS, {"authorization": "Bearer mine"})
+            await drain(run)
+            assert (run.end.status, other.seen) == (307, [])
+
+
+async def test_a_redirect_loop_ends():
+    pages = {"/a2a": page(307, Location="/a2a/"), "/a2a/": page(307, Location="/a2a")}
+    async with LabelledAgent(old_card(), pages=pages) as agent, linked(agent.url) as link:
+        run = await link.start(PARAMS, {})
+        await drain(run)
+        assert run.end.status == 307

@@ -1,0 +1,140 @@
+"""Sidecars and gateways journal the tasks of agents whose cards are unusual or wrong."""
+
+import json
+
+import pytest
+
+from tests.integration.support.labelled_agent import (
+    OLD,
+    REST_03,
+    RPC_03,
+    RPC_1,
+    WELL_KNOWN,
+    LabelledAgent,
+    new_card,
+    old_card,
+    page,
+)
+from tests.integration.support.stage import V1, Stage, message, wait_for
+
+
+def legacy_rpc(method, params):
+    return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+
+
+async def send(stage, url, way):
+    """Send a message in one binding and version, check that it was journalled, and return its task."""
+    if way == RPC_1:
+        answer = await stage.web.post(url, json=legacy_rpc("SendMessage", message("hi")), headers=V1)
+    elif way == RPC_03:
+        said = {"kind": "message", "role": "user", "messageId": "m", "parts": [{"kind": "text", "text": "hi"}]}
+        answer = await stage.web.post(url, json=legacy_rpc("message/send", {"message": said}))
+    else:
+        said = {"role": "ROLE_USER", "messageId": "m", "content": [{"text": "hi"}]}
+        asked = {"request": said, "configuration": {"blocking": True}}
+        answer = await stage.web.post(f"{url}/v1/message:send", json=asked)
+    assert "dhp-unjournalled" not in answer.headers
+    result = answer.json().get("result", answer.json())
+    task = result if way == RPC_03 else result["task"]
+    assert task["artifacts"][0]["parts"][0]["text"] == "done"
+    return task
+
+
+@pytest.mark.parametrize(
+    ("card", "speaks", "clients"),
+    [
+        (old_card(protocolVersion="0.2.6"), [RPC_03], [RPC_03, RPC_1]),
+        (old_card(preferredTransport="REST"), [RPC_03], [RPC_03, REST_03, RPC_1]),
+        (new_card(), [RPC_03], [RPC_03, RPC_1]),
+        (new_card(), [RPC_1, RPC_03], [RPC_1, RPC_03]),
+        (new_card(binding="HTTP+JSON"), [RPC_1], [RPC_1]),
+        (new_card(), [REST_03], [REST_03, RPC_1]),
+    ],
+)
+async def test_clients_of_the_named_and_of_the_working_interface_are_served(stage: Stage, card, speaks, clients):
+    async with LabelledAgent({**card, "x-vendor": {"a": [1]}}, speaks) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        for way in clients:
+            await send(stage, f"{sidecar.url}/a2a", way)
+        assert len(agent.runs) == len(clients)
+        served = await stage.web.get(sidecar.url + WELL_KNOWN)
+        assert served.json()["x-vendor"] == {"a": [1]}
+        assert "agent.invalid" not in served.text
+        assert "x-dhp-source" not in served.text
+    await stage.verify()
+
+
+async def test_a_0_3_client_gets_the_refusal_of_an_agent_that_has_only_1_0(stage: Stage):
+    async with LabelledAgent(new_card(), [RPC_1]) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        said = {"kind": "message", "role": "user", "messageId": "m", "parts": [{"kind": "text", "text": "hi"}]}
+        for url in (agent.url, sidecar.url):
+            answer = await stage.web.post(f"{url}/a2a", json=legacy_rpc("message/send", {"message": said}))
+            assert answer.json()["error"]["code"] == -32601
+
+
+async def test_a_client_of_0_3_does_not_take_fasta2a_s_dialect_away(stage: Stage):
+    async with LabelledAgent(new_card(), [RPC_1, RPC_03]) as agent:
+        url = stage.sidecar(agent.url).url + "/a2a"
+        await stage.ready()
+        await send(stage, url, RPC_03)
+        said = {"role": "user", "messageId": "d", "parts": [{"text": "hi"}]}
+        answer = await stage.web.post(url, json=legacy_rpc("message/send", {"message": said}))
+        asked = {**legacy_rpc("tasks/get", {"id": answer.json()["result"]["task"]["id"]}), "id": None}
+        task = (await stage.web.post(url, json=asked)).json()["result"]
+        assert (task["status"]["state"], "kind" in task) == ("completed", False)
+
+
+async def test_a_private_card_is_shown_only_to_callers_that_the_agent_shows_it_to(stage: Stage):
+    (file := stage.directory / "token").write_text("Bearer sidecar")
+
+    def guarded(request):
+        known = request.headers.get("Authorization") in ("Bearer sidecar", "Bearer client")
+        return (page(body=json.dumps(old_card()).encode("utf-8-sig")) if known else page(401))(request)
+
+    async with LabelledAgent(pages={OLD: guarded}) as agent:
+        both = stage.sidecar(agent.url, agent__authorization_file=file), stage.gateway()
+        await stage.ready()
+        for each in both:
+            assert (await stage.web.get(each.url + WELL_KNOWN)).status_code == 401
+            shown = await stage.web.get(each.url + WELL_KNOWN, headers={"Authorization": "Bearer client"})
+            assert shown.json()["url"] == f"{each.url}/a2a"
+            await send(stage, f"{each.url}/a2a", RPC_03)
+
+
+async def test_a_gateway_serves_what_its_group_s_sidecar_discovered(stage: Stage):
+    async with LabelledAgent(pages={OLD: page(body=new_card())}) as agent:
+        gateway, _ = stage.gateway(), stage.sidecar(agent.url)
+        await stage.ready()
+        task = await send(stage, f"{gateway.url}/a2a", RPC_03)
+        read = await stage.web.post(f"{gateway.url}/a2a", json=legacy_rpc("tasks/get", {"id": task["id"]}))
+        assert read.json()["result"]["kind"] == "task"
+        assert len(agent.runs) == 1
+
+
+async def test_an_agent_at_the_root_is_reached_by_its_public_prefix(stage: Stage):
+    async with LabelledAgent(old_card("http://balancer/helper/"), at="/") as agent:
+        sidecar = stage.sidecar(agent.url, public_url="http://balancer/helper/")
+        await stage.ready()
+        for path in ("/", "/helper/"):  # a balancer may strip the prefix or keep it
+            await send(stage, sidecar.url + path, RPC_03)
+        assert (await stage.web.get(sidecar.url + WELL_KNOWN)).json()["url"] == "http://balancer/helper/"
+
+
+async def test_two_assistants_of_one_server_are_two_groups_and_the_key_is_not_recorded(stage: Stage):
+    def by_query(request):
+        return page(body=old_card(f"/a2a/{request.query.get('assistant_id')}"))(request)
+
+    async with LabelledAgent(pages={WELL_KNOWN: by_query}, at="/a2a/one") as agent:
+        one, _ = (
+            stage.sidecar(f"{agent.url}{WELL_KNOWN}?assistant_id={id_}&key=s3cret") for id_ in ("one", "two")
+        )
+        await stage.ready()
+        await send(stage, f"{one.url}/a2a/one", RPC_03)
+        gateway = stage.gateway()
+        await wait_for(
+            lambda: "helper at /a2a/one, helper at /a2a/two" in gateway.log.read_text(), what="both groups"
+        )
+    assert not [each for each in stage.directory.iterdir() if each.is_file() and b"s3cret" in each.read_bytes()]

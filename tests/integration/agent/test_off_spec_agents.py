@@ -1,0 +1,76 @@
+"""A client gets through the sidecar what it gets directly, from generated agents that bend the protocol."""
+
+import asyncio
+import os
+
+import pytest
+from a2a.compat.v0_3 import types as old
+from a2a.types import a2a_pb2
+from google.protobuf.json_format import ParseDict
+
+from tests.integration.support.off_spec import (
+    Behaviour,
+    OffSpecAgent,
+    call,
+    card_for,
+    find,
+    request,
+    said,
+    summary,
+)
+from tests.integration.support.raw_agent import RawAgent
+
+SEEDS = int(os.environ.get("OFF_SPEC_SEEDS", "120"))
+AT_ONCE = 20
+
+
+def assert_well_formed(version, event):
+    if version == "1.0":
+        ParseDict(event, a2a_pb2.StreamResponse())
+    else:
+        old.SendStreamingMessageSuccessResponse.model_validate({"id": 1, "result": event})
+
+
+def carried(events):
+    """The words of a stream in order of first appearance, without the client's own message and stored history."""
+    words = [word for event in events for word in find({**event.get("task", event), "history": []}, "text")]
+    return list(dict.fromkeys(words))
+
+
+@pytest.mark.parametrize("version", ["1.0", "0.3"])
+async def test_direct_and_proxied_answers_agree(stage, version):
+    script = OffSpecAgent(version)
+    async with RawAgent(script, **card_for(version)) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        urls = (agent.url + "/rpc", sidecar.url + "/rpc")
+
+        async def compare(seed):
+            behaviour = Behaviour(seed, version, {})
+            direct, proxied = [
+                await call(stage.web, url, version, "stream", request(version, str(seed))) for url in urls
+            ]
+            for event in proxied:
+                assert_well_formed(version, event)
+            expected = behaviour.words if behaviour.order == "result only stored" else carried(direct)
+            words = [word for word in carried(proxied) if word != "only stored"]
+            assert words == expected, behaviour
+            assert said(find(proxied, "artifact")).count(behaviour.words[0]) <= 1, behaviour
+            if behaviour.order != "messages only":
+                assert "completed" in find(proxied, "state")[-1].lower(), behaviour
+
+            direct, proxied = [
+                summary(*await call(stage.web, url, version, "send", request(version, str(seed)))) for url in urls
+            ]
+            if "no task store" in behaviour.quirks and "history" in direct:
+                # The sidecar streams, and such an agent cannot be asked afterwards for what its stream left out.
+                for name in ("history", "metadata"):
+                    del direct[name], proxied[name]
+            assert proxied == direct, behaviour
+            assert script.runs.count(seed) == 4, behaviour
+
+        for first in range(0, SEEDS, AT_ONCE):
+            await asyncio.gather(*map(compare, range(first, first + AT_ONCE)))
+        assert await stage.metric(sidecar, "owner_failures") == 0
+        assert await stage.metric(sidecar, "events_dropped") == 0
+    await stage.verify()

@@ -1,0 +1,240 @@
+"""Clients see one task id, even if the agent changes or reuses ids or answers about another task."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.integration.support.agents import free_port as _port
+from tests.integration.support.scripted import CANCELED, COMPLETED, INPUT_REQUIRED, WORKING
+from tests.integration.support.stage import Recording, SidecarProcess, Stage, message, wait_for
+from tests.integration.support.unstable_ids_agent import SENDS, MintingAgent
+from tests.integration.tasks.test_followups import BRIEF
+
+BINDINGS = ("JSONRPC", "HTTP+JSON", "GRPC")
+
+
+def seen_of(*turns: Recording) -> str:
+    return json.dumps([[frame.event for frame in turn.frames] for turn in turns])
+
+
+@pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
+@pytest.mark.parametrize("binding", BINDINGS)
+async def test_case_50_each_turn_has_another_id_and_clients_see_the_first(
+    stage: Stage, binding: str, streaming: bool
+) -> None:
+    async with MintingAgent(streaming=streaming) as agent:
+        a = stage.sidecar(agent.url, grpc_port=0 if binding != "GRPC" else _port())
+        await stage.ready()
+        first = stage.send(a, "one", binding=binding)
+        await first.ended()
+        assert first.state == INPUT_REQUIRED
+        second = stage.send(a, "two", binding=binding, taskId=first.task_id)
+        await second.ended()
+        third = stage.send(a, "end", binding=binding, taskId=first.task_id)
+        await third.ended()
+        assert third.state == COMPLETED
+        assert {each.task_id for each in (first, second, third)} == {first.task_id}
+        final = await stage.task(a, first.task_id)
+        assert [each["parts"][0]["text"] for each in final["artifacts"]] == ["heard one", "heard two", "heard end"]
+        assert "minted-task" not in seen_of(first, second, third) + json.dumps(final)
+        told = [params["message"].get("taskId") for params in agent.asked(*SENDS)]
+        assert told == [None, "minted-task-1", "minted-task-2"]
+        await stage.verify()
+
+
+@pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
+async def test_case_50_reads_subscriptions_and_cancels_reach_the_turn_that_is_at_work(
+    stage: Stage, streaming: bool
+) -> None:
+    async with MintingAgent(streaming=streaming) as agent:
+        a = stage.sidecar(agent.url)
+        await stage.ready()
+        first = stage.send(a, "one")
+        await first.ended()
+        second = stage.send(a, "two hold", taskId=first.task_id)
+        await wait_for(lambda: "minted-task-2" in agent.tasks)
+        beside = stage.subscribe(a, first.task_id)
+        await wait_for(lambda: "heard two hold" in beside.texts.values())
+        assert (await stage.task(a, first.task_id))["status"]["state"] == WORKING
+        canceled = await stage.rpc(a, "CancelTask", {"id": first.task_id})
+        assert canceled["status"]["state"] == CANCELED, canceled
+        await second.ended()
+        await beside.ended()
+        assert [params["id"] for params in agent.asked("CancelTask")] == ["minted-task-2"]
+        assert "minted-task" not in seen_of(first, second, beside)
+
+
+@pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
+@pytest.mark.parametrize("last", ["first", "second", "second slow"])
+async def test_case_50_a_message_to_a_task_at_work_is_answered_by_another_task(
+    stage: Stage, last: str, streaming: bool
+) -> None:
+    """Nothing of either is lost, and the task ends with the one that ends last, also if its answer begins late."""
+    async with MintingAgent(streaming=streaming) as agent:
+        a = stage.sidecar(agent.url)
+        await stage.ready()
+        first = stage.send(a, "one hold end")
+        await wait_for(lambda: first.task_id)
+        said = "two slow hold end" if "slow" in last else "two hold end"
+        second = stage.send(a, said, taskId=first.task_id)
+        await wait_for(lambda: len(agent.tasks) == 2)
+        order = ["minted-task-1", "minted-task-2"]
+        order = order if last != "first" else order[::-1]
+        agent.held[order[0]].set()
+        ended_first = f"so much for {said}" if last == "first" else "so much for one hold end"
+        await wait_for(lambda: ended_first in first.said)
+        assert first.state == WORKING
+        agent.held[order[1]].set()
+        await first.ended()
+        await second.ended()
+        assert first.completed
+        assert second.completed
+        final = await stage.task(a, first.task_id)
+        texts = {each["parts"][0]["text"] for each in final["artifacts"]}
+        assert texts == {"heard one hold end", f"heard {said}"}
+        assert "minted-task" not in seen_of(first, second) + json.dumps(final)
+        await stage.verify()
+
+
+async def test_case_50_a_task_id_that_is_another_ones_by_now_is_not_followed(stage: Stage) -> None:
+    """An agent that counts its tasks begins again with its first id after a restart."""
+    async with MintingAgent(names=["task-1", "task-1", "task-1"]) as agent:
+        a = stage.sidecar(agent.url)
+        await stage.ready()
+        first = stage.send(a, "mine hold end")
+        await wait_for(lambda: "heard mine hold end" in first.texts.values())
+        theirs = stage.send(a, "theirs hold end")  # the same id: what the agent knew under it is gone
+        await wait_for(lambda: "heard theirs hold end" in theirs.texts.values())
+        agent.hang_up()
+        agent.held["task-1"].set()
+        await theirs.ended()
+        assert list(theirs.texts.values()) == ["heard theirs hold end"]
+        await wait_for(lambda: len(agent.asked(*SENDS)) == 3)  # begun anew, and not taken for the other one
+        agent.held["task-1"].set()
+        await first.ended()
+        assert first.completed
+        assert "theirs" not in seen_of(first)
+
+
+@pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
+async def test_case_51_a_message_with_a_context_alone_is_a_task_of_its_own_in_the_agents_context(
+    stage: Stage, streaming: bool
+) -> None:
+    async with MintingAgent(streaming=streaming) as agent:
+        a = stage.sidecar(agent.url)
+        await stage.ready()
+        first = stage.send(a, "one")
+        await first.ended()
+        second = stage.send(a, "two", taskId=first.task_id)
+        await second.ended()
+        context = (await stage.task(a, first.task_id))["contextId"]
+        other = stage.send(a, "three", contextId=context)
+        await other.ended()
+        assert other.task_id != first.task_id
+        told = agent.asked(*SENDS)[-1]["message"]
+        assert told.get("taskId") is None
+        assert told["contextId"] == "minted-context-2"  # what it calls this conversation by now
+        for each, text in ((first, "two"), (other, "three")):
+            found = await stage.task(a, each.task_id)
+            assert found["status"]["message"]["parts"] == [{"text": f"so much for {text}"}]
+            assert found["contextId"] == context
+
+
+@pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
+@pytest.mark.parametrize("how", ["stream", "blocking", "REST", "GRPC"])
+async def test_case_51_a_message_with_a_context_alone_that_its_agent_takes_for_an_answer_is_one(
+    stage: Stage, how: str, streaming: bool
+) -> None:
+    """The client sees the task that it knows go on, and nothing of it waits for ever."""
+    async with MintingAgent(streaming=streaming, goes_on=True) as agent:
+        a = stage.sidecar(agent.url, grpc_port=_port() if how == "GRPC" else 0)
+        await stage.ready()
+        first = stage.send(a, "one")
+        await first.ended()
+        context = (await stage.task(a, first.task_id))["contextId"]
+        if how == "blocking":
+            answer = await stage.rpc(a, "SendMessage", message("end", contextId=context))
+            assert answer["task"]["id"] == first.task_id
+        else:
+            binding = {"stream": "JSONRPC", "REST": "HTTP+JSON", "GRPC": "GRPC"}[how]
+            second = stage.send(a, "end", binding=binding, contextId=context)
+            await second.ended()
+            assert (second.task_id, second.completed) == (first.task_id, True)
+        final = await stage.task(a, first.task_id)
+        assert final["status"]["state"] == COMPLETED
+        assert [each["parts"][0]["text"] for each in final["artifacts"]] == ["heard one", "heard end"]
+        assert [each["parts"][0]["text"] for each in final["history"]][-1] == "end"
+        assert len(agent.asked(*SENDS)) == 2  # nothing is said to it twice
+        listed = await stage.rpc(a, "ListTasks", {"contextId": context})
+        assert [each["id"] for each in listed["tasks"]] == [first.task_id]
+        await stage.verify()
+
+
+@pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
+async def test_case_50_the_next_owner_knows_the_ids_of_the_last_turn(stage: Stage, streaming: bool) -> None:
+    async with MintingAgent(streaming=streaming) as agent:
+        a, b = (stage.sidecar(agent.url, **BRIEF) for _ in range(2))
+        await stage.ready()
+        first = stage.send(a, "one")
+        await first.ended()
+        stage.send(a, "two hold", taskId=first.task_id)
+        await wait_for(lambda: "minted-task-2" in agent.tasks)
+        beside = stage.subscribe(b, first.task_id)
+        await wait_for(lambda: "heard two hold" in beside.texts.values())
+        a.kill()
+        agent.held["minted-task-2"].set()
+        await beside.reaches(INPUT_REQUIRED)
+        context = (await stage.task(b, first.task_id))["contextId"]
+        other = stage.send(b, "end of another", contextId=context)
+        await other.ended()
+        third = stage.send(b, "end", taskId=first.task_id)
+        await third.ended()
+        await beside.ended()
+        assert [each["message"].get("taskId") for each in agent.asked(*SENDS)] == [
+            None, "minted-task-1", None, "minted-task-2",
+        ]  # fmt: skip
+        assert agent.asked(*SENDS)[2]["message"]["contextId"] == "minted-context-2"
+        assert {each.task_id for each in (first, beside, third)} == {first.task_id}
+        assert "minted-task" not in seen_of(first, beside, third, other)
+        await stage.verify()
+
+
+@pytest.mark.parametrize("way", [*BINDINGS, "0.3"])
+async def test_case_50_other_tasks_that_a_message_refers_to_are_named_as_the_agent_knows_them(
+    stage: Stage, way: str
+) -> None:
+    older = {"url": "http://agent.invalid:1/rpc", "protocolBinding": "JSONRPC", "protocolVersion": "0.3"}
+    async with MintingAgent(more=[older]) as agent:
+        a = stage.sidecar(agent.url, grpc_port=_port())
+        await stage.ready()
+        known = [stage.send(a, "one"), stage.send(a, "two end")]
+        for each in known:
+            await each.ended()
+        named = [known[0].task_id, "nobody's", known[1].task_id]
+        begun = await _referring(stage, a, way, named)
+        theirs = {each["artifacts"][0]["parts"][0]["text"]: name for name, each in agent.tasks.items()}
+        wanted = [theirs["heard one"], "nobody's", theirs["heard two end"]]
+        assert agent.asked(*SENDS)[-1]["message"]["referenceTaskIds"] == wanted
+        await _referring(stage, a, way, named[:1], taskId=begun)
+        assert agent.asked(*SENDS)[-1]["message"]["referenceTaskIds"] == wanted[:1]
+        final = await stage.task(a, begun)
+        said = [each["referenceTaskIds"] for each in final["history"] if "referenceTaskIds" in each]
+        assert said == [named, named[:1]]
+        await stage.verify()
+
+
+async def _referring(stage: Stage, a: SidecarProcess, way: str, named: list[str], **fields: str) -> str:
+    """Send a message that refers to these tasks; the id of its own."""
+    if way != "0.3":
+        sent = stage.send(a, "about them", binding=way, referenceTaskIds=named, **fields)
+        await sent.ended()
+        assert "minted-task" not in seen_of(sent)
+        return sent.task_id
+    said = message("about them", referenceTaskIds=named, role="user", **fields)["message"]
+    said["parts"] = [{"kind": "text", "text": "about them"}]
+    body = {"jsonrpc": "2.0", "id": 1, "method": "message/send", "params": {"message": said}}
+    answer = (await stage.web.post(a.url + a.rpc_path, json=body, timeout=60)).json()
+    assert "minted-task" not in json.dumps(answer)
+    return str(answer["result"]["id"])

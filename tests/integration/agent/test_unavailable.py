@@ -1,0 +1,296 @@
+"""While the agent is down clients get clear errors, and the sidecar needs no restart when it appears."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+import sqlite3
+import time
+from contextlib import closing
+from typing import Any
+
+from a2a.types.a2a_pb2 import StreamResponse
+from google.protobuf.json_format import ParseDict
+
+from sidecar.agent import AgentSettings, HttpAgentLink
+from tests.integration.agent.test_grpc import serving
+from tests.integration.support.agents import free_port
+from tests.integration.support.raw_agent import Exchange, RawAgent, unreachable
+from tests.integration.support.raw_scripts import good
+from tests.integration.support.scripted import COMPLETED
+from tests.integration.support.stage import V1, SidecarProcess, Stage, message, wait_for
+from tests.integration.takeover.test_grpc_clients import GRPC, asking
+from tests.integration.takeover.test_grpc_clients import sidecar as with_grpc
+
+TOLD_WITHIN_S = 5.0
+
+
+async def no_agent(stage: Stage, sidecar: SidecarProcess) -> str:
+    """Wait until the sidecar serves and says that it has no agent; its reasons."""
+
+    async def says_so() -> str:
+        assert sidecar.alive
+        reasons = "; ".join(await stage.reasons(sidecar))
+        return reasons if "no agent" in reasons else ""  # before it has looked it says that it has not
+
+    reasons: str = await wait_for(says_so)
+    assert (await stage.web.get(sidecar.probe)).status_code == 503
+    return reasons
+
+
+async def test_an_agent_that_was_never_there(stage: Stage) -> None:
+    port = free_port()
+    sidecar = stage.sidecar(f"http://127.0.0.1:{port}")
+    assert "no agent" in await no_agent(stage, sidecar)
+    assert (await stage.web.get(f"{sidecar.control}/healthz")).status_code == 200
+    body = {"jsonrpc": "2.0", "id": "x", "method": "SendMessage", "params": message("hello")}
+    for path in ("/rpc", "/", "/.well-known/agent-card.json"):
+        began = time.monotonic()
+        refused = await stage.web.post(sidecar.url + path, json=body, headers=V1)
+        assert time.monotonic() - began < TOLD_WITHIN_S
+        assert refused.status_code == 503
+        assert refused.headers["retry-after"]
+        assert "agent" in refused.text
+    assert await stage.task_ids() == []
+    await stage.verify()
+    async with RawAgent(good, port=port) as agent:
+        await stage.ready()
+        done = (await stage.web.post(f"{sidecar.url}/rpc", json=body, headers=V1)).json()
+        assert done["id"] == "x"
+        assert done["result"]["task"]["status"]["state"] == COMPLETED
+        assert [each.rpc["method"] for each in agent.messages] == ["SendStreamingMessage"]
+    await stage.verify()
+
+
+async def test_what_is_known_is_served_without_an_agent_and_new_messages_are_refused_in_time(
+    stage: Stage,
+) -> None:
+    port = free_port()
+    sidecar = stage.sidecar(f"http://127.0.0.1:{port}")
+    async with RawAgent(good, port=port):
+        await stage.ready()
+        card = (await stage.web.get(f"{sidecar.url}/.well-known/agent-card.json")).content
+        finished = (await stage.rpc(sidecar, "SendMessage", message("hello")))["task"]
+        sidecar.kill()
+    sidecar.start()
+    assert "no agent" in await no_agent(stage, sidecar)
+
+    assert (await stage.web.get(f"{sidecar.url}/.well-known/agent-card.json")).content == card
+    assert await stage.task(sidecar, finished["id"]) == finished
+    asked = [message("hello") for _ in range(2)]
+    began = time.monotonic()
+    streamed = stage.stream(sidecar, "SendStreamingMessage", asked[0])
+    blocked = await stage.rpc(sidecar, "SendMessage", asked[1])
+    await wait_for(lambda: streamed.done)
+    assert time.monotonic() - began < TOLD_WITHIN_S
+    for error in (blocked["error"], streamed.rpc_error):
+        assert error is not None
+        assert error["code"] == -32603
+        assert "not reachable" in error["message"]
+    assert [task["id"] for task in (await stage.rpc(sidecar, "ListTasks", {}))["tasks"]] == [finished["id"]]
+    refused = [task for task in await stage.task_ids() if task != finished["id"]]
+    assert len(refused) == 2
+    for task in refused:
+        assert (await stage.kinds(task)).count("expired") == 1
+        assert (await stage.task(sidecar, task))["error"]["code"] == -32001
+    await stage.verify()
+
+    async with RawAgent(good, port=port) as agent:
+        await stage.ready()
+        for params in asked:
+            task = (await stage.rpc(sidecar, "SendMessage", params))["task"]
+            assert task["status"]["state"] == COMPLETED
+        assert len(agent.messages) == 2  # none of the refused ones ever ran
+    await stage.verify()
+
+
+async def test_a_message_waits_for_an_agent_that_is_being_restarted(stage: Stage) -> None:
+    port = free_port()
+    sidecar = stage.sidecar(f"http://127.0.0.1:{port}", agent__absent_timeout_s=30)
+    async with RawAgent(good, port=port):
+        await stage.ready()
+    seen = stage.send(sidecar, "hello")
+    blocked = asyncio.ensure_future(stage.rpc(sidecar, "SendMessage", message("hello")))
+
+    async def both_wait() -> bool:
+        return len(await stage.task_ids()) == 2
+
+    await wait_for(both_wait)
+    async with RawAgent(good, port=port) as agent:
+        await seen.ended()
+        assert seen.completed
+        assert (await blocked)["task"]["status"]["state"] == COMPLETED
+        assert len(agent.messages) == 2
+    await stage.verify()
+
+
+async def test_case_26_what_comes_before_a_restarted_agent_has_answered_belongs_to_its_group(stage: Stage) -> None:
+    """The group is the card's name, and that card was read in an earlier life only."""
+    agents = [stage.agent("long"), stage.agent("long")]
+    a, b = (stage.sidecar(each) for each in agents)
+    await stage.ready()
+
+    def kept() -> bool:
+        with closing(sqlite3.connect(stage.store)) as file:
+            (cards,) = file.execute("SELECT count(*) FROM meta WHERE name LIKE 'card %'").fetchone()
+        return bool(cards == len(agents))
+
+    await wait_for(kept, what="both cards are on disk")
+    for process in (a, agents[0]):
+        process.kill()
+    a.start()
+    assert "no agent" in await no_agent(stage, a)
+    task = (await stage.rpc(a, "SendMessage", message("steps=2 pace=0")))["task"]
+    assert task["status"]["state"] == COMPLETED
+    assert [len(each.journal()) for each in agents] == [0, 1]
+    assert await stage.metric(b, "takeovers") == 1
+    await stage.verify()
+
+
+async def test_a_run_that_never_reached_its_agent_is_none(stage: Stage) -> None:
+    """Two runs instead of five. The standby's agent was there a moment ago, and no connection can be made now."""
+    own, port = stage.agent("long"), free_port()
+    a, b = (stage.sidecar(url, group="one", takeover__attempts_max=2) for url in (own, f"http://127.0.0.1:{port}"))
+    async with RawAgent(good, port=port):
+        await stage.ready()
+    seen = stage.send(a, "steps=8 pace=0.01 hold=4")
+    await seen.at_least(3)
+    with unreachable(port):
+        own.kill()
+        assert "no agent" in await no_agent(stage, b)
+        assert not seen.done
+    async with RawAgent(good, port=port) as agent:
+        await seen.ended()
+        assert seen.completed
+        assert len(agent.messages) == 1
+    assert await stage.metric(b, "dead_letters") == 0
+    await stage.verify()
+
+
+async def test_a_message_whose_last_agent_dies_before_it_is_sent_is_refused_in_time(stage: Stage) -> None:
+    """It was handed to the sidecar whose agent was left, and nobody is."""
+    agents = [stage.agent("long"), stage.agent("long")]
+    held = stage.directory / "held"
+    held.touch()
+    gateway = stage.gateway()
+    a, b = stage.sidecar(agents[0]), stage.sidecar(agents[1], "", f"request.before_send=hold-while:{held}")
+    await stage.ready()
+    agents[0].kill()
+    assert "no agent" in await no_agent(stage, a)
+    began = time.monotonic()
+    asked = asyncio.ensure_future(stage.rpc(gateway, "SendMessage", message("steps=2")))
+
+    async def bound() -> bool:
+        journals = [await stage.kinds(task) for task in await stage.task_ids()]
+        return any("bound" in kinds for kinds in journals)
+
+    await wait_for(bound)
+    agents[1].kill()
+    held.unlink()
+    error = (await asked)["error"]
+    assert time.monotonic() - began < TOLD_WITHIN_S
+    assert "is reachable: send the message again" in error["message"]
+    (task,) = await stage.task_ids()
+    assert (await stage.kinds(task)).count("expired") == 1
+    await stage.restart(agents[1])
+    await stage.ready(b)
+    assert (await stage.rpc(gateway, "SendMessage", message("steps=2")))["task"]["status"]["state"] == COMPLETED
+    assert [len(each.journal()) for each in agents] == [0, 1]
+    await stage.verify()
+
+
+async def test_a_message_that_was_given_up_begins_when_it_is_sent_again(stage: Stage) -> None:
+    """Its sidecar died while it waited for an agent, so its client was told nothing."""
+    port, asked = free_port(), message("hello")
+    async with RawAgent(good, port=port):
+        sidecar = stage.sidecar(f"http://127.0.0.1:{port}", agent__absent_timeout_s=1)
+        await stage.ready()
+    await no_agent(stage, sidecar)
+    waiting = stage.stream(sidecar, "SendStreamingMessage", asked)
+    await wait_for(stage.task_ids)
+    sidecar.kill()
+    await wait_for(lambda: waiting.done)
+    sidecar.start()
+    (task,) = await stage.task_ids()
+
+    async def given_up() -> bool:
+        return "expired" in await stage.kinds(task)
+
+    await wait_for(given_up)
+    async with RawAgent(good, port=port) as agent:
+        await stage.ready()
+        done = (await stage.rpc(sidecar, "SendMessage", asked))["task"]
+        assert done["status"]["state"] == COMPLETED
+        assert len(agent.messages) == 1
+    await stage.verify()
+
+
+async def test_an_agent_that_shows_its_card_and_takes_no_connections_is_none(stage: Stage) -> None:
+    """Its card comes over HTTP, from another port."""
+    port = free_port()
+    only = {"url": f"127.0.0.1:{port}", "protocolBinding": GRPC, "protocolVersion": "1.0"}
+
+    async def stream(_: object, context: Any) -> None:
+        task = {"id": "t", "contextId": "c", "status": {"state": "TASK_STATE_COMPLETED"}}
+        await context.write(ParseDict({"task": task}, StreamResponse()))
+
+    async with RawAgent(good, supportedInterfaces=[only]) as card:
+        of = with_grpc(stage, card.url)
+        await stage.ready()
+        async with asking(stage, of) as ask:
+            began = time.monotonic()
+            _, told, _ = await ask("SendMessage", message("hello"))
+            assert "not reachable" in told
+            assert time.monotonic() - began < TOLD_WITHIN_S
+            assert "accepts no connections" in await no_agent(stage, of)
+            async with serving(port, SendStreamingMessage=stream):
+                await stage.ready()
+                answer = await ask("SendMessage", message("hello"))
+                assert answer["task"]["status"]["state"] == "TASK_STATE_COMPLETED"
+    await stage.verify()
+
+
+async def test_who_is_connected_may_be_slow_and_whom_nothing_reaches_twice_is_gone() -> None:
+    async with RawAgent(good) as agent:
+        port = int(agent.url.rpartition(":")[2])
+        link = HttpAgentLink(agent.url, AgentSettings(card_timeout_s=0.2, keepalive_s=0))
+        assert await link.refresh()
+    with unreachable(port):
+        assert [await link.refresh() for _ in range(2)] == [True, False]
+    async with RawAgent(good, port=port):
+        assert await link.refresh()
+    with socket.create_server(("127.0.0.1", port)):  # the kernel takes connections, and nobody says a word
+        assert [await link.refresh() for _ in range(3)] == [True] * 3
+    await link.close()
+
+
+class Dying(RawAgent):
+    """A message breaks its connection and kills it; the probe that follows is the last that it answers."""
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
+        method, *head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").lower().split("\r\n")
+        if method.startswith("post"):
+            self.requests.append(Exchange("POST", "", {}, b"", writer))
+        if method.startswith("post") or (self.requests and "accept: */*" not in head):
+            writer.transport.abort()
+            return False
+        if self.requests:
+            self._server.close()
+        card = json.dumps(self.card).encode()
+        writer.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % len(card) + card)
+        await writer.drain()
+        return False
+
+
+async def test_a_message_that_kills_agents_gets_no_more_of_them_for_being_sent_again(stage: Stage) -> None:
+    """One run instead of five. Sent again it is refused; the first time it was heard."""
+    async with Dying(good) as first, RawAgent(good) as second:
+        a, _ = (stage.sidecar(each.url, group="one", takeover__attempts_max=1) for each in (first, second))
+        await stage.ready()
+        seen = stage.send(a, "hello")
+        await seen.ended()
+        assert first.requests
+        assert not second.requests
+        assert "Given up after 1 run" in str((await stage.task(a, seen.task_id))["status"])
+    await stage.verify()

@@ -1,0 +1,271 @@
+"""Oversized, late or unrelated events affect only their own task."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.integration.support.raw_agent import Exchange, RawAgent, Script
+from tests.integration.support.raw_scripts import endless_line
+from tests.integration.support.scripted import (
+    CANCELED,
+    COMPLETED,
+    FAILED,
+    INPUT_REQUIRED,
+    WORKING,
+    Play,
+    answer,
+    chunk,
+    in_turn,
+    status,
+    stream,
+    task,
+)
+from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
+
+KIB, MIB = 1 << 10, 1 << 20
+LIMIT = 2 * MIB  # the product's 16 MiB, divided by 8
+
+
+def resident_bytes(sidecar: SidecarProcess) -> int:
+    """The most memory that the process ever had."""
+    lines = Path(f"/proc/{sidecar.pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) << 10 for line in lines if line.startswith("VmHWM"))
+
+
+def sized(size: int) -> Script:
+    """One artifact of so many bytes."""
+    return stream(task(WORKING), chunk("x" * size, append=False), status(COMPLETED))
+
+
+async def test_case_63_large_events_pass_and_one_above_the_limit_fails_one_task(stage: Stage) -> None:
+    async def by_text(exchange: Exchange) -> None:
+        await sized(int(exchange.rpc["params"]["message"]["parts"][0]["text"]))(exchange)
+
+    async with RawAgent(Play(SendStreamingMessage=by_text)) as agent:
+        sidecar = stage.sidecar(agent.url, agent__event_bytes_max=LIMIT)
+        await stage.ready()
+        for size in (63 * KIB, 65 * KIB, 513 * KIB, 1100 * KIB):
+            seen = stage.send(sidecar, str(size))  # the stock client has limits of its own
+            await seen.ended()
+            assert seen.completed
+            assert len(seen.text) == size
+            frames = [frame for frame in seen.frames if "artifactUpdate" in frame.event]
+            assert len(frames) == 1
+        too_large = stage.send(sidecar, str(LIMIT + 1))
+        neighbour = stage.send(sidecar, "100")
+        await too_large.ended()
+        assert too_large.state == FAILED
+        assert "above the limit" in too_large.said[-1]
+        assert str(LIMIT) in too_large.said[-1]
+        await neighbour.ended()
+        assert neighbour.completed
+        assert (await stage.task(sidecar, too_large.task_id))["status"]["state"] == FAILED
+    await stage.verify()
+
+
+@pytest.mark.parametrize("opening", [True, False])
+async def test_case_64_a_line_without_end_costs_one_task_and_no_memory(stage: Stage, opening: bool) -> None:
+    async def endless_at_once(exchange: Exchange) -> None:
+        await exchange.head()
+        while True:
+            await exchange.chunk(b"x" * 2**18)
+
+    play = Play(SendStreamingMessage=endless_at_once if opening else endless_line)
+    async with RawAgent(play) as agent:
+        sidecar = stage.sidecar(agent.url, agent__event_bytes_max=LIMIT)
+        await stage.ready()
+        before = resident_bytes(sidecar)
+        streams = [stage.stream(sidecar, "SendStreamingMessage", message("go")) for _ in range(5)]
+        await wait_for(lambda: all(each.done for each in streams))
+        for seen in streams:
+            if opening:
+                assert seen.rpc_error is not None
+                assert seen.rpc_error["code"] == -32006
+                assert str(LIMIT) in seen.rpc_error["message"]
+            else:
+                assert seen.state == FAILED
+                assert str(LIMIT) in seen.said[-1]
+        assert resident_bytes(sidecar) - before < 5 * 2 * LIMIT + 16 * MIB
+        await wait_for(lambda: play.following == 0, what="the agent is hung up on")
+        play.parts["SendStreamingMessage"] = sized(10)
+        after = stage.send(sidecar, "go")
+        await after.ended()
+        assert after.completed
+    await stage.verify()
+
+
+@pytest.mark.parametrize("pause_s", [0, 0.05])
+async def test_case_111_the_first_terminal_counts_and_what_follows_is_counted(
+    stage: Stage, pause_s: float
+) -> None:
+    late = (status(CANCELED), status(WORKING), chunk("late", append=False), task(FAILED))
+    play = Play(SendStreamingMessage=stream(task(WORKING), status(COMPLETED), *late, pause_s=pause_s))
+    async with RawAgent(play) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
+        await seen.ended()
+        assert [state for state, _ in seen.statuses] == [WORKING, COMPLETED]
+
+        async def counted() -> bool:
+            return await stage.metric(sidecar, "events_after_terminal") == 2  # the two statuses
+
+        await wait_for(counted)
+        done = await stage.task(sidecar, seen.task_id)
+        assert done["status"]["state"] == COMPLETED
+        assert done["artifacts"][0]["parts"] == [{"text": "late"}]
+        kinds = await stage.kinds(seen.task_id)
+        assert kinds.count("completed") == 1
+        assert not {"canceled", "failed"} & set(kinds)
+    await stage.verify()
+
+
+async def test_case_52_ids_are_filled_and_events_about_something_else_are_dropped_and_counted(
+    stage: Stage,
+) -> None:
+    other = status(WORKING, "of another task", taskId="t2")
+    elsewhere = chunk(" in any context", contextId="c2")
+    nameless = [status(WORKING, "nameless", taskId="", contextId=""), chunk("kept", append=False, taskId="")]
+    del nameless[1]["artifactUpdate"]["contextId"]
+    play = Play(SendStreamingMessage=stream(task(WORKING), other, *nameless, elsewhere, status(COMPLETED)))
+    async with RawAgent(play) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        seen = stage.stream(sidecar, "SendStreamingMessage", message("go", contextId="mine"))
+        await seen.ended()
+        assert seen.completed
+        assert seen.said == ["nameless"]
+        assert seen.text == "kept in any context"
+        for frame in seen.frames:
+            (body,) = frame.event.values()
+            assert (body.get("taskId") or body.get("id")) == seen.task_id
+            assert body["contextId"] == "mine"
+        assert await stage.metric(sidecar, "events_dropped") == 1
+        assert "another task" not in str(await stage.task(sidecar, seen.task_id))
+    await stage.verify()
+
+
+async def test_case_50_an_agent_that_changes_its_ids_is_one_task_to_the_client(stage: Stage) -> None:
+    turn = 0
+
+    async def another_id_each_turn(exchange: Exchange) -> None:
+        nonlocal turn
+        turn += 1
+        ids = {"id": f"t{turn}", "contextId": "c1"}
+        state = COMPLETED if turn == 3 else INPUT_REQUIRED
+        await stream(task(WORKING, **ids), status(state, f"turn {turn}", taskId=f"t{turn}"))(exchange)
+
+    play = Play(SendStreamingMessage=another_id_each_turn)
+    async with RawAgent(play) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        first = stage.send(sidecar, "go")
+        await first.ended()
+        told = []
+        for answer in ("one", "two"):
+            seen = stage.send(sidecar, answer, taskId=first.task_id)
+            await seen.ended()
+            told.append(seen)
+        assert [each.state for each in (first, *told)] == [INPUT_REQUIRED, INPUT_REQUIRED, COMPLETED]
+        assert {each.task_id for each in (first, *told)} == {first.task_id}
+        assert [each["message"].get("taskId") for each in play.params if "message" in each] == [None, "t1", "t2"]
+        done = await stage.task(sidecar, first.task_id)
+        assert all(each["taskId"] == first.task_id for each in done["history"] if "taskId" in each)
+        assert "t1" not in str(done).replace(first.task_id, "")
+    await stage.verify()
+
+
+async def test_a_task_that_is_made_up_is_in_the_context_that_its_agent_opened(stage: Stage) -> None:
+    """The agent's first event is no Task, and the client named no context: the agent's is shown."""
+    async with RawAgent(Play(SendStreamingMessage=stream(status(WORKING), status(COMPLETED)))) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        seen = stage.stream(sidecar, "SendStreamingMessage", message("hi"))
+        await seen.ended()
+        shown = seen.frames[0].event["task"]
+        assert {shown["contextId"], *(each["contextId"] for each in shown["history"])} == {"c1"}
+        assert (await stage.task(sidecar, seen.task_id))["contextId"] == "c1"
+        await stage.verify()
+
+
+async def test_case_79_chunks_for_no_artifact_after_the_last_one_and_in_place_of_all_are_kept(
+    stage: Stage,
+) -> None:
+    """An artifact that begins with a continuation, goes on after its last chunk, and is then replaced."""
+    odd = (
+        chunk("one "),
+        chunk("two", last=True),
+        chunk(" more"),
+        chunk("anew", append=False),
+        chunk(", all of it"),
+    )
+    async with RawAgent(Play(SendStreamingMessage=stream(task(WORKING), *odd, status(COMPLETED)))) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        seen = stage.send(sidecar, "go")  # the stock client refuses to append to what it does not know
+        await seen.ended()
+        assert seen.completed
+        updates = [frame.event["artifactUpdate"] for frame in seen.frames if "artifactUpdate" in frame.event]
+        assert ["".join(part["text"] for part in each["artifact"]["parts"]) for each in updates] == [
+            "one ", "two", " more", "anew", ", all of it",
+        ]  # fmt: skip
+        assert [each.get("append", False) for each in updates] == [False, True, True, False, True]
+        assert seen.text == "anew, all of it"
+        (made,) = (await stage.task(sidecar, seen.task_id))["artifacts"]
+        assert "".join(part["text"] for part in made["parts"]) == "anew, all of it"
+        assert await stage.metric(sidecar, "events_dropped") == 0
+    await stage.verify()
+
+
+async def test_case_99_the_agent_gets_its_callers_headers_and_a_later_run_does_as_well(stage: Stage) -> None:
+    """The run is forgotten by its agent and begins anew: nobody is there to say who asks but the journal."""
+    play = Play(
+        SendStreamingMessage=in_turn(
+            stream(task(WORKING)), stream(task(WORKING, id="t2"), status(COMPLETED, taskId="t2"))
+        )
+    )
+    async with RawAgent(play) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        given = {"Authorization": "Bearer mine", "traceparent": "00-1", "A2A-Extensions": "urn:x", "X-Own": "1"}
+        hops = {"Connection": "X-Hop", "X-Hop": "1", "TE": "trailers", "Proxy-Authorization": "Basic x"}
+        seen = stage.stream(sidecar, "SendStreamingMessage", message("go"), **given, **hops)
+        await seen.ended()
+        assert seen.completed
+        first, again = (each.headers for each in agent.requests if b"SendStreamingMessage" in each.body)
+        assert {name: first.get(name.lower()) for name in given} == given
+        assert first["a2a-version"] == "1.0"
+        assert not {name.lower() for name in hops} & first.keys() - {"connection"}
+        assert {name: again.get(name.lower()) for name in given} == given
+        files = [each for each in stage.directory.rglob("*") if each.is_file()]
+        assert not any(b"Bearer mine" in each.read_bytes() for each in files)
+    await stage.verify()
+
+
+@pytest.mark.parametrize("asks", ["first", "later"])
+@pytest.mark.parametrize("then", ["another question", "the same question", "an artifact", "its task"])
+async def test_an_agent_that_goes_on_behind_its_question_is_heard(stage: Stage, asks: str, then: str) -> None:
+    question = status(INPUT_REQUIRED, "which?")
+    waits = task(INPUT_REQUIRED, status=question["statusUpdate"]["status"])
+    more = {
+        "another question": status(INPUT_REQUIRED, "which one?"), "the same question": question,
+        "an artifact": chunk("x"), "its task": waits,
+    }[then]  # fmt: skip
+    begun = [waits] if asks == "first" else [task(WORKING), question]
+    play = Play(
+        SendStreamingMessage=in_turn(stream(*begun, more, pause_s=0.1), stream(status(COMPLETED))),
+        GetTask=answer(waits["task"]),
+    )
+    async with RawAgent(play) as agent:
+        a = stage.sidecar(agent.url)
+        await stage.ready()
+        first = stage.send(a, "one")
+        await first.ended()
+        assert first.state == INPUT_REQUIRED
+        second = stage.send(a, "two", taskId=first.task_id)
+        await second.ended()
+        assert second.completed
+        assert await stage.metric(a, "owner_failures") == 0
+        await stage.verify()

@@ -1,0 +1,70 @@
+"""CORS: browsers may do at the sidecar exactly what the agent permits."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import httpx
+import pytest
+
+from tests.integration.support.agent_card import REST_PATH
+from tests.integration.support.stage import V1, Stage, message
+
+PAGE, OTHER = "https://console.example", "https://elsewhere.example"
+ASKS = {
+    "Access-Control-Request-Method": "POST",
+    "Access-Control-Request-Headers": "a2a-version, content-type",
+}
+
+
+def permitted(answer: httpx.Response) -> dict[str, str]:
+    """What a browser goes by."""
+    return {name: value for name, value in answer.headers.items() if name.startswith("access-control-")}
+
+
+async def both(stage: Stage, at: Any, origin: str) -> list[dict[str, str]]:
+    """What a page of this origin is told before it sends a message, and with each kind of answer."""
+    web, asking = stage.web, {"Origin": origin}
+    paths = (at.rpc_path, f"{REST_PATH}/message:send")
+    said = [permitted(await web.options(at.url + path, headers=asking | ASKS)) for path in paths]
+    call = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message("hello")}
+    answers = [
+        await web.get(f"{at.url}/.well-known/agent-card.json", headers=asking),
+        await web.post(at.url + at.rpc_path, json=call, headers=V1 | asking),
+        await web.post(at.url + at.rpc_path, json=call | {"method": "SendStreamingMessage"}, headers=V1 | asking),
+        await web.post(at.url + at.rpc_path, json={}, headers=V1 | asking),
+        await web.get(f"{at.url}{REST_PATH}/tasks/none", headers=V1 | asking),
+    ]
+    assert [each.status_code for each in answers] == [200, 200, 200, 200, 404]
+    return said + [permitted(each) for each in answers]
+
+
+@pytest.mark.parametrize("origin", [PAGE, OTHER])
+async def test_a_page_may_do_what_it_may_at_the_agent(stage: Stage, origin: str) -> None:
+    agent = stage.agent("echo", "--pages", PAGE)
+    sidecar, gateway = stage.sidecar(agent), stage.gateway()
+    await stage.ready()
+    agents_own = await both(stage, agent, origin)
+    assert (agents_own[0].get("access-control-allow-origin"), len(agents_own)) == (
+        PAGE if origin == PAGE else None,
+        7,
+    )
+    assert await both(stage, sidecar, origin) == agents_own
+    assert await both(stage, gateway, origin) == agents_own
+
+
+async def test_a_page_hears_the_same_while_the_agent_is_away(stage: Stage) -> None:
+    agent = stage.agent("echo", "--pages", PAGE)
+    at = stage.sidecar(agent)
+    await stage.ready()
+    before = await both(stage, at, PAGE)
+    agent.kill()
+    asked = await stage.web.options(at.url + at.rpc_path, headers={"Origin": PAGE} | ASKS)
+    unknown = await stage.web.get(f"{at.url}{REST_PATH}/tasks/none", headers=V1 | {"Origin": PAGE})
+    assert [permitted(asked), permitted(unknown)] == [before[0], before[-1]]
+
+
+async def test_an_agent_that_permits_nothing_is_not_made_to(stage: Stage) -> None:
+    at = stage.sidecar(stage.agent("echo"))
+    await stage.ready()
+    assert await both(stage, at, PAGE) == [{}] * 7

@@ -1,0 +1,143 @@
+"""A client of A2A 0.3 over gRPC cannot tell the front from an SDK agent that offers 0.3 beside 1.0."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator
+from typing import Any
+
+import grpc.aio
+import pytest
+from a2a.compat.v0_3 import a2a_v0_3_pb2 as pb
+from a2a.compat.v0_3 import a2a_v0_3_pb2_grpc as generated
+from a2a.server.request_handlers import DefaultRequestHandler
+from a2a.server.tasks import InMemoryTaskStore
+from a2a.types import a2a_pb2 as new
+from google.protobuf.json_format import MessageToDict, ParseDict
+
+from bridge.a2a.legacy import CALLS
+from tests.integration.support.agent_grpc import grpc_server
+from tests.integration.support.agents import Long, free_port
+from tests.unit.front.serving import FakeAgent, agent_card, serving, with_grpc
+
+PARTS = {"content": [{"text": "steps=2 pace=0"}]}
+MESSAGE = {"messageId": "m", "role": "ROLE_USER", **PARTS}
+RECEIVER = {"pushNotificationConfig": {"url": "http://a.example/"}}
+SERVICE = pb.DESCRIPTOR.services_by_name["A2AService"]
+
+
+def card_of_both() -> dict[str, Any]:
+    """A card that offers gRPC in both versions."""
+    card = with_grpc(agent_card())
+    listed = card["supportedInterfaces"]
+    older = {"url": "http://agent:9112", "protocolBinding": "GRPC", "protocolVersion": "0.3"}
+    return card | {"supportedInterfaces": [*listed, older]}
+
+
+class Older:
+    """A plain client of one server at ``host:port``: requests and answers as JSON."""
+
+    def __init__(self, address: str) -> None:
+        self.channel = grpc.aio.insecure_channel(address)
+        self._stub: Any = generated.A2AServiceStub(self.channel)
+
+    async def __call__(self, name: str, params: Any, *metadata: tuple[str, str]) -> Any:
+        """The answer or answers, or the error as (code, text)."""
+        request = ParseDict(params, getattr(pb, SERVICE.methods_by_name[name].input_type.name)())
+        call = getattr(self._stub, name)(request, metadata=metadata)
+        try:
+            if name in ("SendStreamingMessage", "TaskSubscription"):
+                return [MessageToDict(each) async for each in call]
+            return MessageToDict(await call)
+        except grpc.aio.AioRpcError as error:
+            return error.code().name, error.details()
+
+
+@pytest.fixture
+async def both(caplog: pytest.LogCaptureFixture) -> AsyncIterator[list[Older]]:
+    """An SDK agent and a front."""
+    caplog.set_level(logging.CRITICAL)
+    card = card_of_both() | {"capabilities": {"streaming": True}}
+    handler = DefaultRequestHandler(Long(None), InMemoryTaskStore(), ParseDict(card, new.AgentCard()))
+    address = f"127.0.0.1:{free_port()}"
+    agent = await grpc_server(handler, address)
+    async with serving(agent=FakeAgent(card)) as served:
+        asked = [Older(address), Older(served.grpc)]
+        yield asked
+        for each in asked:
+            await each.channel.close()
+    await agent.stop(None)
+    await handler.aclose()
+
+
+def test_every_method_of_the_service_is_known() -> None:
+    assert set(CALLS) == {each.name for each in SERVICE.methods}
+
+
+SAME: list[tuple[str, Any]] = [
+    ("GetTask", {"name": "tasks/none"}),
+    ("GetTask", {"name": "none"}),
+    ("CancelTask", {"name": "tasks/none"}),
+    ("TaskSubscription", {"name": "tasks/none"}),
+    ("TaskSubscription", {}),
+    ("GetTaskPushNotificationConfig", {"name": "tasks/none"}),
+]
+SAME_CODE: list[tuple[str, Any]] = [
+    ("SendMessage", {}),
+    ("SendMessage", {"request": MESSAGE | {"content": []}}),
+    ("SendMessage", {"request": MESSAGE | {"taskId": "none"}}),
+    ("SendStreamingMessage", {"request": MESSAGE | {"content": []}}),
+    ("CreateTaskPushNotificationConfig", {"parent": "tasks/none", "config": RECEIVER}),
+    ("GetTaskPushNotificationConfig", {"name": "tasks/none/pushNotificationConfigs/1"}),
+    ("ListTaskPushNotificationConfig", {"parent": "tasks/none"}),
+    ("ListTaskPushNotificationConfig", {"parent": "none"}),
+    ("DeleteTaskPushNotificationConfig", {"name": "tasks/none/pushNotificationConfigs/1"}),
+]
+
+
+@pytest.mark.parametrize(("name", "params"), SAME + SAME_CODE)
+async def test_the_same_refusal(both: list[Older], name: str, params: Any) -> None:
+    """Word for word, or at least the code where ours says more."""
+    agent, front = [await ask(name, params) for ask in both]
+    if (name, params) in SAME:
+        assert front == agent
+    assert front[0] == agent[0]
+    assert front[1].partition(":")[0] == agent[1].partition(":")[0]
+
+
+async def test_answers_have_the_same_form(both: list[Older]) -> None:
+    seen: list[list[Any]] = []
+    for ask in both:
+        sent = await ask("SendMessage", {"request": MESSAGE, "configuration": {"blocking": True}})
+        name = {"name": f"tasks/{sent['task']['id']}"}
+        streamed = await ask("SendStreamingMessage", {"request": MESSAGE})
+        assert [next(iter(each)) for each in (streamed[0], streamed[-1])] == ["task", "statusUpdate"]
+        assert streamed[-1]["statusUpdate"]["final"]
+        assert (await ask("TaskSubscription", name))[0] == "FAILED_PRECONDITION"
+        seen.append([sent["task"], await ask("GetTask", name), streamed[0]["task"], streamed[-1]["statusUpdate"]])
+    for theirs, ours in zip(*seen, strict=True):
+        assert ours.keys() == theirs.keys() - {"history"}  # the fake runtime keeps none
+    assert seen[1][1]["status"]["state"] == seen[0][1]["status"]["state"] == "TASK_STATE_COMPLETED"
+
+
+async def test_the_card_leads_through_the_front() -> None:
+    """As the agent wrote its address: a client of that time may need the scheme, and others refuse it."""
+    async with serving(agent=FakeAgent(card_of_both())) as served:
+        ask = Older(served.grpc)
+        card = await ask("GetAgentCard", {})
+        assert card["name"] == "agent"
+        assert {"url": f"http://{served.grpc}", "transport": "GRPC"} in [
+            {"url": card["url"], "transport": card["preferredTransport"]},
+            *card.get("additionalInterfaces", []),
+        ]
+        await ask.channel.close()
+
+
+async def test_an_agent_of_1_0_alone_is_not_asked_in_0_3() -> None:
+    async with serving(agent=FakeAgent(with_grpc(agent_card()))) as served:
+        ask = Older(served.grpc)
+        assert await ask("GetTask", {"name": "tasks/none"}) == (
+            "FAILED_PRECONDITION",
+            "VersionNotSupportedError: The agent offers gRPC only for A2A 1.0.",
+        )
+        await ask.channel.close()

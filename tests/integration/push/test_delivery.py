@@ -1,0 +1,291 @@
+"""Push notifications deliver every event in order, across crashes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from bridge.handoff import Handoff
+from bridge.push import Outbox
+from tests.integration.support.raw_agent import RawAgent
+from tests.integration.support.scripted import COMPLETED, WORKING, Play, chunk, status, stream, task
+from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
+from tests.integration.support.webhook import Receiver, receiving
+
+Json = dict[str, Any]
+LOCAL: Json = {"push__allow": "127.0.0.1"}
+
+
+def told(url: str, **more: Any) -> Json:
+    """The configuration of a send that has its events posted."""
+    return {"configuration": {"returnImmediately": True, "taskPushNotificationConfig": {"url": url, **more}}}
+
+
+async def send(stage: Stage, sidecar: SidecarProcess, text: str, url: str, **more: Any) -> str:
+    answer = await stage.rpc(sidecar, "SendMessage", message(text) | told(url, **more))
+    return str(answer["task"]["id"])
+
+
+def in_order(receiver: Receiver, path: str = "/") -> list[str]:
+    """What a receiver was told; nothing twice but under the same id, nothing out of order."""
+    posts = receiver.at(path)
+    seqs = [post.seq for post in posts]
+    assert seqs == sorted(set(seqs)), seqs
+    return [post.says for post in posts]
+
+
+async def test_cases_86_89_every_event_is_posted_in_order_with_both_proofs(stage: Stage) -> None:
+    agent = stage.agent("long", "--push")
+    sidecar = stage.sidecar(agent, **LOCAL)
+    await stage.ready()
+    async with receiving() as receiver:
+        proofs = {"token": "to-ken", "authentication": {"scheme": "Bearer", "credentials": "cre-dentials"}}
+        task = await send(stage, sidecar, "steps=3 pace=0.01", receiver.url, **proofs)
+        await wait_for(lambda: "completed" in [post.says for post in receiver.posts])
+    assert in_order(receiver) == ["submitted", "working"] + ["working", "artifactUpdate"] * 3 + ["completed"]
+    for post in receiver.posts:
+        assert post.headers["X-A2A-Notification-Token"] == "to-ken"
+        assert post.headers["Authorization"] == "Bearer cre-dentials"
+        assert post.headers["Content-Type"] == "application/json"
+        assert post.id.startswith(f"{task}/")
+    for file in stage.directory.rglob("*"):
+        if file.is_file():
+            content = file.read_bytes()
+            assert b"to-ken" not in content, file
+            assert b"cre-dentials" not in content, file
+    await done(stage, task)  # what was posted is noted a moment later
+    assert (await stage.kinds(task))[-1] == "pushed"
+    await stage.verify()
+
+
+async def done(stage: Stage, task: str) -> None:
+    """It is over, and nothing is owed any more."""
+
+    async def told() -> bool:
+        handoff = Handoff.fold(task, await stage.journal(task))
+        return handoff.terminal is not None and not (handoff.push or Outbox()).owed
+
+    await wait_for(told, 20, "everybody was told")
+
+
+async def owner_dies(stage: Stage, failpoint: str) -> tuple[Receiver, list[int]]:
+    """Host and agent die there, and the next owner tells the rest: the receiver, and positions of all events."""
+    agents = [stage.agent("long", "--push"), stage.agent("long", "--push")]
+    a = stage.sidecar(agents[0], "a", failpoint, **LOCAL)
+    stage.sidecar(agents[1], "b", **LOCAL)
+    await stage.ready()
+    async with receiving() as receiver:
+        task = await send(stage, a, "steps=6 pace=0.05", receiver.url)
+        await wait_for(lambda: not a.alive, 20)
+        agents[0].kill()
+        await wait_for(lambda: "completed" in [post.says for post in receiver.posts], 20)
+        await done(stage, task)
+    shown = [entry.seq for entry in await stage.journal(task) if entry.kind in ("event", "completed")]
+    return receiver, shown
+
+
+async def test_case_89_an_owner_dies_between_a_post_and_its_mark(stage: Stage) -> None:
+    receiver, shown = await owner_dies(stage, "push.after_post=kill:4")
+    repeated = [post.id for post in receiver.posts]
+    assert len(repeated) == len(set(repeated)) + 1
+    assert repeated[3] == repeated[4], "the one that was not marked"
+    del receiver.posts[4]
+    says = in_order(receiver)
+    assert says == ["submitted", "working"] + ["working", "artifactUpdate"] * 6 + ["completed"]
+    assert [post.seq for post in receiver.posts] == shown, "no event is missing"
+    await stage.verify()
+
+
+@pytest.mark.parametrize("kind", ["push", "pushed"])
+@pytest.mark.parametrize("moment", ["before_commit", "after_commit", "after_publish"])
+async def test_an_owner_dies_while_it_writes_how_far_it_has_told(stage: Stage, kind: str, moment: str) -> None:
+    receiver, shown = await owner_dies(stage, f"{kind}.{moment}=kill{':3' * (kind == 'push')}")
+    assert list(dict.fromkeys(post.seq for post in receiver.posts)) == shown, "in order, and no event is missing"
+    assert len(receiver.posts) <= len(shown) + 1, "only the one that was not marked comes again"
+    await stage.verify()
+
+
+async def test_the_end_is_told_by_the_next_owner_though_the_task_was_over(stage: Stage) -> None:
+    a, b = (stage.sidecar(stage.agent("long", "--push"), name, **LOCAL) for name in "ab")
+    await stage.ready()
+    async with receiving() as receiver:
+        receiver.status = 503
+        task = await send(stage, a, "steps=1 pace=0", receiver.url)
+        await wait_for(lambda: receiver.refused > 0)
+
+        async def over() -> bool:
+            return "completed" in await stage.kinds(task)
+
+        await wait_for(over)
+        assert receiver.posts == []
+        a.kill()
+        receiver.status = 200
+        await wait_for(lambda: "completed" in [post.says for post in receiver.posts], 20)
+        await done(stage, task)
+    assert in_order(receiver) == ["submitted", "working", "working", "artifactUpdate", "completed"]
+    owners = [entry.fence.n for entry in await stage.journal(task)]
+    assert owners[-1] > owners[0]
+    assert b.alive
+    await stage.verify()
+
+
+async def test_case_85_a_dead_receiver_is_given_up_and_tried_again_for_the_end(stage: Stage) -> None:
+    agent = stage.agent("long", "--push")
+    sidecar = stage.sidecar(agent, **LOCAL, push__patience_s=0.4, push__end_patience_s=0.4)
+    await stage.ready()
+    async with receiving() as dead, receiving() as alive:
+        dead.status = 500
+        task = await send(stage, sidecar, "steps=4 pace=0.01 hold=3", alive.url)
+        config = {"taskId": task, "id": "dead", "url": dead.url}
+        await stage.rpc(sidecar, "CreateTaskPushNotificationConfig", config)
+        await wait_for(lambda: len(alive.posts) >= 6)
+        stage.go()
+        await wait_for(lambda: "completed" in [post.says for post in alive.posts])
+
+        async def given_up() -> bool:
+            return await stage.metric(sidecar, "push_given_up") > 0
+
+        await wait_for(given_up, 20)
+        await done(stage, task)
+        asked = dead.refused
+        assert 1 < asked < 8, "not for each event, and not for ever"
+    assert in_order(alive) == ["submitted", "working"] + ["working", "artifactUpdate"] * 4 + ["completed"]
+    said = [entry.body for entry in await stage.journal(task) if entry.kind in ("push", "pushed")]
+    assert any(b'"lost":"HTTP status 500"' in (body or b"") for body in said)
+    await stage.verify()
+
+
+async def test_case_85_a_receiver_that_comes_back_gets_everything(stage: Stage) -> None:
+    agent = stage.agent("long", "--push")
+    sidecar = stage.sidecar(agent, **LOCAL)
+    await stage.ready()
+    async with receiving() as receiver:
+        receiver.status = 503
+        task = await send(stage, sidecar, "steps=2 pace=0", receiver.url)
+        await wait_for(lambda: receiver.refused >= 2)
+        receiver.status = 200
+        await wait_for(lambda: "completed" in [post.says for post in receiver.posts], 20)
+        await done(stage, task)
+    assert in_order(receiver) == ["submitted", "working"] + ["working", "artifactUpdate"] * 2 + ["completed"]
+
+
+async def test_a_slow_receiver_holds_neither_the_task_nor_others_up_and_is_deleted(stage: Stage) -> None:
+    agent = stage.agent("long", "--push")
+    sidecar = stage.sidecar(agent, **LOCAL)
+    await stage.ready()
+    async with receiving() as slow, receiving() as quick:
+        slow.delay_s = 600
+        seen = stage.send(sidecar, "steps=5 pace=0.05 hold=2")
+        await seen.at_least(1)
+        for id_, receiver in (("slow", slow), ("quick", quick)):
+            config = {"taskId": seen.task_id, "id": id_, "url": receiver.url}
+            await stage.rpc(sidecar, "CreateTaskPushNotificationConfig", config)
+        stage.go()
+        await seen.ended()
+        await wait_for(lambda: "completed" in [post.says for post in quick.posts])
+        key = {"taskId": seen.task_id, "id": "slow"}
+        assert await stage.rpc(sidecar, "DeleteTaskPushNotificationConfig", key) is None
+        await done(stage, seen.task_id)
+        assert slow.posts == []
+        assert await stage.rpc(
+            sidecar, "ListTaskPushNotificationConfigs", {"taskId": seen.task_id, "pageSize": 1}
+        ) == {"configs": [{"id": "quick", "taskId": seen.task_id, "url": quick.url}]}
+
+
+async def test_any_sidecar_takes_a_receiver_in_also_after_the_end(stage: Stage) -> None:
+    a, b = (stage.sidecar(stage.agent("long", "--push"), name, **LOCAL) for name in "ab")
+    await stage.ready()
+    async with receiving() as receiver:
+        seen = stage.send(a, "steps=3 pace=0.05 hold=2")
+        await seen.at_least(1)
+        shown = {"taskId": seen.task_id, "id": "elsewhere", "url": receiver.url}
+        assert await stage.rpc(b, "CreateTaskPushNotificationConfig", shown | {"token": "t"}) == shown
+        stage.go()
+        await wait_for(lambda: "completed" in [post.says for post in receiver.posts])
+    key = {"taskId": seen.task_id, "id": "elsewhere"}
+    for sidecar in (a, b):
+        assert await stage.rpc(sidecar, "GetTaskPushNotificationConfig", key) == shown
+    assert await stage.rpc(b, "DeleteTaskPushNotificationConfig", key) is None
+    assert await stage.rpc(a, "ListTaskPushNotificationConfigs", {"taskId": seen.task_id}) == {}
+    await stage.verify()
+
+
+async def test_cases_82_83_87_what_is_refused_and_how_pages_look(stage: Stage) -> None:
+    agent = stage.agent("long", "--push")
+    sidecar = stage.sidecar(agent, push__receivers_max=3)  # nothing private may be posted to
+    await stage.ready()
+    inside = "http://127.0.0.1:9/"
+    refused = await stage.rpc(sidecar, "SendMessage", message("steps=1 pace=0") | told(inside))
+    assert (refused["error"]["code"], refused["error"]["message"]) == (-32602, "Invalid push notification URL")
+    assert agent.journal() == [], "its agent has heard nothing"
+    seen = stage.send(sidecar, "steps=1 pace=0")
+    await seen.ended()
+
+    async def create(**config: str) -> Json:
+        return await stage.rpc(sidecar, "CreateTaskPushNotificationConfig", {"taskId": seen.task_id, **config})
+
+    public = "https://93.184.216.34/"
+    for wrong in (
+        {"url": inside},
+        {"url": "http://[::ffff:169.254.169.254]/"},
+        {"url": public, "token": "a\r\nX: 1"},
+    ):
+        assert (await create(**wrong))["error"]["code"] == -32602
+    for id_ in "abc":
+        assert (await create(id=id_, url=public, token="to-ken"))["id"] == id_
+    assert (await create(id="d", url=public))["error"]["code"] == -32602, "there may be three"
+    assert (await create(id="c", url=public + "other"))["id"] == "c"
+    found, token = [], ""
+    while True:
+        asked = {"taskId": seen.task_id, "pageSize": 2, "pageToken": token}
+        page = await stage.rpc(sidecar, "ListTaskPushNotificationConfigs", asked)
+        found += [each["id"] for each in page["configs"]]
+        token = page.get("nextPageToken", "")
+        assert "to-ken" not in str(page)
+        if not token:
+            break
+    assert found == ["a", "b", "c"]
+
+
+async def test_case_89_a_client_of_0_3_is_told_the_task_after_each_event(stage: Stage) -> None:
+    """Both ways to ask for it; beside it a client of 1.0, who is told the events."""
+    places = [
+        {"url": "http://agent.invalid/rpc", "protocolBinding": "JSONRPC", "protocolVersion": version}
+        for version in ("1.0", "0.3")
+    ]
+    can = {"streaming": True, "pushNotifications": True}
+    play = Play(
+        SendStreamingMessage=stream(task(WORKING), chunk("one"), chunk("two"), status(COMPLETED), pause_s=1)
+    )
+    async with receiving() as receiver, RawAgent(play, supportedInterfaces=places, capabilities=can) as agent:
+        sidecar = stage.sidecar(agent.url, **LOCAL)
+        await stage.ready()
+
+        async def ask(method: str, params: Json) -> Json:
+            body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+            answer = await stage.web.post(sidecar.url + sidecar.rpc_path, json=body)
+            found: Json = answer.json()["result"]
+            return found
+
+        said = {"kind": "message", "messageId": "m", "role": "user", "parts": [{"kind": "text", "text": "x"}]}
+        inline = {"blocking": False, "pushNotificationConfig": {"url": f"{receiver.url}/inline"}}
+        begun = await ask("message/send", {"message": said, "configuration": inline})
+        config = {"id": "later", "url": f"{receiver.url}/later", "token": "t"}
+        set_ = await ask(
+            "tasks/pushNotificationConfig/set", {"taskId": begun["id"], "pushNotificationConfig": config}
+        )
+        assert "protocol" not in str(set_)
+        newer = {"taskId": begun["id"], "id": "newer", "url": f"{receiver.url}/newer"}
+        await stage.rpc(sidecar, "CreateTaskPushNotificationConfig", newer)
+        await wait_for(lambda: "completed" in [post.says for post in receiver.at("/newer")], 20)
+        await done(stage, begun["id"])
+    told = [post.event for post in receiver.at("/inline")]
+    assert [each["status"]["state"] for each in told] == ["working", "working", "working", "completed"]
+    assert {(each["kind"], each["id"]) for each in told} == {("task", begun["id"])}
+    texts = [
+        "".join(part["text"] for made in each.get("artifacts", []) for part in made["parts"]) for each in told
+    ]
+    assert texts == ["", "one", "onetwo", "onetwo"]
+    assert receiver.at("/later")[-1].event == told[-1]
+    assert receiver.at("/newer")[-1].says == "completed"

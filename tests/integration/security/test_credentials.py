@@ -1,0 +1,258 @@
+"""Credentials reach an agent that authenticates every request and otherwise answers 401."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.integration.support.agents import free_port
+from tests.integration.support.raw_agent import Exchange, RawAgent
+from tests.integration.support.scripted import (
+    CANCELED,
+    COMPLETED,
+    INPUT_REQUIRED,
+    NOT_FOUND,
+    WORKING,
+    answer,
+    status,
+    stream,
+    task,
+)
+from tests.integration.support.stage import RAW_PATH, V1, SidecarProcess, Stage, message, wait_for
+
+MINE = {"Authorization": "Bearer mine"}
+CHALLENGE = 'Bearer realm="agents"'
+AUTH_REQUIRED = "TASK_STATE_AUTH_REQUIRED"
+
+Json = dict[str, Any]
+
+
+class Guarded:
+    """The agent.
+
+    Attributes:
+        accepts: the only header that it takes.
+        heard: method and credentials of every request.
+        play: what it does when it is satisfied.
+    """
+
+    def __init__(self, play: Callable[[Exchange, str], Awaitable[None]]) -> None:
+        self.accepts = MINE["Authorization"]
+        self.heard: list[tuple[str, str]] = []
+        self.play = play
+
+    async def __call__(self, exchange: Exchange) -> None:
+        said = exchange.headers.get("authorization", "")
+        self.heard.append((exchange.rpc["method"], said))
+        if said != self.accepts:
+            refusal = b"who are you?"
+            await exchange.head(401, "text/plain", WWW_Authenticate=CHALLENGE, Content_Length=str(len(refusal)))
+            await exchange.write(refusal)
+            exchange.whole = True
+        else:
+            params = exchange.rpc["params"]
+            await self.play(
+                exchange, params["message"].get("taskId") or "" if "message" in params else params["id"]
+            )
+
+    def refused(self) -> list[tuple[str, str]]:
+        """What it was asked without the right credentials."""
+        return [each for each in self.heard if each[1] != self.accepts]
+
+
+async def _works(exchange: Exchange, named: str) -> None:
+    """Begins, and stays at it until it is canceled; asks a question first where it is told to."""
+    method = exchange.rpc["method"]
+    if method == "CancelTask":
+        await answer(task(CANCELED, id=named)["task"])(exchange)
+    elif method == "GetTask":
+        await answer(task(WORKING, id=named)["task"])(exchange)
+    elif named:
+        await stream(status(COMPLETED, taskId=named))(exchange)
+    else:
+        mine = str(uuid.uuid4())
+        asks = b'"ask"' in exchange.body
+        more = [status(INPUT_REQUIRED, "which?", taskId=mine)] if asks else []
+        await stream(task(WORKING, id=mine), *more, end=asks)(exchange)
+
+
+async def _finishes(exchange: Exchange, named: str) -> None:
+    if exchange.rpc["method"] == "GetTask":
+        await answer(error=NOT_FOUND)(exchange)
+    else:
+        await stream(task(WORKING, id=(mine := named or str(uuid.uuid4()))), status(COMPLETED, taskId=mine))(
+            exchange
+        )
+
+
+async def _sent(stage: Stage, at: SidecarProcess, text: str, **fields: object) -> Json:
+    asked = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message(text, **fields)}
+    response = await stage.web.post(at.url + "/rpc", json=asked, headers={**V1, **MINE}, timeout=20)
+    told: Json = response.json()
+    return told["result"]["task"]
+
+
+async def test_case_99_a_gateway_and_whoever_gets_an_answer_hand_the_credentials_on(stage: Stage) -> None:
+    guarded = Guarded(_works)
+    async with RawAgent(guarded) as agent:
+        a, b, gateway = stage.sidecar(agent.url), stage.sidecar(agent.url), stage.gateway()
+        await stage.ready()
+        asked = await _sent(stage, a, "ask")
+        assert asked["status"]["state"] == INPUT_REQUIRED
+        assert (await _sent(stage, b, "this one", taskId=asked["id"]))["status"]["state"] == COMPLETED
+        assert (await _sent(stage, gateway, "ask"))["status"]["state"] == INPUT_REQUIRED
+        assert guarded.refused() == []
+        files = [each for each in stage.directory.rglob("*") if each.is_file()]
+        assert not any(b"Bearer mine" in each.read_bytes() for each in files)
+    await stage.verify()
+
+
+async def test_case_99_the_agent_is_told_who_cancels(stage: Stage) -> None:
+    guarded = Guarded(_works)
+    async with RawAgent(guarded) as agent:
+        a = stage.sidecar(agent.url)
+        await stage.ready()
+        seen = stage.stream(a, "SendStreamingMessage", message("go"), **MINE)
+        await wait_for(lambda: seen.task_id)
+        assert (await stage.rpc(a, "CancelTask", {"id": seen.task_id}))["status"]["state"] == CANCELED
+        await seen.ended()
+        assert guarded.heard[-1] == ("CancelTask", MINE["Authorization"])
+    await stage.verify()
+
+
+async def test_case_99_a_standby_goes_on_with_the_credentials_of_the_client(stage: Stage) -> None:
+    first, second = Guarded(_works), Guarded(_finishes)
+    async with RawAgent(second) as other:
+        async with RawAgent(first) as agent:
+            a, b = stage.sidecar(agent.url), stage.sidecar(other.url)
+            await stage.ready()
+            seen = stage.stream(a, "SendStreamingMessage", message("go"), **MINE)
+            await wait_for(lambda: seen.task_id)
+        await seen.ended()
+        assert seen.completed
+        assert second.heard
+        assert second.refused() == []
+        assert (await stage.task(b, seen.task_id))["status"]["state"] == COMPLETED
+    await stage.verify()
+
+
+async def test_case_99_a_task_whose_token_has_expired_waits_for_another_and_goes_on(stage: Stage) -> None:
+    first, second = Guarded(_works), Guarded(_finishes)
+    second.accepts = "Bearer new"
+    async with RawAgent(second) as other:
+        async with RawAgent(first) as agent:
+            a, b = stage.sidecar(agent.url), stage.sidecar(other.url)
+            await stage.ready()
+            seen = stage.stream(a, "SendStreamingMessage", message("go"), **MINE)
+            await wait_for(lambda: seen.task_id)
+
+        async def waits() -> bool:
+            return bool((await stage.task(b, seen.task_id))["status"]["state"] == AUTH_REQUIRED)
+
+        await wait_for(waits)
+        asked = len(second.heard)
+        assert asked == 1, "it is not tried again and again"
+        again = stage.stream(
+            b, "SendStreamingMessage", message("here", taskId=seen.task_id), Authorization="Bearer new"
+        )
+        await again.ended()
+        await seen.ended()
+        assert seen.completed
+        assert [method for method, said in second.heard[asked:] if said != "Bearer new"] == []
+    await stage.verify()
+
+
+async def test_credentials_that_come_while_there_is_no_agent_wait_for_one(stage: Stage) -> None:
+    """A gateway takes them in; it has nobody to ask, and what its client has seen of the task stays."""
+    first, second, port = Guarded(_works), Guarded(_finishes), free_port()
+    second.accepts = "Bearer new"
+    gateway = stage.gateway(agent__absent_timeout_s=0.5)
+    gateway.rpc_path = RAW_PATH
+    async with RawAgent(second, port=port):
+        async with RawAgent(first) as agent:
+            a, b = stage.sidecar(agent.url), stage.sidecar(f"http://127.0.0.1:{port}")
+            await stage.ready()
+            seen = stage.stream(a, "SendStreamingMessage", message("go"), **MINE)
+            await wait_for(lambda: seen.task_id)
+
+        async def waits() -> bool:
+            return bool((await stage.task(gateway, seen.task_id))["status"]["state"] == AUTH_REQUIRED)
+
+        await wait_for(waits)
+        for each in (a, b):
+            each.kill()
+    again = stage.stream(
+        gateway, "SendStreamingMessage", message("here", taskId=seen.task_id), Authorization="Bearer new"
+    )
+
+    async def given_up() -> bool:
+        return (await stage.kinds(seen.task_id)).count("orphaned") == 2
+
+    await wait_for(given_up)
+    assert (await stage.task(gateway, seen.task_id))["id"] == seen.task_id
+    async with RawAgent(second, port=port):
+        b.start()
+        await again.ended()
+        assert (await stage.task(gateway, seen.task_id))["status"]["state"] == COMPLETED
+    await stage.verify()
+
+
+@pytest.mark.parametrize("own", [True, False])
+async def test_case_99_an_operator_may_have_nothing_kept(stage: Stage, tmp_path: Path, own: bool) -> None:
+    """Then the sidecar's own credentials speak for a client that is not there, if it has any."""
+    (file := tmp_path / "token").write_text("Bearer sidecar\n")
+    first, second = Guarded(_works), Guarded(_finishes)
+    second.accepts = "Bearer sidecar"
+    options: Json = {"agent__keep_credentials": "false"}
+    if own:
+        options["agent__authorization_file"] = str(file)
+    async with RawAgent(second) as other:
+        async with RawAgent(first) as agent:
+            a, b = stage.sidecar(agent.url, **options), stage.sidecar(other.url, **options)
+            await stage.ready()
+            seen = stage.stream(a, "SendStreamingMessage", message("go"), **MINE)
+            await wait_for(lambda: seen.task_id)
+        wanted = COMPLETED if own else AUTH_REQUIRED
+
+        async def stands() -> bool:
+            return bool((await stage.task(b, seen.task_id))["status"]["state"] == wanted)
+
+        await wait_for(stands)
+        assert {said for _, said in second.heard} == {"Bearer sidecar" if own else ""}
+    await stage.verify()
+
+
+@pytest.mark.parametrize("method", ["SendMessage", "SendStreamingMessage"])
+async def test_a_client_hears_of_a_refusal_where_it_looks_for_one(stage: Stage, method: str) -> None:
+    """An HTTP status and a challenge, as from the agent itself: clients get a token when they see them."""
+    async with RawAgent(Guarded(_works)) as agent:
+        a, gateway = stage.sidecar(agent.url), stage.gateway()
+        await stage.ready()
+        for at in (a, gateway):
+            asked = {"jsonrpc": "2.0", "id": 7, "method": method, "params": message("go")}
+            response = await stage.web.post(at.url + "/rpc", json=asked, headers=V1)
+            assert (response.status_code, response.headers["www-authenticate"]) == (401, CHALLENGE)
+            assert response.json()["id"] == 7
+            assert "who are you?" in response.json()["error"]["message"]
+            path = "/rest/message:send" if method == "SendMessage" else "/rest/message:stream"
+            response = await stage.web.post(at.url + path, json=message("go"), headers=V1)
+            assert (response.status_code, response.headers["www-authenticate"]) == (401, CHALLENGE)
+            assert response.json()["error"]["status"] == "UNAUTHENTICATED"
+    await stage.verify()
+
+
+@pytest.mark.parametrize("version", ["1.0", "0.3"])
+async def test_so_it_does_where_it_asks_for_the_extended_card(stage: Stage, version: str) -> None:
+    """Whether its request is passed on, or put into the agent's words."""
+    place = {"url": "http://agent.invalid/rpc", "protocolBinding": "JSONRPC", "protocolVersion": version}
+    card: Json = {"supportedInterfaces": [place], "capabilities": {"extendedAgentCard": True}}
+    async with RawAgent(Guarded(_works), **card) as agent:
+        a = stage.sidecar(agent.url)
+        await stage.ready()
+        asked = {"jsonrpc": "2.0", "id": 7, "method": "GetExtendedAgentCard", "params": {}}
+        response = await stage.web.post(a.url + "/rpc", json=asked, headers=V1)
+        assert (response.status_code, response.headers["www-authenticate"]) == (401, CHALLENGE)

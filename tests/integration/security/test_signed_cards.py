@@ -1,0 +1,118 @@
+"""Both SDKs verify the cards that a sidecar signs, and unusable keys prevent startup."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    KeySerializationEncryption,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+)
+
+from sidecar.config import FrontOptions
+from sidecar.errors import ConfigError
+from sidecar.front.signing import signatures_of
+from tests.conformance import keys
+from tests.integration.support.agent_card import NEW, OLD
+from tests.integration.support.old_sdk import environment, packages
+from tests.integration.support.stage import SidecarProcess, Stage
+
+READER = Path(__file__).parents[1] / "support" / "card_reader.py"
+CARD = "/.well-known/agent-card.json"
+
+
+def made(key: PrivateKeyTypes, file: Path, secrecy: KeySerializationEncryption | None = None) -> Path:
+    """Write a key as an operator would have it, and its public one beside it."""
+    file.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, secrecy or NoEncryption()))
+    public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+    file.with_suffix(".pub").write_bytes(public)
+    return file
+
+
+async def read(sidecar: SidecarProcess, key: Path, *, old: bool) -> tuple[int, str]:
+    """What a client of the new or the old SDK says that verifies the card."""
+    command = [sys.executable, str(READER), sidecar.url, str(key.with_suffix(".pub"))]
+    env = environment() if old else dict(os.environ)
+    command += [] if old else [str(packages())]
+    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False, env=env)
+    return done.returncode, done.stdout if done.returncode == 0 else done.stderr
+
+
+async def test_clients_of_both_versions_accept_a_card_that_the_sidecar_signed(
+    stage: Stage, tmp_path: Path
+) -> None:
+    key, other = (
+        made(ec.generate_private_key(ec.SECP256R1()), tmp_path / name) for name in ("ours.pem", "no.pem")
+    )
+    agent = stage.agent("long", "--offer", f"{NEW},{OLD}")
+    sidecar = stage.sidecar(agent, front__card_key_file=key)
+    await stage.ready()
+    for old in (False, True):
+        assert await read(sidecar, key, old=old) == (0, "test long ours\n")
+        status, said = await read(sidecar, other, old=old)
+        assert status
+        assert "No valid signature found" in said
+    etag = (await stage.web.get(sidecar.url + CARD)).headers["etag"]
+    sidecar.kill()
+    await stage.restart(sidecar)
+    again = await stage.web.get(sidecar.url + CARD, headers={"If-None-Match": etag})
+    assert again.status_code == 304, "the same card has the same signature"
+    assert "PRIVATE KEY" not in "".join(sidecar.lines())
+
+
+async def test_a_sidecar_does_not_start_with_a_key_that_it_cannot_use(stage: Stage, tmp_path: Path) -> None:
+    sidecar = stage.sidecar("http://127.0.0.1:1", front__card_key_file=tmp_path / "none.pem")
+    assert await sidecar.exited() > 0
+    told, hint = sidecar.lines()[-2:]
+    assert "none.pem cannot be read: No such file" in told
+    assert "make one with: openssl" in hint
+
+
+@pytest.mark.parametrize("key", [rsa.generate_private_key(65537, 2048), ed25519.Ed25519PrivateKey.generate()])
+def test_other_kinds_of_keys_sign_too(key: PrivateKeyTypes, tmp_path: Path) -> None:
+    sign = signatures_of(FrontOptions(card_key_file=str(made(key, tmp_path / "k.pem")))).sign
+    assert sign is not None
+    (signature,) = sign({"name": "n"})
+    assert keys.fits(signature, {"name": "n"}, tmp_path / "k.pub")
+
+
+def test_what_is_empty_is_signed_as_the_specification_has_it_too(tmp_path: Path) -> None:
+    card = {
+        "capabilities": {"streaming": False, "extensions": []}, "description": "", "skills": [{"tags": []}],
+        "securityRequirements": [{"schemes": {"token": {}}}],
+    }  # fmt: skip
+    assert keys.canonical(card) == (
+        '{"capabilities":{"streaming":false},"description":"",'
+        '"securityRequirements":[{"schemes":{"token":{}}}],"skills":[{"tags":[]}]}'
+    )
+    sign = signatures_of(FrontOptions(card_key_file=str(keys.make(tmp_path) / keys.PRIVATE))).sign
+    assert sign is not None
+    assert [keys.fits(each, card, tmp_path / keys.PUBLIC) for each in sign(card)] == [False, True]
+
+
+def test_what_is_no_usable_key_is_told(tmp_path: Path) -> None:
+    curve = made(ec.generate_private_key(ec.SECP384R1()), tmp_path / "curve.pem")
+    secret = made(ec.generate_private_key(ec.SECP256R1()), tmp_path / "secret.pem", BestAvailableEncryption(b"x"))
+    wrong = {
+        FrontOptions(card_key_file=str(curve)): "neither EC on P-256",
+        FrontOptions(card_key_file=str(secret)): "is encrypted",
+        FrontOptions(card_key_file=str(curve.with_suffix(".pub"))): "no private key",
+        FrontOptions(card_key_file=str(tmp_path)): "cannot be read",
+        FrontOptions(card_key_file=str(curve), card_signatures="strip"): "remove one of the two",
+        FrontOptions(card_signatures="resign"): "there is no key",
+    }
+    for options, told in wrong.items():
+        with pytest.raises(ConfigError, match=told) as raised:
+            signatures_of(options)
+        assert raised.value.hint

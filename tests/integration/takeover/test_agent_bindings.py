@@ -1,0 +1,64 @@
+"""Takeovers are invisible to clients when the agent does not offer A2A 1.0 over JSON-RPC."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.integration.support.old_sdk import ASKED, HERE, environment
+from tests.integration.support.stage import Stage, wait_for
+
+WHOLE = "".join(f"[{step}]".ljust(16, "x") for step in range(1, 13))
+LONG = "steps=12 pace=0.01 hold=6"
+
+
+@pytest.mark.parametrize("offer", ["HTTP+JSON 1.0", "JSONRPC 0.3", "HTTP+JSON 0.3"])
+async def test_case_100_an_agent_is_asked_as_its_card_says(stage: Stage, offer: str) -> None:
+    agents = [stage.agent("long", "--offer", offer) for _ in range(2)]
+    a, b = (stage.sidecar(each) for each in agents)
+    await stage.ready()
+    binding = offer.partition(" ")[0]
+    seen = stage.send(a, LONG, binding=binding)
+    await seen.at_least(5)
+    agents[0].kill()
+    stage.go()
+    await seen.ended()
+    assert seen.completed
+    assert seen.text == WHOLE
+    assert len(agents[1].journal()) == 1
+    again = stage.send(b, "steps=1 pace=0", binding=binding)
+    await again.ended()
+    assert again.completed
+    await stage.verify()
+
+
+async def test_an_agent_without_streams_is_polled_over_http_json(stage: Stage) -> None:
+    agent = stage.agent("nonstreaming", "--offer", "HTTP+JSON 1.0")
+    a = stage.sidecar(agent)
+    await stage.ready()
+    seen = stage.send(a, "steps=3 pace=0.05", binding="HTTP+JSON")
+    await seen.ended()
+    assert seen.completed
+    assert seen.text == "".join(f"[{step}]".ljust(16, "x") for step in range(1, 4))
+
+
+@pytest.mark.parametrize("binding", ASKED)
+async def test_case_100_an_agent_of_the_old_sdk_serves_a_client_of_1_0(
+    stage: Stage, tmp_path: Path, binding: str
+) -> None:
+    logs = [tmp_path / f"{number}.old" for number in range(2)]
+    script = [sys.executable, str(HERE / "old_agent.py"), "--port", "{port}", "--binding", binding, "--log"]
+    agents = [stage.start_agent([*script, str(log)], env=environment()) for log in logs]
+    a, _ = (stage.sidecar(each) for each in agents)
+    await stage.ready()
+    seen = stage.send(a, LONG, binding=binding)
+    await wait_for(lambda: len(seen.text) >= 5 * 16)
+    agents[0].kill()
+    stage.go()
+    await seen.ended()
+    assert seen.completed
+    assert seen.text == WHOLE
+    assert [len(log.read_text("utf-8").splitlines()) for log in logs] == [1, 1]
+    await stage.verify()

@@ -1,0 +1,275 @@
+"""A sidecar added to a running agent adopts the agent's tasks when a client refers to them.
+
+Clients start their tasks directly at the agent and continue at the sidecar's address.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.integration.support.raw_agent import Exchange, Json, RawAgent
+from tests.integration.support.scripted import (
+    COMPLETED,
+    FAILED,
+    INPUT_REQUIRED,
+    WORKING,
+    Play,
+    answer,
+    chunk,
+    stream,
+    task,
+)
+from tests.integration.support.stage import Stage, message, wait_for
+
+UNKNOWN = -32001
+TEN = "".join(f"[{step}]".ljust(16, "x") for step in range(1, 11))
+
+
+def text_of(found: Json) -> str:
+    return "".join(part["text"] for each in found.get("artifacts", ()) for part in each["parts"])
+
+
+async def test_a_task_of_the_agent_is_followed_to_its_end_and_readable_while_the_agent_is_away(
+    stage: Stage,
+) -> None:
+    agent = stage.agent("long")
+    await stage.ready()
+    before = stage.send(agent, "steps=10 pace=0.01 hold=5")
+    await before.at_least(4)
+    sidecar = stage.sidecar(agent)
+    await stage.ready()
+    found = await stage.task(sidecar, before.task_id)
+    assert found["id"] == before.task_id
+    assert found["status"]["state"] == WORKING
+    after = stage.subscribe(sidecar, before.task_id)
+    await wait_for(lambda: after.task_id)
+    stage.go()
+    await after.ended()
+    assert after.completed
+    agent.kill()
+    done = await stage.task(sidecar, before.task_id)
+    assert done["status"]["state"] == COMPLETED
+    assert text_of(done) == TEN
+    assert (await stage.rpc(sidecar, "ListTasks", {}))["totalSize"] == 1
+    assert len(agent.journal()) == 1
+    await stage.verify()
+
+
+async def test_a_task_that_is_named_by_a_subscription_or_a_cancel_alone(stage: Stage) -> None:
+    agent = stage.agent("cancel")
+    await stage.ready()
+    before = [stage.send(agent, "seconds=60") for _ in range(2)]
+    await wait_for(lambda: all(each.text for each in before))
+    sidecar = stage.sidecar(agent)
+    await stage.ready()
+    followed = stage.subscribe(sidecar, before[0].task_id)
+    await wait_for(lambda: followed.text)
+    for each in before:
+        canceled = await stage.rpc(sidecar, "CancelTask", {"id": each.task_id})
+        assert canceled["status"]["state"] == "TASK_STATE_CANCELED"
+    await followed.ended()
+    assert followed.state == "TASK_STATE_CANCELED"
+    assert len(agent.journal("cancel")) == 2
+    await stage.verify()
+
+
+async def test_a_question_that_was_asked_before_is_answered_through_the_sidecar(stage: Stage) -> None:
+    agent = stage.agent("input")
+    await stage.ready()
+    before = stage.send(agent, "questions=2")
+    await before.ended()
+    sidecar = stage.sidecar(agent)
+    await stage.ready()
+    second = stage.send(sidecar, "one", taskId=before.task_id)
+    await second.ended()
+    assert second.state == INPUT_REQUIRED
+    assert second.said[-1] == "question 2 of 2?"
+    third = stage.send(sidecar, "two", taskId=before.task_id)
+    await third.ended()
+    assert third.completed
+    assert third.text == "2 answers, the last was two"
+    refused = await stage.rpc(sidecar, "SendMessage", message("more", taskId=before.task_id))
+    assert refused["error"]["code"] == -32004
+    await stage.verify()
+
+
+async def test_a_standby_finishes_what_was_begun_before_there_was_a_sidecar(stage: Stage) -> None:
+    agents = [stage.agent("long"), stage.agent("long")]
+    await stage.ready()
+    before = stage.send(agents[0], "steps=10 pace=0.01 hold=5")
+    await before.at_least(4)
+    a, b = (stage.sidecar(each) for each in agents)
+    await stage.ready()
+    seen = stage.subscribe(a, before.task_id)
+    await wait_for(lambda: seen.task_id)
+    agents[0].kill()
+    stage.go()
+    await seen.ended()
+    assert seen.completed
+    assert text_of(await stage.task(b, before.task_id)) == TEN
+    assert len(agents[1].journal()) == 1
+    await stage.verify()
+
+
+async def test_answers_from_before_are_given_again_where_another_agent_asks_the_same(stage: Stage) -> None:
+    agents = [stage.agent("input"), stage.agent("input")]
+    await stage.ready()
+    before = stage.send(agents[0], "questions=2")
+    await before.ended()
+    await stage.send(agents[0], "one", taskId=before.task_id).ended()
+    a, b = (stage.sidecar(each) for each in agents)
+    await stage.ready()
+    assert (await stage.task(a, before.task_id))["status"]["state"] == INPUT_REQUIRED
+    agents[0].kill()
+    last = stage.send(b, "two", taskId=before.task_id)
+    await last.ended()
+    assert last.completed
+    assert last.text == "2 answers, the last was two"
+    assert last.said == []  # nobody is asked twice
+    await stage.verify()
+
+
+@pytest.mark.parametrize("waits", [False, True])
+async def test_a_task_of_which_nobody_knows_the_beginning_fails_with_its_agent(stage: Stage, waits: bool) -> None:
+    """Its agent keeps no history: there is nothing to begin it again from."""
+    state = INPUT_REQUIRED if waits else WORKING
+    known = task(state, artifacts=[chunk("half", append=False)["artifactUpdate"]["artifact"]])["task"]
+
+    async def follow(exchange: Exchange) -> None:
+        await exchange.head()
+        await exchange.event({"task": known})
+        await asyncio.Event().wait()
+
+    play = Play(GetTask=answer(known), SubscribeToTask=follow)
+    async with RawAgent(play) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        assert (await stage.task(sidecar, "t1"))["status"]["state"] == state
+        if waits:  # the agent has restarted, and forgotten it
+            play.parts = {}
+            await stage.rpc(sidecar, "SendMessage", message("an answer", taskId="t1"))
+
+    async def failed() -> bool:
+        return bool((await stage.task(sidecar, "t1"))["status"]["state"] == FAILED)
+
+    await wait_for(failed)
+    lost = await stage.task(sidecar, "t1")
+    assert "began before" in lost["status"]["message"]["parts"][0]["text"]
+    assert text_of(lost) == "half"
+    await stage.verify()
+
+
+async def test_two_sidecars_that_are_asked_at_once_make_one_journal(stage: Stage) -> None:
+    agent = stage.agent("long")
+    await stage.ready()
+    before = stage.send(agent, "steps=10 pace=0.01 hold=5")
+    await before.at_least(4)
+    sidecars = [stage.sidecar(agent) for _ in range(3)]
+    await stage.ready()
+    found = await asyncio.gather(*(stage.task(each, before.task_id) for each in sidecars * 4))
+    assert {each.get("id") for each in found} == {before.task_id}, found
+    assert await stage.task_ids() == [before.task_id]
+    assert (await stage.kinds(before.task_id)).count("dispatched") == 1
+    seen = [stage.subscribe(each, before.task_id) for each in sidecars]
+    await wait_for(lambda: all(each.task_id for each in seen))
+    stage.go()
+    for each in seen:
+        await each.ended()
+        assert each.completed
+    await stage.verify()
+
+
+async def test_a_sidecar_that_dies_after_adoption_finds_the_run_again(stage: Stage) -> None:
+    agent = stage.agent("long")
+    await stage.ready()
+    before = stage.send(agent, "steps=10 pace=0.01 hold=5")
+    await before.at_least(4)
+    sidecar = stage.sidecar(agent)
+    await stage.ready()
+    await stage.task(sidecar, before.task_id)
+    sidecar.kill()
+    stage.go()
+    await wait_for(lambda: agent.journal("done"))
+    await stage.restart(sidecar)
+
+    async def done() -> bool:
+        return bool((await stage.task(sidecar, before.task_id))["status"]["state"] == COMPLETED)
+
+    await wait_for(done)
+    assert text_of(await stage.task(sidecar, before.task_id)) == TEN
+    assert len(agent.journal()) == 1
+    await stage.verify()
+
+
+async def test_what_nobody_knows_is_asked_for_once_in_a_while(stage: Stage) -> None:
+    play = Play(GetTask=answer(error={"code": UNKNOWN, "message": "Task not found"}))
+    async with RawAgent(play) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+
+        async def asked(method: str, params: Json) -> None:
+            assert (await stage.rpc(sidecar, method, params))["error"]["code"] == UNKNOWN
+
+        calls = [("GetTask", {"id": "x"}), ("CancelTask", {"id": "x"}), ("SubscribeToTask", {"id": "x"})]
+        calls.append(("SendMessage", message("hi", taskId="x")))
+        await asyncio.gather(*(asked(method, params) for method, params in calls * 10))
+        assert play.asked == ["GetTask"]
+        for odd in ("members", "x" * 5000):  # the cluster's own journal, and what no agent calls its task
+            await asked("GetTask", {"id": odd})
+        assert play.asked == ["GetTask"]
+        assert await stage.task_ids() == []
+        play.parts["GetTask"] = answer(task(COMPLETED)["task"] | {"id": "x"})
+
+        async def there() -> bool:
+            return "error" not in await stage.task(sidecar, "x")
+
+        await wait_for(there)  # it is not forgotten for ever that there was nothing
+    await stage.verify()
+
+
+async def test_a_restart_of_the_agent_is_waited_out_before_anything_is_said_of_an_unknown_task(
+    stage: Stage,
+) -> None:
+    agent = stage.agent("long")
+    sidecar = stage.sidecar(agent, agent__absent_timeout_s=30)
+    await stage.ready()
+    agent.kill()
+    asked = [asyncio.create_task(stage.task(sidecar, each)) for each in ("nobody's", "nobody's too")]
+    await asyncio.sleep(0.5)
+    assert not any(each.done() for each in asked)
+    agent.start()
+    assert [(await each)["error"]["code"] for each in asked] == [UNKNOWN, UNKNOWN]
+
+
+async def test_an_agent_that_cannot_be_asked_does_not_make_its_tasks_unknown(stage: Stage) -> None:
+    play = Play(GetTask=answer(error={"code": -32603, "message": "the database is away"}))
+    async with RawAgent(play) as agent:
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        told = (await stage.task(sidecar, "t1"))["error"]
+        assert told["code"] == -32603
+        play.parts["GetTask"] = answer(task(WORKING, id="other")["task"])
+        told = (await stage.task(sidecar, "t2"))["error"]
+        assert told["code"] == -32603  # it answers with another task
+    told = (await stage.task(sidecar, "t3"))["error"]
+    assert told["code"] == -32603
+    assert await stage.task_ids() == []
+
+
+@pytest.mark.parametrize("found_by", ["message", "context"])
+async def test_the_agents_own_id_of_a_journalled_task_names_no_second_task(stage: Stage, found_by: str) -> None:
+    said = message("hello", contextId="the client's") if found_by == "message" else message("hello")
+    known = task(COMPLETED, history=[said["message"]] if found_by == "message" else [])
+    play = Play(SendStreamingMessage=stream(known), GetTask=answer(known["task"]))
+    async with RawAgent(play) as agent:
+        a, b = (stage.sidecar(agent.url) for _ in range(2))
+        await stage.ready()
+        public = (await stage.rpc(a, "SendMessage", said))["task"]["id"]
+        for each in (a, b):
+            assert (await stage.task(each, "t1"))["error"]["code"] == UNKNOWN
+        assert await stage.task_ids() == [public]
+        play.parts["GetTask"] = answer(known["task"] | {"id": "t0"})  # another task, however much alike
+        assert (await stage.task(a, "t0"))["id"] == "t0"
+    await stage.verify()

@@ -1,0 +1,300 @@
+"""Results that an agent sends late, in pieces or only in its stored Task reach the client; nothing runs twice."""
+
+import asyncio
+
+import pytest
+
+from tests.integration.support.off_spec import call, card_for, find, request, said
+from tests.integration.support.raw_agent import RawAgent
+from tests.integration.support.scripted import (
+    COMPLETED,
+    FAILED,
+    INPUT_REQUIRED,
+    SUBMITTED,
+    WORKING,
+    Play,
+    answer,
+    chunk,
+    in_turn,
+    status,
+    stream,
+    task,
+)
+from tests.integration.support.stage import message, wait_for
+
+RESULT = [{"artifactId": "r", "parts": [{"text": "the result"}]}]
+NO_METHOD = {"code": -32601, "message": "Method not found"}
+
+
+def reply(text):
+    return {"message": {"messageId": text, "role": "ROLE_AGENT", "parts": [{"text": text}]}}
+
+
+def rpc(params):
+    return {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": params}
+
+
+def stored(state=COMPLETED, **fields):
+    return answer(task(state, **fields)["task"])
+
+
+async def started(stage, agent):
+    sidecar = stage.sidecar(agent.url)
+    await stage.ready()
+    return sidecar
+
+
+async def streamed(stage, sidecar, **fields):
+    seen = stage.stream(sidecar, "SendStreamingMessage", message("go", **fields))
+    await seen.ended()
+    return seen
+
+
+async def test_history_and_metadata_of_the_stored_task_survive_a_restart_and_stay_out_of_the_stream(stage):
+    notes = [{"messageId": f"n{n}", "role": "ROLE_AGENT", "parts": [{"data": {"event": n}}]} for n in range(6)]
+    history = [message("go", messageId="mine")["message"], *notes]
+    play = Play(
+        SendStreamingMessage=stream(task(SUBMITTED), status(COMPLETED)),
+        GetTask=stored(artifacts=RESULT, history=history, metadata={"event": "x"}),
+    )
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        seen = await streamed(stage, sidecar, messageId="mine")
+        assert [next(iter(frame.event)) for frame in seen.frames] == ["task", "artifactUpdate", "statusUpdate"]
+        assert seen.text == "the result"
+        sidecar.kill()
+        done = await stage.task(await started(stage, agent), seen.task_id)
+        assert [each["messageId"] for each in done["history"]] == [each["messageId"] for each in history]
+        assert (done["artifacts"], done["metadata"]) == (RESULT, {"event": "x"})
+    await stage.verify()
+
+
+async def test_a_result_that_is_stored_after_the_end_was_announced_is_waited_for(stage):
+    play = Play(
+        SendStreamingMessage=stream(task(WORKING), status(COMPLETED)),
+        GetTask=in_turn(stored(WORKING), answer(error={"code": -32603}), stored(artifacts=RESULT)),
+    )
+    async with RawAgent(play) as agent:
+        seen = await streamed(stage, await started(stage, agent))
+        assert (seen.state, seen.text) == (COMPLETED, "the result")
+
+
+async def test_a_result_that_cannot_be_read_is_counted(stage):
+    play = Play(
+        SendStreamingMessage=stream(task(WORKING), status(COMPLETED)), GetTask=answer(error={"code": -32603})
+    )
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        assert (await streamed(stage, sidecar)).state == COMPLETED
+        assert await stage.metric(sidecar, "results_unread") == 1
+        assert play.asked.count("SendStreamingMessage") == 1
+
+
+async def test_a_result_that_dies_with_its_agent_is_made_again_by_the_standby(stage):
+    async def completes_and_dies(exchange):
+        first._server.close()
+        await exchange.head(Connection="close")
+        for event in (task(WORKING), status(COMPLETED)):
+            await exchange.write(b"data: %b\n\n" % exchange.frame(event))
+        for connection in first._connections:
+            connection.cancel()
+
+    standby = Play(SendStreamingMessage=stream(task(WORKING), status(COMPLETED)), GetTask=stored(artifacts=RESULT))
+    async with RawAgent(completes_and_dies) as first, RawAgent(standby) as second:
+        sidecar = stage.sidecar(first.url)
+        await started(stage, second)
+        seen = await streamed(stage, sidecar)
+        assert (seen.state, seen.text) == (COMPLETED, "the result")
+    await stage.verify()
+
+
+async def test_a_question_comes_with_what_only_the_stored_task_has(stage):
+    asks = status(INPUT_REQUIRED, "which?")["statusUpdate"]["status"]
+    play = Play(
+        SendStreamingMessage=in_turn(
+            stream(task(WORKING), status(INPUT_REQUIRED)), stream(status(COMPLETED, "ok"))
+        ),
+        GetTask=stored(status=asks, artifacts=RESULT, history=[reply("thinking")["message"], asks["message"]]),
+    )
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        seen = await streamed(stage, sidecar)
+        assert (seen.state, seen.said, seen.text) == (INPUT_REQUIRED, ["which?"], "the result")
+        await streamed(stage, sidecar, taskId=seen.task_id)
+        assert find((await stage.task(sidecar, seen.task_id))["history"], "text") == ["thinking", "which?", "go"]
+    await stage.verify()
+
+
+async def test_a_stream_that_stays_open_after_its_end_does_not_hold_the_client(stage):
+    play = Play(SendStreamingMessage=stream(task(WORKING), chunk("all", last=True), status(COMPLETED), end=False))
+    async with RawAgent(play) as agent:
+        seen = await streamed(stage, await started(stage, agent))
+        assert (seen.state, seen.text) == (COMPLETED, "all")
+        await wait_for(lambda: play.following == 0)
+
+
+async def test_messages_arrive_live_and_a_rerun_does_not_repeat_them(stage):
+    go_on = asyncio.Event()
+
+    async def breaks(exchange):
+        await exchange.head()
+        for text in ("one ", "two "):
+            await exchange.event(reply(text))
+        await go_on.wait()
+        exchange.reset()
+
+    play = Play(SendStreamingMessage=in_turn(breaks, stream(*map(reply, ("one ", "two ", "three")), pause_s=0.1)))
+    async with RawAgent(play) as agent:
+        seen = stage.stream(await started(stage, agent), "SendStreamingMessage", message("go"))
+        await wait_for(lambda: len(seen.frames) == 2)
+        go_on.set()
+        await seen.ended()
+        assert seen.rpc_error is None
+        assert [said(frame.event["message"]) for frame in seen.frames] == ["one ", "two ", "three"]
+    await stage.verify()
+
+
+async def test_an_agent_without_gettask_completes_when_its_stream_closes(stage):
+    play = Play(
+        SendStreamingMessage=stream(task(WORKING), chunk("a"), chunk("b")), GetTask=answer(error=NO_METHOD)
+    )
+    async with RawAgent(play) as agent:
+        seen = await streamed(stage, await started(stage, agent))
+        assert (seen.state, seen.text) == (COMPLETED, "ab")
+        assert play.asked.count("SendStreamingMessage") == 1
+
+
+async def test_an_error_in_the_middle_of_a_stream_fails_the_task_once(stage):
+    async def fails(exchange):
+        await exchange.head()
+        await exchange.event(task(WORKING))
+        await exchange.event(error={"code": -32603, "message": "out of credit"})
+        await exchange.end()
+
+    play = Play(SendStreamingMessage=fails)
+    async with RawAgent(play) as agent:
+        seen = await streamed(stage, await started(stage, agent))
+        assert seen.state == FAILED
+        assert "out of credit" in seen.said[-1]
+        assert play.asked.count("SendStreamingMessage") == 1
+
+
+@pytest.mark.parametrize(("version", "method"), [("0.3", "message/send"), ("1.0", "SendMessage")])
+async def test_an_agent_that_does_not_stream_gets_the_clients_own_parameters(stage, version, method):
+    play = Play(**{method: answer(task(COMPLETED, artifacts=RESULT))})
+    async with RawAgent(play, streaming=False, **card_for(version)) as agent:
+        sidecar = await started(stage, agent)
+        own = {"0.3": {"blocking": False, "acceptedOutputModes": []}, "1.0": {"returnImmediately": True}}[version]
+        for params in (request(version, "plain"), request(version, "configured") | {"configuration": own}):
+            await call(stage.web, sidecar.url + "/rpc", version, "send", params)
+            assert [each for each in play.params if "message" in each][-1] == params
+
+
+async def empty_and_broken(exchange):
+    await exchange.head()
+    exchange.writer.close()
+
+
+async def not_implemented(exchange):
+    await exchange.answer(b"NotImplementedError", 500, "text/plain")
+
+
+@pytest.mark.parametrize(
+    "broken",
+    [stream(), empty_and_broken, answer(error=NO_METHOD), not_implemented],
+    ids=["empty", "cut off", "no method", "not implemented"],
+)
+async def test_a_blocking_call_works_where_declared_streaming_does_not(stage, broken):
+    play = Play(SendStreamingMessage=broken, SendMessage=answer(task(COMPLETED, artifacts=RESULT)))
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        for _ in range(2):
+            assert (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["artifacts"] == RESULT
+        sends = [method for method in play.asked if method.startswith("Send")]
+        assert sends == ["SendStreamingMessage", "SendMessage", "SendMessage"]
+    await stage.verify()
+
+
+async def test_work_behind_an_empty_stream_is_found_and_not_sent_again(stage):
+    params = message("go")
+    done = task(COMPLETED, artifacts=RESULT, history=[params["message"]])["task"]
+    play = Play(SendStreamingMessage=stream(), ListTasks=answer({"tasks": [done]}), GetTask=answer(done))
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        assert (await stage.rpc(sidecar, "SendMessage", params))["task"]["artifacts"] == RESULT
+        assert "SendMessage" not in play.asked
+
+
+async def test_a_call_returns_where_the_agent_sends_its_result_and_never_ends_the_task(stage):
+    play = Play(
+        SendStreamingMessage=stream(task(WORKING), chunk("all", append=False, last=True)), GetTask=stored(WORKING)
+    )
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        answered, seen = await asyncio.gather(
+            stage.rpc(sidecar, "SendMessage", message("go")), streamed(stage, sidecar)
+        )
+        assert (answered["task"]["status"]["state"], said(answered["task"]["artifacts"])) == (WORKING, "all")
+        assert (seen.state, seen.text, seen.rpc_error) == (WORKING, "all", None)
+        subscriber = stage.subscribe(sidecar, seen.task_id)
+        await wait_for(lambda: subscriber.frames)
+        play.parts["GetTask"] = stored()
+        await subscriber.ended()
+        assert subscriber.completed
+        assert len(play.sent) == 2
+    await stage.verify()
+
+
+@pytest.mark.parametrize(("probe", "served"), [(-32001, True), (-32009, False)])
+async def test_a_call_without_a_version_is_served_if_the_agent_would_serve_it(stage, probe, served):
+    play = Play(
+        SendStreamingMessage=stream(task(COMPLETED, artifacts=RESULT)), GetTask=answer(error={"code": probe})
+    )
+    async with RawAgent(play) as agent:
+        await started(stage, agent)
+        gateway = stage.gateway()
+        await stage.ready()
+        body = rpc(message("go"))
+        answered = (await stage.web.post(gateway.url + "/rpc", json=body, timeout=30)).json()
+        if served:
+            assert answered["result"]["task"]["artifacts"] == RESULT
+            assert await stage.task_ids() == [answered["result"]["task"]["id"]]
+        else:
+            assert (answered["error"]["code"], play.sent) == (-32009, [])
+
+
+@pytest.mark.parametrize("keeps_tasks", [True, False])
+async def test_a_stream_ends_where_the_agents_ends_with_a_request_for_credentials(stage, keeps_tasks):
+    asks = "TASK_STATE_AUTH_REQUIRED"
+    play = Play(
+        SendStreamingMessage=stream(task(WORKING), status(asks)),
+        GetTask=stored(asks) if keeps_tasks else answer(error=NO_METHOD),
+    )
+    async with RawAgent(play) as agent:
+        seen = await streamed(stage, await started(stage, agent))
+        assert (seen.state, seen.rpc_error, len(play.sent)) == (asks, None, 1)
+    await stage.verify()
+
+
+async def bare_500(exchange):
+    await exchange.answer(b"Internal Server Error", 500, "text/plain")
+
+
+@pytest.mark.parametrize("first", [bare_500, stream(task(WORKING), status(COMPLETED))], ids=["500", "no GetTask"])
+async def test_a_stream_that_may_have_done_the_work_is_not_repeated_but_later_calls_avoid_it(stage, first):
+    done = answer(task(COMPLETED, artifacts=RESULT))
+    play = Play(SendStreamingMessage=first, SendMessage=done, GetTask=answer(error=NO_METHOD))
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        await stage.web.post(sidecar.url + "/rpc?A2A-Version=1.0", json=rpc(message("go")), timeout=30)
+        assert len(play.sent) == 1
+        assert (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["artifacts"] == RESULT
+
+
+async def test_an_error_of_the_work_is_not_taken_for_missing_streaming(stage):
+    play = Play(
+        SendStreamingMessage=answer(error={"code": -32603, "message": "NotImplementedError: export to PDF"})
+    )
+    async with RawAgent(play) as agent:
+        answered = await stage.rpc(await started(stage, agent), "SendMessage", message("go"))
+        assert (answered["error"]["code"], len(play.sent)) == (-32603, 1)

@@ -1,0 +1,88 @@
+"""Notices reach clients on events that they merge into the task, and name only questions that were answered."""
+
+from bridge.a2a.extension import ASKED_AGAIN, FORGOTTEN
+from bridge.a2a.notices import OTHER_AGENT, Notices
+from bridge.a2a.outcomes import Finish, Reply, Rewind, Show
+from bridge.a2a.refold import refold
+from bridge.journal import Draft, Fence, Kind, chain, tip_of
+from bridge.jsontext import write
+from tests.unit.bridge.a2a.support.reconcile_events import Story, art, message, status, task
+
+
+def keys(outcome):
+    (body,) = outcome.event.values()
+    return [*body.get("metadata", {})]
+
+
+def forgotten():
+    notices = Notices({}, {})
+    notices.forget(OTHER_AGENT, 2)
+    return notices
+
+
+def test_a_notice_rides_on_the_first_status_and_on_the_end():
+    working, done = status("WORKING"), status("COMPLETED")
+    done["statusUpdate"]["metadata"] = {"own": 1}
+    outcomes = [Rewind(status=0), Show(art("a", "x")), Show(working), Show(working), Finish(Kind.COMPLETED, done)]
+    forgotten().attach(outcomes)
+    assert [keys(each) for each in outcomes[1:]] == [[], [FORGOTTEN], [], ["own", FORGOTTEN]]
+    assert "metadata" not in working["statusUpdate"]
+
+
+def test_a_task_and_a_reply_carry_it():
+    outcomes = [Show({"task": task()}), Reply({"message": message("hi")})]
+    forgotten().attach(outcomes)
+    assert [keys(each) for each in outcomes] == [[FORGOTTEN], [FORGOTTEN]]
+
+
+def test_it_is_in_the_task_before_any_event_has_carried_it_and_outlives_the_sidecar():
+    story, bound = Story(), {"fresh": False, "forgotten": forgotten().forgotten}
+    story.tell(status("WORKING"))
+    story.drafts.append(Draft(Kind.BOUND, write(bound)))
+    metadata = refold(chain(tip_of("T", []), Fence(1, "s"), 0, story.drafts)).metadata
+    assert metadata[FORGOTTEN]["reason"] == OTHER_AGENT
+    outcomes = [Finish(Kind.COMPLETED, status("COMPLETED"))]
+    Notices(metadata, bound).attach(outcomes)
+    assert keys(outcomes[0]) == [FORGOTTEN]
+
+
+class Asker(Story):
+    def __init__(self):
+        super().__init__()
+        self.notices, self.last = Notices({}, {}), None
+
+    def flags(self, question, answer="yes"):
+        outcomes = self.run.receive(status("INPUT_REQUIRED", question))
+        flagged = self.notices.note_question(outcomes, self.run, 2)
+        self.notices.attach(outcomes)
+        self.last = next((each.event for each in reversed(outcomes) if isinstance(each, Show)), None)
+        if self.note(outcomes)[-1] == "suspend" and answer:
+            self.answer(answer, len(self.drafts))
+        return flagged
+
+
+def test_each_unused_answer_explains_one_reworded_question():
+    story = Asker()
+    assert [story.flags("size?"), story.flags("colour?")] == [False, False]
+    story.again()
+    assert [story.flags("which size?"), story.flags("which colour?"), story.flags("when?")] == [True, True, False]
+    assert story.last["statusUpdate"]["metadata"][ASKED_AGAIN]["questions"] == [3, 4]
+
+
+def test_a_replayed_answer_and_a_question_that_was_never_answered_are_not_flagged():
+    story = Asker()
+    story.flags("size?")
+    story.flags("colour?", answer=None)
+    story.again()
+    assert [story.flags("size?"), story.flags("which colour?")] == [False, False]
+    story.restart(fresh=False)
+    assert not story.flags("when?")
+
+
+def test_a_third_run_is_flagged_once_for_a_question_that_two_runs_asked():
+    story = Asker()
+    story.flags("size?")
+    story.again()
+    assert story.flags("which size?")
+    story.again()
+    assert [story.flags("what size?"), story.flags("when?")] == [True, False]

@@ -1,0 +1,245 @@
+"""All hosts compute the same three voters, and none uses an old member list once a new one is in use."""
+
+from itertools import combinations
+
+import pytest
+
+from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
+from bridge.jsontext import write
+from bridge.placement import (
+    MEMBERS,
+    MemberList,
+    chosen,
+    hidden,
+    in_force,
+    leased,
+    lists_of,
+    member_list,
+    misplaced,
+    moved,
+    paired,
+    placed,
+    usable,
+)
+from bridge.proposer import Stage
+from bridge.quorum import Append, Refusal, Refused, VoterView
+from tests.unit.bridge.support.quorum_world import World
+
+SEVEN = tuple("abcdefg")
+ONE = Fence(1, "s1")
+HELD = MemberList(1, SEVEN)
+
+
+def test_three_voters_whatever_the_order_of_the_members() -> None:
+    for number in range(50):
+        task = f"t{number}"
+        voters = chosen(task, SEVEN)
+        assert len(set(voters)) == 3
+        assert chosen(task, SEVEN[::-1]) == voters
+    assert {voter for number in range(50) for voter in chosen(f"t{number}", SEVEN)} == set(SEVEN)
+    assert sorted(chosen("t", ("a", "b"))) == ["a", "b"]
+
+
+def test_a_member_that_leaves_moves_only_its_own_tasks() -> None:
+    for number in range(50):
+        before, after = chosen(f"t{number}", SEVEN), chosen(f"t{number}", SEVEN[:-1])
+        assert before == after if "g" not in before else set(before) - {"g"} < set(after)
+
+
+def test_the_list_is_the_newest_committed_one_of_its_journal() -> None:
+    log = chain(
+        genesis(MEMBERS),
+        ONE,
+        1,
+        [
+            Draft(Kind.DISPATCHED, write({"voters": SEVEN[:3]})),
+            Draft(Kind.CLAIMED, b"{}"),
+            Draft(Kind.VOTERS, write({"voters": SEVEN})),
+        ],
+    )
+    assert member_list(log, 0) == MemberList(0, ())
+    assert member_list(log, 2) == MemberList(1, SEVEN[:3])
+    assert member_list(log, 3) == MemberList(3, SEVEN)
+    bodies = (
+        {"voters": SEVEN[1:], "lost": ["a"]},
+        {"voters": SEVEN[2:], "lost": ["b", "a"]},
+        {"voters": SEVEN[2:]},
+    )
+    log += chain(tip_of(MEMBERS, log), ONE, 1, [Draft(Kind.VOTERS, write(body)) for body in bodies])
+    assert member_list(log, 4) == MemberList(4, SEVEN[1:], ("a",))
+    assert member_list(log, 6) == MemberList(6, SEVEN[2:], ("a", "b"))
+    assert lists_of(log, 5) == [member_list(log, seq) for seq in (1, 3, 4, 5)]
+    assert lists_of(log, 0) == []
+
+
+def test_a_new_list_is_used_when_no_old_three_has_a_majority_that_never_heard_of_it() -> None:
+    for count in range(len(SEVEN) + 1):
+        holders = SEVEN[:count]
+        blind = any(sum(voter not in holders for voter in three) >= 2 for three in combinations(HELD.members, 3))
+        assert usable(HELD, holders) is not blind
+    assert not usable(MemberList(1, ("a",)), ())
+    assert usable(MemberList(1, ("a",)), ("a",))
+
+
+def test_members_that_never_vote_again_need_not_hear_of_a_new_list() -> None:
+    # Two of five are lost at once: nobody could ever place by the new list, and those who hold it refuse the old.
+    old, holders = MemberList(1, SEVEN[:5]), SEVEN[:3]
+    assert not usable(old, holders)
+    assert usable(old, holders, SEVEN[3:5])
+    assert not usable(old, (), SEVEN[3:5])
+
+
+FIRST, SECOND = MemberList(1, SEVEN[:5]), MemberList(4, (*SEVEN[:4], "e1"), ("e",))
+THIRD = MemberList(6, (*SEVEN[:3], "d1", "e2"), ("e", "e1", "d"))
+
+
+def test_a_list_is_placed_by_once_nobody_can_place_by_the_one_before() -> None:
+    held = dict.fromkeys(FIRST.members, 1)
+    assert in_force([FIRST], {}) == [FIRST]
+    assert in_force([FIRST, SECOND], held) == [SECOND, FIRST]
+    assert in_force([FIRST, SECOND], {**held, "a": 4, "b": 4}) == [SECOND, FIRST]
+    assert in_force([FIRST, SECOND], {**held, "a": 4, "b": 4, "c": 4}) == [FIRST, SECOND]
+
+
+def test_who_was_lost_after_a_list_was_made_keeps_no_list_from_being_used() -> None:
+    # "d" went before it held the second list: with "c", which is slow, it would keep both new lists out for ever.
+    assert in_force([FIRST, SECOND], {"a": 4, "b": 4, "c": 1}) == [SECOND, FIRST]
+    assert in_force([FIRST, SECOND, THIRD], {"a": 6, "b": 6, "c": 1}) == [FIRST, SECOND, THIRD]
+    assert in_force([FIRST, SECOND, THIRD], {"a": 6, "b": 4, "c": 4}) == [THIRD, FIRST, SECOND]
+
+
+def test_while_old_repeats_may_come_both_lists_voters_are_asked() -> None:
+    new = MemberList(2, SEVEN[1:])
+    task = next(f"t{number}" for number in range(50) if "a" in chosen(f"t{number}", SEVEN))
+    assert placed(task, [HELD]) == (chosen(task, SEVEN),)
+    assert placed(task, [HELD, new]) == (chosen(task, SEVEN), chosen(task, new.members))
+    unmoved = next(f"t{number}" for number in range(50) if "a" not in chosen(f"t{number}", SEVEN))
+    assert len(placed(unmoved, [HELD, new])) == 1
+
+
+def dispatch(voters: object, version: object, fence: Fence = ONE) -> Entry:
+    body = write({"voters": voters, "list": version})
+    return chain(genesis("t"), fence, 1, [Draft(Kind.DISPATCHED, body)])[0]
+
+
+def sent(*entries: Entry, fence: Fence = ONE, committed: int = 0) -> Append:
+    return Append("t", fence, 0, genesis("t").hash, entries, committed)
+
+
+RIGHT = [*chosen("t", SEVEN)]
+
+
+@pytest.mark.parametrize(("voters", "version"), [(RIGHT, 2), (RIGHT, None), (RIGHT[::-1], 1), (["a"], 1)])
+def test_a_dispatch_of_another_list_or_at_other_voters_is_refused(voters: object, version: object) -> None:
+    view = VoterView.empty("t")
+    wrong = dispatch(voters, version)
+    assert misplaced(view, sent(wrong), HELD) == Refused(Refusal.MISPLACED, view.promised, view.tip, 0)
+    assert misplaced(view, sent(wrong, committed=2), HELD) is None  # it is catching up
+    assert misplaced(view, sent(wrong, fence=Fence(2, "s2")), HELD) is None  # adopted by a later owner
+
+
+def test_what_is_placed_by_this_list_or_no_dispatch_goes_on() -> None:
+    view = VoterView.empty("t")
+    right = dispatch(RIGHT, 1)
+    assert misplaced(view, sent(right), HELD) is None
+    assert misplaced(view, sent(), HELD) is None
+    (event,) = chain(genesis("t"), ONE, 1, [Draft(Kind.EVENT, b"{}")])
+    assert misplaced(view, sent(event), HELD) is None
+
+
+def test_a_pairs_only_voter_is_the_other_host() -> None:
+    assert paired("a", ("a", "b")) == (("a",), ("b",))
+    assert paired("b", ("a", "b")) == (("b",), ("a",))
+
+
+def test_the_other_host_of_a_pair_takes_over_alone_with_everything_that_was_shown() -> None:
+    world = World(("b",))  # A's handoff
+    owner = world.stand(1)
+    world.run()
+    world.offer(owner, Kind.EVENT)
+    assert owner.committed == 3  # while B is away, A's handoffs wait for it
+    world.run()
+    assert owner.committed == 4
+    world.now_ms += 1_000
+    late = world.stand(2)
+    world.run()
+    assert late.stage is Stage.OWNING
+    assert late.log[:4] == owner.log
+    world.offer(owner, Kind.EVENT)
+    world.run()
+    assert owner.stage is Stage.LOST
+
+
+def test_two_dispatches_by_two_lists_end_in_one_journal() -> None:
+    old, new = ("a", "b", "c"), ("a", "d", "e")
+    world = World(old)
+    for name in new:
+        world.disks.setdefault(name, type(world.disks["a"])(name))
+    first = world.stand(1, old)
+    world.run()
+    assert first.stage is Stage.OWNING
+    world.now_ms += 1_000
+    second = world.stand(2, old, new)  # knows of no journal: a repeat at a sidecar that places by the new list
+    world.run()
+    assert second.stage is Stage.OWNING
+    assert second.log[:3] == first.log
+    assert second.voters == old
+
+
+def test_nobody_waits_for_a_lease_on_the_list() -> None:
+    assert not leased(MEMBERS)
+    assert leased("t1")
+
+
+def test_a_set_that_has_no_majority_without_the_lost_is_asked_for_the_rest() -> None:
+    lists = [MemberList(1, ("a", "b", "c")), MemberList(4, ("c", "d", "e"))]
+    (old, new) = placed("t", lists)
+    assert (set(old), set(new)) == ({"a", "b", "c"}, {"c", "d", "e"})
+    assert placed("t", lists, lost=("a",)) == (old, new)
+    assert placed("t", lists, lost=("a", "b")) == (("c",), new)
+    assert placed("t", lists, lost=("a", "b", "c")) == (new,)
+
+
+@pytest.mark.parametrize("count", range(1, 8))
+def test_what_is_committed_somewhere_is_hidden_until_no_three_have_a_majority_among_the_silent(count: int) -> None:
+    """Against every place that a journal may have and every majority that may have committed it."""
+    members = SEVEN[:count]
+    threes = [*combinations(members, min(3, count))]
+    for size in range(count + 1):
+        for said in combinations(members, size):
+            silent = [
+                holders
+                for three in threes
+                for holders in combinations(three, len(three) // 2 + 1)
+                if not set(holders) & set(said)
+            ]
+            assert hidden([MemberList(1, members)], said) is bool(silent), (members, said)
+
+
+def test_every_list_that_a_journal_may_have_been_placed_by_is_looked_through() -> None:
+    old, new = MemberList(1, ("a", "b", "c")), MemberList(4, ("b", "c", "d"))
+    assert not hidden([old, new], ("b", "c", "d"))
+    assert not hidden([new], ("c", "d"))
+    assert hidden([old, new], ("c", "d"))
+    # One that is lost may have it with another that is silent; of two that are lost nobody can tell any more.
+    assert hidden([old, new], ("c", "d"), lost=("a",))
+    assert hidden([old], ("c",), lost=("a",))
+    assert not hidden([old], ("c",), lost=("a", "b"))
+    assert hidden([old], (), lost=("b",))
+
+
+def test_whoever_is_a_member_stays_and_others_take_the_place_of_the_rest() -> None:
+    members = ("b", "c", "d", "e")
+    assert moved("t", ("b", "c", "d"), members) is None
+    found = moved("t", ("a", "c", "b"), members)
+    assert found is not None
+    assert found[:2] == ("c", "b")
+    assert found[2] == chosen("t", ("d", "e"), 1)[0]
+    assert set(moved("t", ("x", "y", "z"), members) or ()) == {*chosen("t", members)}
+
+
+def test_a_handoff_has_as_many_voters_as_the_list_can_give_it() -> None:
+    assert moved("t", ("a", "b", "c"), ("a", "b")) == ("a", "b")
+    assert moved("t", ("a", "b"), ("a", "b")) is None
+    assert moved("t", ("a", "b"), ("a", "b", "c")) == ("a", "b", "c")
+    assert moved("t", ("a", "b", "c"), ()) is None

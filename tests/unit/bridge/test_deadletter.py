@@ -1,0 +1,49 @@
+"""A task that the sidecar itself ended is a dead letter until an operator handles it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from bridge.deadletter import dead_letter_info, settled_by
+from bridge.journal import Kind
+from bridge.work import GROUP
+from tests.unit.bridge.support.journals import journal
+
+K = Kind
+BEGUN = (K.DISPATCHED, K.CLAIMED, K.BOUND)
+
+
+def test_why_it_was_given_up() -> None:
+    lost = journal(*BEGUN, (K.FAILED, {"reason": "Given up after 5 runs", "event": {}}), K.ANSWERED)
+    assert dead_letter_info(lost) == {"since": 1_000, "reason": "given_up", "detail": "Given up after 5 runs"}
+    late = journal(K.DISPATCHED, K.CLAIMED, (K.EXPIRED, {"error": {"code": -1, "message": "too old"}}))
+    assert dead_letter_info(late) == {"since": 1_000, "reason": "expired", "detail": "too old"}
+    assert dead_letter_info(journal(K.DISPATCHED, K.CLAIMED, K.EXPIRED)) == {
+        **dead_letter_info(late),
+        "detail": "",
+    }  # type: ignore[dict-item]
+
+
+def test_what_its_agent_has_ended_or_nobody_is_none() -> None:
+    ends: tuple[Kind | tuple[Kind, dict[str, Any]], ...] = (
+        (K.FAILED, {"event": {}}), (K.COMPLETED, {"reason": "odd"}), K.EVENT
+    )  # fmt: skip
+    for end in ends:
+        assert dead_letter_info(journal(*BEGUN, end)) is None
+    assert dead_letter_info([journal(*BEGUN, K.FAILED)[-1]._replace(body=None)]) is None
+
+
+def test_of_a_worker_only_what_was_used_up_is_one() -> None:
+    of_worker = (K.DISPATCHED, {"group": GROUP}), K.CLAIMED, K.BOUND
+    spent = journal(*of_worker, (K.FAILED, {"reason": "max_attempts", "detail": "5 of 5 attempts"}))
+    assert dead_letter_info(spent) == {"since": 1_000, "reason": "given_up", "detail": "5 of 5 attempts"}
+    for body in ({"reason": "worker"}, {"reason": "operator"}, {}):
+        assert dead_letter_info(journal(*of_worker, (K.FAILED, body))) is None
+
+
+def test_who_has_seen_to_it() -> None:
+    lost = (*BEGUN, K.REVIEW, (K.RESOLVED, {"by": "before the end"}), K.CLAIMED, (K.FAILED, {"reason": "x"}))
+    assert settled_by(journal(*lost, K.CLAIMED, K.ANSWERED)) is None
+    word = {"by": "ada", "retried": "t2"}
+    assert settled_by(journal(*lost, (K.RESOLVED, word), K.ANSWERED)) == word
+    assert settled_by([]) is None

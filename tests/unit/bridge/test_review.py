@@ -1,0 +1,65 @@
+"""An operator's resolution of effects in doubt is complete, matches the review and reaches the next run."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from bridge.a2a.shown import ShownOutput
+from bridge.errors import Unsettled
+from bridge.journal import Kind
+from bridge.review import open_question, resolution, settled
+from tests.unit.bridge.support.journals import journal
+
+K = Kind
+PAY = {"step": "pay", "phase": "intended", "key": "t/pay"}
+MAIL = {"step": "mail", "phase": "done", "result": 1}
+REVIEW = {"reason": "unknown_effect", "attempt": 2, "effects": [{"step": "pay", "key": "t/pay"}, {"step": "send"}]}
+
+
+def test_only_what_nobody_can_tell_is_a_question() -> None:
+    assert open_question(1, [PAY, MAIL]) is None
+    asked = open_question(2, [MAIL, {**PAY, "phase": "unknown"}, {"step": "send", "phase": "unknown"}])
+    assert asked is not None
+    assert {name: asked[name] for name in REVIEW} == REVIEW
+
+
+def test_a_resolution_says_of_each_effect_whether_it_happened() -> None:
+    said = resolution(REVIEW, "ada", {"pay": 17}, {"send"})
+    paid = {"step": "pay", "key": "t/pay", "phase": "done", "result": 17}
+    assert said == {"by": "ada", "attempt": 2, "effects": [paid, {"step": "send", "phase": "not_done"}]}
+    assert resolution({"reason": "no_progress"}, "ada", {}, set()) == {"by": "ada", "attempt": 0, "effects": []}
+
+
+@pytest.mark.parametrize(
+    ("done", "not_done", "steps"),
+    [
+        ({}, set(), ["pay", "send"]),
+        ({"pay": 1}, set(), ["send"]),
+        ({"pay": 1}, {"pay", "send"}, ["pay"]),
+        ({"pay": 1, "send": 2, "buy": 3}, set(), ["buy"]),
+    ],
+)
+def test_a_word_that_leaves_something_open_is_refused(
+    done: dict[str, Any], not_done: set[str], steps: list[str]
+) -> None:
+    with pytest.raises(Unsettled) as refused:
+        resolution(REVIEW, "ada", done, not_done)
+    assert refused.value.steps == steps
+    assert all(step in str(refused.value) for step in steps)
+
+
+def test_what_has_happened_is_a_receipt_and_what_has_not_was_never_begun() -> None:
+    said = resolution(REVIEW, "ada", {"pay": 17}, {"send"})["effects"]
+    sent = {"step": "send", "phase": "intended"}
+    assert settled([PAY, MAIL, sent], said) == [MAIL, said[0]]
+    again = {**PAY, "phase": "done", "result": 3}  # a receipt that came after all stands
+    assert settled([PAY, again], said)[0] == again
+
+
+def test_the_next_run_is_handed_it() -> None:
+    body = resolution(REVIEW, "ada", {"pay": 17}, {"send"})
+    asked, given = (K.STEP, {"state": 1, "receipts": [PAY, MAIL], "position": {"same": True}}), (K.RESOLVED, body)
+    entries = journal(K.DISPATCHED, K.CLAIMED, K.BOUND, asked, (K.REVIEW, REVIEW), given)
+    assert ShownOutput.fold(entries).receipts == [MAIL, body["effects"][0]]

@@ -1,0 +1,304 @@
+"""Routing of reads that the local store cannot serve: the order of replicas, and when a task is not found."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from bridge.placement import MemberList, chosen, hidden
+from sidecar.cluster.reads import routing as module
+from sidecar.cluster.reads.routing import ActiveHandoffPoller, RemoteReads, ReplicaSelector
+from sidecar.errors import PeerUnavailable, StoreUnavailable
+
+IDS = ("v1", "v2", "v3", "v4", "v5")
+TASK = next(f"t{number}" for number in range(99) if "v1" not in chosen(f"t{number}", IDS))
+KEEPERS = chosen(TASK, IDS)
+
+
+class Voter:
+    """A voter at the other end, as far as these parts look at it."""
+
+    itself = False
+    peer = None
+    part_bytes = 0
+
+    def __init__(self, voter: str) -> None:
+        self.voter, self.url, self.connected = voter, voter, True
+        self.has: Any = None
+        self.silent = self.slow = False
+        self.asked = self.looked_for = 0
+        self.work: list[Any] = []
+
+    def needed(self) -> None:
+        self.looked_for += 1
+
+    async def tell(self) -> Any:
+        self.asked += 1
+        if self.silent:
+            raise PeerUnavailable(f"{self.voter} is silent")
+        if self.slow:
+            await asyncio.sleep(60)
+        return self.has
+
+    async def at_work(self, but_of: object, promised: str, after: str) -> Any:
+        await self.tell()
+        return self.work
+
+
+class Members:
+    def __init__(self, version: int = 1, members: tuple[str, ...] = IDS) -> None:
+        self.list = MemberList(version, members)
+
+    def placed(self, task: str) -> list[tuple[str, ...]]:
+        return [chosen(task, self.list.members)]
+
+    def hides(self, said: list[str]) -> bool:
+        return hidden([self.list], said)
+
+
+def host(version: int = 1, members: tuple[str, ...] = IDS) -> tuple[RemoteReads, dict[str, Voter]]:
+    """The first member's, and the others."""
+    list_, voters = Members(version, members), {each: Voter(each) for each in members[1:]}
+    links = cast("Any", [*voters.values()])
+    replicas = ReplicaSelector(links, lambda: list_.list.members, lambda task: list_.placed(task)[0])
+    return RemoteReads(replicas, cast("Any", list_), links, members[0], "a"), voters
+
+
+async def find(others: RemoteReads) -> Any:
+    return await others.find(TASK, "it", lambda peer: cast("Any", peer).tell())
+
+
+async def test_one_voter_is_asked_and_stays_the_one() -> None:
+    others, voters = host()
+    for each in KEEPERS:
+        voters[each].has = "it"
+    assert [await find(others) for _ in range(5)] == ["it"] * 5
+    assert sorted(each.asked for each in voters.values()) == [0, 0, 0, 5]
+
+
+async def test_who_does_not_answer_is_left_and_who_takes_long_is_not_waited_for() -> None:
+    others, _ = host()
+    first, second, third = [cast("Voter", each) for each in others.replicas.reached(TASK)]
+    first.silent, second.slow, third.has = True, True, "it"
+    assert await find(others) == "it"
+    assert others.replicas.reached(TASK)[-1] is cast("Any", first)
+    assert first.asked == second.asked == third.asked == 1
+
+
+async def test_what_no_majority_of_its_voters_knows_is_not_there() -> None:
+    others, voters = host()
+    assert await find(others) is None
+    assert [voters[each].asked for each in KEEPERS] == [1, 1, 1]
+    assert sum(each.asked for each in voters.values()) == 3, "nobody else can have it"
+    voters[KEEPERS[0]].silent = True
+    assert await find(others) is None
+    voters[KEEPERS[1]].connected = False
+    with pytest.raises(StoreUnavailable, match="2 of 3 voters do not answer"):
+        await find(others)
+
+
+async def test_who_is_back_in_a_moment_is_waited_for_before_nobody_knows() -> None:
+    others, voters = host()
+    back, lost = voters[KEEPERS[0]], voters[KEEPERS[1]]
+    back.connected = lost.connected = False
+    back.has = "it"
+    asyncio.get_running_loop().call_later(0.1, setattr, back, "connected", True)
+    assert await find(others) == "it"
+    assert back.looked_for, "it did not wait for its turn to be dialled"
+
+
+async def test_once_the_list_has_changed_everybody_is_asked() -> None:
+    others, voters = host(version=7)
+    (stranger,) = [each for each in voters.values() if each.voter not in KEEPERS]
+    stranger.has = "from before"
+    voters[KEEPERS[0]].connected = False
+    assert await find(others) == "from before"
+    assert stranger in cast("Any", others.replicas.reached(TASK)), "it is remembered where that is"
+    stranger.has = None
+    assert await find(others) is None, "what one alone may have is not committed"
+    voters[KEEPERS[1]].connected = False
+    with pytest.raises(StoreUnavailable):
+        await find(others)
+
+
+def journal(seqs: int) -> list[Any]:
+    return [SimpleNamespace(seq=seq) for seq in range(1, seqs + 1)]
+
+
+async def test_no_read_ends_before_what_was_shown_here() -> None:
+    others, _ = host()
+    first, second, third = [cast("Voter", each) for each in others.replicas.reached(TASK)]
+
+    async def read(after: int) -> list[int]:
+        async def ask(peer: Any) -> Any:
+            return [each for each in await peer.tell() or [] if each.seq > after]
+
+        return [each.seq for each in await others.entries(TASK, "it", after, ask)]
+
+    first.has, second.has, third.has = journal(3), journal(9), journal(9)
+    assert await read(0) == [1, 2, 3]
+    assert await read(3) == []
+    assert second.asked + third.asked == 0, "nobody has seen more of it"
+    others.shown(TASK, cast("Any", journal(7)))
+    assert await read(0) == [1, 2, 3]
+    assert await read(3) == [4, 5, 6, 7, 8, 9], "its next piece comes from who has one"
+    second.connected = False
+    third.silent = True
+    assert await read(0) == [1, 2, 3]
+    with pytest.raises(StoreUnavailable):
+        await read(3)
+    first.has = journal(9)
+    assert await read(3) == [4, 5, 6, 7, 8, 9]
+
+
+async def test_what_was_shown_is_remembered_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "SHOWN_KEPT", 3)
+    others, _ = host()
+    for number in range(10):
+        others.shown(f"t{number}", cast("Any", journal(5)))
+        others.shown(f"t{number}", cast("Any", journal(2)))
+    assert 1 <= len(others._shown) <= 3
+    assert set(others._shown.values()) == {5}
+
+
+async def test_what_is_everywhere_counts_once_enough_have_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "ALL_S", 0.01)
+    others, voters = host()
+    for each in voters.values():
+        each.has = [each.voter]
+    ask: Callable[[Any], Any] = lambda peer: peer.tell()  # noqa: E731
+    assert set(await others.every("it", ask, missing=1)) == {*voters}
+    voters["v3"].slow = True
+    assert set(await others.every("it", ask, missing=1)) == {"v2", "v4", "v5"}
+    assert set(await others.every("it", ask, missing=0, of=["v1", "v2", "v5"])) == {"v2", "v5"}, "these suffice"
+    monkeypatch.setattr(module, "BACK_S", 0.1)
+    voters["v4"].silent = True
+    voters["v3"].slow, voters["v3"].silent = False, True
+    with pytest.raises(StoreUnavailable, match="2 of 5 members"):
+        await others.every("it", ask, missing=1)
+
+
+async def turns() -> None:
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+
+async def test_work_elsewhere_is_looked_for_by_turns_and_at_once_when_somebody_goes() -> None:
+    others, voters = host()
+    told: list[frozenset[str]] = []
+    work = ActiveHandoffPoller(others.replicas, told.append)
+
+    class Row:
+        task, owner, released = "t", "gone", False
+
+        class voter:
+            class tip:
+                seq = 4
+
+    def asked() -> int:
+        return sum(each.asked for each in voters.values())
+
+    assert work.rows({"s1"}, "me") == []
+    await turns()
+    assert asked() == 4, "everybody, at first"
+    work._due = 0.0
+    work.rows({"s1"}, "me")
+    await turns()
+    assert asked() == 5, "one after the other"
+    voters["v2"].work = [Row()]
+    work.rows({"s1", "s2"}, "me")
+    await turns()
+    assert asked() == 9
+    assert told == [frozenset({"t"})]
+    assert [row.task for row in work.rows({"s1", "s2"}, "me")] == ["t"]
+    await turns()
+    assert asked() == 10, "who had something is asked again"
+    voters["v2"].connected = False
+    assert work.rows({"s1", "s2"}, "me") == []
+
+
+async def test_who_owns_nothing_and_is_told_of_work_does_not_ask_for_it() -> None:
+    others, voters = host()
+    work = ActiveHandoffPoller(others.replicas, lambda _: None)
+    work.told = lambda: True
+    asked = []
+    for idle in (False, True):
+        work.idle = lambda idle=idle: idle  # type: ignore[misc]
+        before = sum(each.asked for each in voters.values())
+        for but_of in ({"s1", "me"}, {"s1"}) * 3:  # the supervisor looks at its own now and then
+            assert await work.poll_voter(but_of, "me") == []
+        asked.append(sum(each.asked for each in voters.values()) - before)
+    assert asked == [6, 1]
+    work.due()
+    await work.poll_voter({"s1", "me"}, "me")
+    assert sum(each.asked for each in voters.values()) == 8
+    work.idle = lambda: False
+    await work.poll_voter({"s1"}, "me")
+    assert sum(each.asked for each in voters.values()) == 9, "it may own something since"
+
+
+async def test_who_is_on_the_way_back_is_waited_for_and_who_is_not_only_for_a_moment(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    others, voters = host(members=IDS[:3])
+    for each in voters.values():
+        each.connected, each.has = False, "it"
+    back = voters["v2"]
+    asyncio.get_running_loop().call_later(0.1, setattr, back, "connected", True)
+    assert await others.every("it", lambda peer: cast("Any", peer).tell(), missing=1) == {"v2": "it"}
+    assert back.looked_for, "it did not wait for its turn to be dialled"
+    back.connected = False
+    monkeypatch.setattr(module, "BACK_S", 0.1)
+    with pytest.raises(StoreUnavailable, match="2 of 3 members do not answer"):
+        await others.every("it", lambda peer: cast("Any", peer).tell(), missing=1)
+
+
+async def test_who_is_lost_while_it_is_asked_is_asked_again_and_the_others_are_not() -> None:
+    others, voters = host(members=IDS[:3])
+    back, lost = voters["v2"], voters["v3"]
+    back.connected, back.has, lost.silent = False, "it", True
+    asyncio.get_running_loop().call_later(0.1, setattr, back, "connected", True)
+    assert await others.every("it", lambda peer: cast("Any", peer).tell(), missing=1) == {"v2": "it"}
+    asked = lost.asked
+    assert asked > 1
+    lost.silent, lost.has = False, "too"
+    assert await others.every("it", lambda peer: cast("Any", peer).tell(), missing=0) == {"v2": "it", "v3": "too"}
+    assert (back.asked, lost.asked) == (2, asked + 1)
+
+
+async def test_who_is_cut_off_from_all_voters_does_not_blame_the_last_one_asked() -> None:
+    others, voters = host()
+    for each in voters.values():
+        each.silent = True
+    with pytest.raises(StoreUnavailable, match=r"none of its voters is reachable \(v\d is silent\)"):
+        await others.replicas.ask("it", lambda peer: cast("Any", peer).tell(), TASK)
+    assert all(voters[each].asked for each in KEEPERS)
+
+
+async def test_a_silent_voter_is_not_waited_for_twice_in_one_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each wait is two seconds, of the five that a stock client has."""
+    monkeypatch.setattr(module, "BACK_S", 0.0)
+    others, voters = host(members=IDS[:3])
+    voters["v2"].silent, voters["v3"].connected = True, False
+    with pytest.raises(StoreUnavailable, match="2 of 3 voters do not answer"):
+        await find(others)
+    assert voters["v2"].asked == 1
+
+
+# A member recovers while a read waits for another one that stays down.
+
+
+async def test_it_is_asked_without_waiting_for_the_one_that_hangs() -> None:
+    others, voters = host(members=IDS[:3])
+    hanging, back = voters["v2"], voters["v3"]
+    hanging.slow, back.connected, back.has = True, False, "it"
+    asyncio.get_running_loop().call_later(0.1, setattr, back, "connected", True)
+    async with asyncio.timeout(5):
+        said = await others.every("it", lambda peer: Voter.tell(cast("Any", peer)), missing=1)
+    assert said == {"v3": "it"}
+    assert (hanging.asked, back.asked) == (1, 1)
+    assert back.looked_for
