@@ -125,14 +125,14 @@ MUTATIONS = (
         "a stale accuser hears no newer word",
         f"{UNIT}refutation.py::test_who_is_accused_speaks_anew_and_hears_of_it_with_the_next_message",
         "swim",
-        "News((self.me,)) if accused else NO_NEWS",
+        "Updates((self.me,)) if accused else NO_NEWS",
         "NO_NEWS",
     ),
     broken(
         "an end is undone by a higher fence",
         f"{UNIT}owners.py::test_the_highest_fence_owns_and_an_end_stays_an_end",
         "owners",
-        "if low.tenure is Tenure.ENDED or (same",
+        "if low.tenure is OwnershipState.ENDED or (same",
         "if (same",
     ),
     broken(
@@ -146,7 +146,7 @@ MUTATIONS = (
         "an owner does not deny what it does not have",
         f"{UNIT}dissemination.py::test_an_owner_that_hears_of_a_handoff_that_it_does_not_have_says_so_to_all",
         "owners",
-        "if record.tenure is not Tenure.OWNS:\n                return None",
+        "if record.tenure is not OwnershipState.OWNS:\n                return None",
         "return None",
     ),
     broken(
