@@ -1,13 +1,13 @@
-"""Measure, and say so in JSON and on a page.
+"""Run the benchmarks and write the results as a Markdown page and as JSON.
 
     python -m benchmarks [--hosts | --workers [--beside PYTHON]] [--quick] [--only NAME …] [--json FILE [--go-on]]
         [--page FILE] [--seed N]
 
-The full run takes less than ten minutes, ``--quick`` less than one. ``--hosts`` measures clusters instead, in half
-an hour, ``--quick`` in three minutes. ``--workers`` measures workers that are no agents, in ten minutes, and those
-of dhp-protocol beside them where ``--beside`` names a Python that has it. The page of a full run is
-docs/benchmarks.md, docs/benchmarks-hosts.md or docs/benchmarks-workers.md; that of any other goes to build/,
-unless ``--page`` says where. A run that ended early is gone on with: ``--go-on`` beside the same ``--json``.
+The default run measures one host in about ten minutes (``--quick``: one). ``--hosts`` measures clusters in about
+half an hour (``--quick``: three minutes). ``--workers`` measures the worker library in ten minutes, and
+dhp-protocol too if ``--beside`` names a Python that has it. A full run writes docs/benchmarks.md,
+docs/benchmarks-hosts.md or docs/benchmarks-workers.md; other runs write to build/. ``--page`` overrides both.
+To resume an interrupted run, pass ``--go-on`` with the same ``--json``.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ OVER_HOSTS: dict[str, Part] = {
     "loaded": strain.loaded,
 }
 NETWORKED: dict[str, Part] = {"link": distance.link_down, "regions": distance.regions}
-"""In network namespaces."""
+"""Parts that need network namespaces."""
 OF_WORKERS: dict[str, Part] = {
     "calls": workers.calls,
     "grown": workers.grown,
@@ -90,7 +90,7 @@ PARTS = {**ONE_HOST, **OVER_HOSTS, **NETWORKED, **OF_WORKERS}
 
 
 async def measure(name: str, scale: Scale, figures: Figures, chance: random.Random) -> None:
-    """One part, with processes of its own."""
+    """Measure one part, with fresh processes."""
     part = PARTS[name]
     extra = (chance,) if "chance" in inspect.signature(part).parameters else ()
     async with standing() as stand:
@@ -98,20 +98,20 @@ async def measure(name: str, scale: Scale, figures: Figures, chance: random.Rand
 
 
 async def run(names: list[str], scale: Scale, mode: str, seed: int, file: Path | None, kept: Said) -> Said:
-    """All parts of a run, and what is said about it: in the file after each part, so that it can be gone on with.
+    """Measure the parts and return the results. They are saved after each part, so that a run can be resumed.
 
     Args:
-        names: of the parts.
-        scale: how much of each.
-        mode: its name.
-        seed: of the moments of the kills.
-        file: where every sample goes.
-        kept: what was said of a run that ended early; {} to measure everything.
+        names: the parts to measure.
+        scale: the size and number of samples.
+        mode: the name of the scale.
+        seed: the seed for the timing of kills.
+        file: the JSON file for the results.
+        kept: the results of an interrupted run; {} to measure everything.
     """
     figures, chance = Figures.of(kept.get("figures", {})), random.Random(seed)
     left = [name for name in names if name not in kept.get("parts", ())]
     if not left:
-        return kept  # it is written down again, as it was measured: how the machine is now says nothing of that
+        return kept  # keep the description of the machine that measured it
     described = machine.described()
     described["versions"] |= workers.compared()
     said = {"parts": [], "commits": {}, "seconds": 0.0, "load_averages": {}, **kept}
@@ -145,7 +145,7 @@ def _keep(said: Said, file: Path) -> None:
 
 
 def judged(figures: Figures) -> list[Said]:
-    """What was measured of the budgets."""
+    """Return the verdict of each measured budget."""
     return [
         {"text": each.text, "budget": each.bound, "value": value, "holds": each.holds(value)}
         for each in BUDGETS
@@ -157,19 +157,19 @@ def arguments(given: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     what = parser.add_mutually_exclusive_group()
-    what.add_argument("--hosts", action="store_true", help="clusters of hosts, instead of one")
-    what.add_argument("--workers", action="store_true", help="workers that are no agents")
-    parser.add_argument("--beside", type=Path, metavar="PYTHON", help="has dhp-protocol, to be measured as well")
+    what.add_argument("--hosts", action="store_true", help="measure clusters instead of one host")
+    what.add_argument("--workers", action="store_true", help="measure the worker library")
+    parser.add_argument("--beside", type=Path, metavar="PYTHON", help="a Python with dhp-protocol, to compare")
     scale = parser.add_mutually_exclusive_group()
     scale.add_argument("--quick", action="store_true", help="fewer and shorter samples")
-    scale.add_argument("--smoke", action="store_true", help="only whether everything can be measured")
-    parser.add_argument("--rounds", type=int, metavar="N", help="how many samples of each figure")
+    scale.add_argument("--smoke", action="store_true", help="only check that every part runs")
+    parser.add_argument("--rounds", type=int, metavar="N", help="number of samples per figure")
     parser.add_argument("--only", nargs="+", choices=PARTS, metavar="NAME", help=", ".join(PARTS))
-    parser.add_argument("--json", type=file, metavar="FILE", help="every sample, the machine, the verdicts")
-    parser.add_argument("--go-on", action="store_true", help="keep the parts that the file of --json has already")
-    parser.add_argument("--page", type=Path, metavar="FILE", help="the page; pictures go beside it")
+    parser.add_argument("--json", type=file, metavar="FILE", help="save the results here after each part")
+    parser.add_argument("--go-on", action="store_true", help="resume: skip the parts already in the --json file")
+    parser.add_argument("--page", type=Path, metavar="FILE", help="the page to write; charts go beside it")
     parser.add_argument(
-        "--seed", type=int, default=secrets.randbelow(1_000_000), help="of the moments of the kills"
+        "--seed", type=int, default=secrets.randbelow(1_000_000), help="seed for the timing of kills"
     )
     return parser.parse_args(given)
 
@@ -189,6 +189,8 @@ def main(given: list[str]) -> int:
     told = f"{args.rounds} rounds in {mode}" if args.rounds else mode
     said = uvloop.run(run(names, scale, told, args.seed, args.json, kept))
     figures = Figures.of(said["figures"])
+    if whole:  # a resumed run may hold parts that belong on another page
+        figures = page.only(figures, page.HOSTS if args.hosts else page.WORKERS if args.workers else page.ONE_HOST)
     target = target.resolve()
     target.parent.mkdir(parents=True, exist_ok=True)
     page.write(figures, said, target, target.parent / target.stem)
@@ -202,13 +204,13 @@ def main(given: list[str]) -> int:
 
 
 def _in_namespaces(names: list[str], given: list[str]) -> list[str]:
-    """What can be measured where this is: in namespaces, if it needs some, by a process that replaces this one."""
+    """Return the parts that can run here. Re-executes this process in a network namespace if a part needs one."""
     if not NETWORKED.keys() & set(names):
         return names
     if ENTERED in os.environ:
         namespaces.entered()
     elif why := namespaces.permitted():
-        _say(f"left out, as there can be no hosts here ({why}): {', '.join(NETWORKED)}")
+        _say(f"skipped, because network namespaces are unavailable ({why}): {', '.join(NETWORKED)}")
         return [name for name in names if name not in NETWORKED]
     else:
         os.environ[ENTERED] = "1"

@@ -51,7 +51,7 @@ async def regions(stand: Stand, scale: Scale, figures: Figures, chance: random.R
         "wan.commit", "Three regions, 80 ms apart: an append until it is durable", "ms", more_is_better=False
     )
     figures.open(
-        "wan.resumed", "Three regions: SIGKILL until another's agent has the task", "ms", more_is_better=False
+        "wan.resumed", "Three regions: SIGKILL until another agent has the task", "ms", more_is_better=False
     )
     figures.open("wan.event", "Three regions: SIGKILL until the client's next event", "ms", more_is_better=False)
     async with _hosts(stand, chance) as (network, cluster):

@@ -104,7 +104,7 @@ async def crowd(stand: Stand, scale: Scale, figures: Figures) -> None:
     """A host dies with many running tasks: how long until each of them runs again, and at which of two others."""
     figures.open("crowd.resumed", f"{scale.crowd} tasks of a dead host: until another agent has each", "ms",
                  more_is_better=False)  # fmt: skip
-    figures.open("crowd.taken", "Who went on with them", "tasks")
+    figures.open("crowd.taken", "Tasks of the dead host, by the kind of sidecar that took them", "tasks")
     hosts = await cluster(stand, [stand.sdk("steady"), stand.sdk("steady")])
     (victim, sidecar), (standby, _) = hosts.pairs
     standby.kill()  # all of it runs at the first host
@@ -138,7 +138,7 @@ async def majority(stand: Stand, scale: Scale, figures: Figures) -> None:
     """One stream of the canned agent, and commits one at a time: a store of one's own, and three hosts."""
     figures.open("majority.stream", "One stream of the canned agent", "events/s")
     figures.open("majority.p50", "An append until it is durable, one at a time, p50", "ms", more_is_better=False)
-    figures.open("majority.p99", "The same, p99", "ms", more_is_better=False)
+    figures.open("majority.p99", "An append until it is durable, one at a time, p99", "ms", more_is_better=False)
     agents = [stand.canned(), stand.canned()]
     alone = stand.sidecar(agents[0], "alone")
     hosts = await cluster(stand, agents)

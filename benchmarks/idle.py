@@ -35,8 +35,8 @@ async def alone(stand: Stand, scale: Scale, figures: Figures) -> None:
 
 async def open_streams(stand: Stand, scale: Scale, figures: Figures) -> None:
     """Memory of a client's subscription to one task, and of a running task with its client's stream."""
-    figures.open("open.memory", "Resident memory for each", "KB", more_is_better=False)
-    figures.open("open.cpu", "CPU with all of them open, silent", "% of a core", more_is_better=False)
+    figures.open("open.memory", "Resident memory per open item", "KB", more_is_better=False)
+    figures.open("open.cpu", "CPU with all items open and silent", "% of a core", more_is_better=False)
     agent = stand.canned()
     await stand.ready()
     for way, count in (("subscription", scale.subscriptions), ("running task", scale.tasks)):
@@ -63,7 +63,7 @@ async def waiting_tasks(stand: Stand, scale: Scale, figures: Figures) -> None:
     figures.open("waiting.memory", f"Resident memory, {scale.waiting} waiting tasks", "MB", more_is_better=False)
     figures.open("waiting.cpu", f"CPU, {scale.waiting} waiting tasks", "% of a core", more_is_better=False)
     figures.open("waiting.start", f"Start until ready, {scale.waiting} waiting tasks", "s", more_is_better=False)
-    figures.open("waiting.asked", "Tasks taken until they wait", "tasks/s")
+    figures.open("waiting.asked", "Tasks started and left waiting for input", "tasks/s")
     agent = stand.canned()
     await stand.ready()
     full, empty = stand.sidecar(agent, "full"), stand.sidecar(agent, "empty")

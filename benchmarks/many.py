@@ -71,9 +71,9 @@ async def idle(stand: Stand, scale: Scale, figures: Figures) -> None:
     """Clusters of several sizes with nothing to do; then the smallest, with many tasks that wait for clients."""
     for what, title, unit in (
         ("cpu", "CPU of an idle sidecar of a cluster", "% of a core"),
-        ("frames", "Frames that it sends", "/s"),
-        ("bytes", "Bytes that it sends", "/s"),
-        ("memory", "Its resident memory", "MB"),
+        ("frames", "Frames sent by an idle sidecar", "/s"),
+        ("bytes", "Bytes sent by an idle sidecar", "/s"),
+        ("memory", "Resident memory of an idle sidecar", "MB"),
     ):
         figures.open(f"idle_hosts.{what}", title, unit, more_is_better=False)
     settled_s = scale.idle_s * SETTLED

@@ -1,12 +1,14 @@
-"""The page that people read: budgets first, then every figure with its spread, then pictures.
+"""Renders one run as a Markdown page: budgets, comparisons, all figures, charts and notes on method.
 
-Every number comes from the run that is handed in. The failure it prevents: a page that quotes another machine.
+Every number comes from the run that is passed in, and every figure group belongs to exactly one page.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+
+import orjson
 
 from benchmarks.budgets import BUDGETS, RATIOS
 from benchmarks.figures import DIRECT, NGINX, Figures, Group
@@ -24,11 +26,29 @@ PICTURED = (
     "idle_hosts.cpu", "idle_hosts.frames", "strain.takeovers",
     "worker.new.checkpoint.100.rate", "worker.long.checkpoint.100.rate", "several.100.rate", "several.100.p99",
 )  # fmt: skip
+ONE_HOST, HOSTS, WORKERS = "one host", "several hosts", "workers"
+TOPICS = {
+    **dict.fromkeys(("hosts", "crowd", "majority", "recoverers", "idle_hosts", "strain", "link", "wan"), HOSTS),
+    **dict.fromkeys(("worker", "several", "supervised"), WORKERS),
+}
+"""The page of a figure group, by the first part of the group's name. All other groups belong to ``ONE_HOST``."""
+
+
+def topic_of(group: str) -> str:
+    return TOPICS.get(group.partition(".")[0], ONE_HOST)
+
+
+def only(figures: Figures, topic: str) -> Figures:
+    """Return the figures that belong on the page for ``topic``."""
+    own = Figures()
+    own.groups = {name: group for name, group in figures.groups.items() if topic_of(name) == topic}
+    return own
 
 
 def write(figures: Figures, run: Json, page: Path, pictures: Path) -> None:
-    """Write the page, and a picture for each group that has one."""
+    """Write the page. Its charts and the run's samples (``run.json``) go into ``pictures``."""
     pictures.mkdir(parents=True, exist_ok=True)
+    (pictures / "run.json").write_bytes(orjson.dumps(run, option=orjson.OPT_INDENT_2))
     shown = []
     for name in PICTURED:
         group = figures.groups.get(name)
@@ -36,42 +56,44 @@ def write(figures: Figures, run: Json, page: Path, pictures: Path) -> None:
             picture = pictures / f"{name.replace('.', '-')}.svg"
             picture.write_text(bars(group.title, group.unit, group.ways), encoding="utf-8")
             shown.append(f"![{group.title}]({picture.relative_to(page.parent)})")
-    text = [*_opening(run), *_budgets(figures), *_ratios(figures), *_compared(figures, run)]
+    title = ", ".join(dict.fromkeys(map(topic_of, figures.groups)))
+    text = [*_opening(title, run), *_budgets(figures), *_ratios(figures), *_compared(figures, run)]
     text += [*_figures(figures), *_pictures(shown), *_notes(figures, run)]
     page.write_text("\n".join(text), encoding="utf-8")
 
 
-def _opening(run: Json) -> list[str]:
+def _opening(title: str, run: Json) -> list[str]:
     machine = run["machine"]
     versions = ", ".join(f"{name} {number_}" for name, number_ in machine["versions"].items())
     begun, ended = machine["load_average"], run["load_average_after"]
+    load = f"load average {begun:.1f} on {machine['cores']} cores"
     state = (
-        f"**The machine was busy with other work** when this run began (load average {begun:.1f} on "
-        f"{machine['cores']} cores): absolute figures are too low, and ratios suffer too, "
-        "because a sidecar adds processes that wait for a core. Verdicts here are provisional."
+        f"**The machine was busy** when the run began ({load}), so the verdicts are provisional.\n"
+        "Load lowers rates and raises latencies. It also worsens ratios, because a sidecar adds processes that "
+        "wait for a core."
         if busy(begun, machine["cores"])
-        else f"The machine was idle when the run began (load average {begun:.1f} on {machine['cores']} cores)."
+        else f"The machine was idle when the run began ({load})."
     )
     return [
-        "# Benchmarks",
+        f"# Benchmarks: {title}",
         "",
-        f"Written by `{run['command']}` ({run['mode']} mode, seed {run['seed']}, {run['seconds']:.0f} s) on",
+        f"Measured with `{run['command']}` ({run['mode']} mode, seed {run['seed']}, {run['seconds']:.0f} s) on",
         f"{machine['at']}, commit {tree(machine)}.",
         *_in_one_run(run),
-        f"{state} After it: {ended:.1f}, this run's own load included.",
         "",
         f"{machine['cores']} cores ({machine['cpu']}), Linux {machine['kernel']}, Python {machine['python']},",
         f"SQLite {machine['sqlite']}, {versions}, nginx {machine['nginx'] or 'not installed'}.",
         f"A durable append of 300 bytes (write and fdatasync) costs {machine['fsync_ms']:.2f} ms here.",
+        "All measured processes share these cores. [Method](#method) explains the terms in the tables.",
         "",
-        "All processes of a measurement share these cores. *direct* is the agent itself, *this* a worker of this",
-        "library.",
+        state,
+        f"The load average at the end was {ended:.1f}, including the run's own load.",
         "",
     ]
 
 
 def _budgets(figures: Figures) -> list[str]:
-    lines = ["## Budgets", "", "| promise | budget | measured | |", "|---|---|---|---|"]
+    lines = ["## Budgets", "", "| quantity | budget | measured | verdict |", "|---|---|---|---|"]
     for budget in BUDGETS:
         value = budget.value(figures)
         if value is not None:
@@ -90,11 +112,11 @@ def _ratios(figures: Figures) -> list[str]:
         ratios = [_ratio(figures.ratio(name, way, to)) for to in (DIRECT, NGINX)]
         rows.append("| " + " | ".join([f"{group.title}, {group.unit}", *cells, *ratios]) + " |")
     head = ["| | direct | nginx | sidecar | sidecar ÷ direct | sidecar ÷ nginx |", "|---|---|---|---|---|---|"]
-    return ["## Beside the direct agent", "", *head, *rows, ""] if rows else []
+    return ["## Compared with the direct agent", "", *head, *rows, ""] if rows else []
 
 
 def _compared(figures: Figures, run: Json) -> list[str]:
-    """This library's workers beside dhp-protocol's: how many times as fast, or as cheap, ours are."""
+    """Compare this library's workers with dhp-protocol's. A ratio above 1 favours this library."""
     rows = []
     for name, group in figures.groups.items():
         ratio = figures.ratio(name, OURS, THEIRS)
@@ -105,12 +127,12 @@ def _compared(figures: Figures, run: Json) -> list[str]:
     if not rows:
         return []
     head = [f"| | this | {THEIRS} {run['machine']['versions'][THEIRS]} | times better |", "|---|---|---|---|"]
-    return [f"## Beside {THEIRS}", "", *head, *rows, ""]
+    return [f"## Compared with {THEIRS}", "", *head, *rows, ""]
 
 
 def _figures(figures: Figures) -> list[str]:
-    lines = ["## Every figure", "", "Median, and the least and greatest of the samples.", ""]
-    lines += ["| | | median | spread | samples |", "|---|---|---|---|---|"]
+    lines = ["## Every figure", "", "The spread runs from the smallest sample to the largest.", ""]
+    lines += ["| quantity | variant | median | spread | samples |", "|---|---|---|---|---|"]
     for group in figures.groups.values():
         lines += _rows(group, figures)
     return [*lines, ""]
@@ -126,18 +148,18 @@ def _rows(group: Group, figures: Figures) -> list[str]:
 
 
 def _pictures(shown: list[str]) -> list[str]:
-    return ["## Pictures", "", "Bars are medians; dots are samples.", "", *shown, ""] if shown else []
+    return ["## Charts", "", "Bars are medians; dots are samples.", "", *shown, ""] if shown else []
 
 
 def _in_one_run(run: Json) -> list[str]:
-    """Whether all parts were measured at one commit; a run may be gone on with after another one."""
+    """List each part's commit if they differ, as they can in a resumed run."""
     parts: dict[str, list[str]] = {}
     for name, commit in run["commits"].items():
         parts.setdefault(commit, []).append(name)
     if len(parts) == 1:
-        return ["Every number was measured in that one run."]
+        return ["All figures on this page come from that run."]
     each = [f"- {commit}: {', '.join(names)}" for commit, names in parts.items()]
-    return ["The parts were measured one after the other on this machine, at these commits:", "", *each, ""]
+    return ["The parts of the run were measured on the same machine, at these commits:", "", *each, ""]
 
 
 def _notes(figures: Figures, run: Json) -> list[str]:
@@ -147,9 +169,9 @@ def _notes(figures: Figures, run: Json) -> list[str]:
     if generator is not None:
         wrk = figures.median("ceiling", "wrk")
         beside = f" (wrk: {number(wrk)})" if wrk else ""
-        told.insert(0, f"The load generator's own ceiling is {number(generator)} requests/s{beside}.")
+        told.insert(0, f"The load generator alone reaches {number(generator)} requests/s{beside}.")
     lines = [f"- {note}" for note in [*told, f"Load averages before each part: {loads}."]]
-    return ["## How to read it", "", *lines, ""]
+    return ["## Method", "", *lines, ""]
 
 
 def _median(figures: Figures, name: str, way: str) -> str:

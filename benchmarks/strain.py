@@ -25,10 +25,8 @@ _BURN = "while True: pass"
 
 async def loaded(stand: Stand, scale: Scale, figures: Figures) -> None:
     """Tasks on three hosts beside a busy loop for each core: with the default lease, and with briefer ones."""
-    figures.open(
-        "strain.takeovers", "False takeovers, all cores wanted by others", "takeovers", more_is_better=False
-    )
-    figures.open("strain.lapses", "Sessions that lapsed in that time", "lapses", more_is_better=False)
+    figures.open("strain.takeovers", "False takeovers with all cores busy", "takeovers", more_is_better=False)
+    figures.open("strain.lapses", "Expired sessions with all cores busy", "lapses", more_is_better=False)
     for lease_ms in (DEFAULT_MS, *BRIEFER_MS[: scale.briefer]):
         seconds = scale.strain_s if lease_ms == DEFAULT_MS else scale.strain_s / 3
         takeovers, lapses = await _under_strain(stand, lease_ms, seconds)

@@ -76,11 +76,21 @@ async def test_a_run_is_told_as_json_and_as_a_page(tmp_path: Path) -> None:
     assert "| One stream, events/s | 60,000 |  | 23,000 | 0.38 |  |" in text
     assert "seed 7" in text
     assert "load average" in text
+    assert json.loads((tmp_path / "page" / "run.json").read_text())["figures"] == said["figures"]
     drawn = ET.parse(tmp_path / "page" / "stream.svg").getroot()
     assert len([each for each in drawn.iter() if each.tag.endswith("circle")]) == 5
     told = json.loads(json.dumps(said))
     assert told["machine"]["cores"] > 0
     assert told["figures"]["ceiling"]["samples"]["this generator"]
+
+
+def test_a_page_shows_only_its_own_figures() -> None:
+    figures = Figures()
+    for name in ("stream", "hosts.resumed", "majority.stream", "several.100.rate"):
+        figures.open(name, name, "")
+    assert list(page.only(figures, page.ONE_HOST).groups) == ["stream"]
+    assert list(page.only(figures, page.HOSTS).groups) == ["hosts.resumed", "majority.stream"]
+    assert list(page.only(figures, page.WORKERS).groups) == ["several.100.rate"]
 
 
 def test_a_missed_budget_is_called_missed() -> None:
