@@ -222,7 +222,7 @@ def binds_with_claim(decision: Decision, limits: Limits = _NO_LIMITS_GIVEN) -> b
 def rank(standbys: Sequence[str], task_id: str) -> list[str]:
     """Orders standbys by rendezvous hash (Thaler and Ravishankar, 1998); the first should claim first.
 
-    Everyone who knows the same names computes the same order, each task has its own, and a name that comes or goes
+    Sidecars that know the same names compute the same order, each task has its own, and a name that comes or goes
     moves only the tasks that were its own.
 
     Args:

@@ -109,7 +109,7 @@ async def trim_forever() -> None:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The composition root: wires the adapters together, runs them, and shuts them down.
+# Wiring, startup and shutdown.
 
 
 SWITCH_INTERVAL_S = 0.0005

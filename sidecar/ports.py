@@ -44,7 +44,7 @@ from sidecar.records import (
 from sidecar.responses import BUSY, AgentResponse
 
 # -----------------------------------------------------------------------------------------------------------------
-# The protocols through which the runtime calls agents, voters, the clock and metrics.
+# Protocols for the store, the voters, the agent, the clock and metrics.
 
 
 T = TypeVar("T")

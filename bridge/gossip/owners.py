@@ -8,7 +8,7 @@ Memory is bounded: beyond ``OVER_MAX``, ended and released records are evicted, 
 must not return as new, or it would circulate forever between members that evict at different times. So each owner
 numbers its announcements (``Stamp``), the table keeps a *watermark* per owner (its newest evicted stamp), and an
 unknown record at or below the watermark is ignored. There are two exceptions, and neither circulates forever. An
-active record that comes directly from its owner is always accepted. And an owner that is told of a handoff in its
+active record that comes directly from its owner is always accepted. And an owner that hears of a handoff in its
 name that it does not have announces a release, which retires a record whose end was missed.
 
 Only active records are in ``buckets``, so members may disagree on ended and released ones.

@@ -1,8 +1,8 @@
 """Assembly of outgoing gossip messages, with required records and as many piggybacked updates as fit.
 
 A request carries the sender's status, because the recipient may not know the sender yet. A recipient that is
-suspected or recorded as having left is told so in every message (Lifeguard's buddy system), because only it can
-refute that.
+suspected or recorded as having left gets that status in every message (Lifeguard's buddy system), because only it
+can refute that.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ Each period the member pings one peer. If the peer does not answer, other member
 them, it is accused and has time to refute. Updates are piggybacked on these messages and also sent on their own
 while any are pending, so each member sends about the same number of messages in any cluster size. Lifeguard adds
 three things: a member that misses answers assumes that it is slow and lengthens its timeouts (``LocalHealth``); an
-accusation takes effect slowly until others confirm it (``GossipTiming.suspicion_ms``); and an accused member is
-told so in the next message sent to it (``post``).
+accusation takes effect slowly until others confirm it (``GossipTiming.suspicion_ms``); and an accused member
+gets the accusation in the next message sent to it (``post``).
 
 The caller invokes ``tick`` by ``due_ms``, passes in received messages and carries out the effects. Each of these
 calls takes the monotonic time and 64 random bits. Any effect may be lost except ``PersistLife``.

@@ -22,7 +22,7 @@ from sidecar.errors import ConfigError
 from sidecar.records import Json
 
 # -----------------------------------------------------------------------------------------------------------------
-# The agent's configured address, and the interface of its card that the sidecar calls.
+# The configured address and the choice of an interface from the card.
 
 
 _ANYWHERE = "http://sidecar.invalid"
@@ -300,7 +300,7 @@ class Redirects:
         return f"{found}?{parts.query or query}" if parts.query or query else found
 
     def follow(self, verb: str, target: str, status: int, location: str) -> str | None:
-        """Where to repeat a redirected request; None if it must not be repeated.
+        """Returns where to repeat a redirected request, or None if it must not be repeated.
 
         A POST that is answered with 301, 302 or 303 may have been carried out. It is repeated only if the
         redirect just adds or removes a trailing slash.
@@ -329,7 +329,7 @@ class Redirects:
             self._moved[path] = found.removesuffix(below) or "/"
 
     def forget(self) -> None:
-        """Follow every redirect anew."""
+        """Clears the cached redirects."""
         self._moved.clear()
 
 

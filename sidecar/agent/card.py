@@ -253,7 +253,7 @@ class CardSearch:
 
 
 def _is_passing(miss: _Miss) -> bool:
-    """Whether the failure is of a kind that passes, whoever asks."""
+    """Returns whether the failure is transient and does not depend on the caller."""
     return miss.status == 429 or (miss.status >= 500 and miss.status != 501)
 
 

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 # -----------------------------------------------------------------------------------------------------------------
 # Encoding of A2A requests and decoding of answers over HTTP, with one ``WireFormat`` per binding and version.
 #
-# This part does no I/O, so the code that sends requests is the same for all of them.
+# A ``WireFormat`` does no I/O, so the code that sends requests is the same for all of them.
 
 
 CARD = "GetExtendedAgentCard"
@@ -103,7 +103,7 @@ class WireFormat(Protocol):
 
 
 async def run_decoder(meaning: Callable[[Given], Meant], given: Given, size: int) -> Meant:
-    """Calls a wording's method on an answer of ``size`` bytes, in a thread if the answer is large."""
+    """Calls a ``WireFormat`` method on an answer of ``size`` bytes, in a thread if the answer is large."""
     return meaning(given) if size <= LARGE_BYTES else await asyncio.to_thread(meaning, given)
 
 
@@ -205,14 +205,14 @@ class HttpJson:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Selection of the ``WireFormat`` for a card's interface, and the wordings of A2A 0.3.
+# Selection of the ``WireFormat`` for a card's interface, and the wire formats of A2A 0.3.
 #
-# ``sidecar.legacy`` converts the requests and ``bridge.a2a.lenient`` the answers. This part supplies the envelopes
+# ``sidecar.legacy`` converts the requests and ``bridge.a2a.lenient`` the answers. These formats add the envelopes
 # and paths.
 
 
 async def wire_format_for(interface: Interface) -> WireFormat:
-    """Returns the wording for an HTTP interface listed in ``address.ASKED``."""
+    """Returns the wire format for an HTTP interface listed in ``address.ASKED``."""
     over_rpc = interface.binding.upper() == "JSONRPC"
     if interface.version != V03:
         return JsonRpc() if over_rpc else HttpJson()

@@ -57,7 +57,7 @@ _SHIFTS_MAX = 6
 
 
 class ProbeGrade(IntEnum):
-    """What the answer to a probe shows; higher is better."""
+    """The strength of a probe's evidence that an endpoint speaks a binding; higher is better."""
 
     NO = 0
     UNKNOWN = 1  # no answer, or the credentials were refused
@@ -168,7 +168,7 @@ async def probe(wire: AgentHttpClient, view: CardView, headers: Mapping[str, str
 
 
 def grade_probe(binding: str, task: str, answer: Json | RunEnd) -> ProbeGrade:
-    """What the answer to a GetTask for the unknown id ``task`` says about a binding."""
+    """Grades a binding by its answer to a GetTask for the unknown id ``task``."""
     if not isinstance(answer, RunEnd):
         return ProbeGrade.LIKELY if binding == JSONRPC or answer.get("id") == task else ProbeGrade.NO
     if answer.refuses_caller or answer.status in (429, 502, 503, 504):
@@ -199,7 +199,7 @@ def code_of(end: RunEnd) -> int | None:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Chooses the binding, version and path by which the agent is called.
+# The endpoint in use, and the switch to a better one after a probe.
 
 
 SURVEY_VALID_S = 30.0

@@ -51,7 +51,7 @@ class FallbackBinding:
 
     Args:
         wire: connections to the agent.
-        endpoint: knows the alternatives, and is told which one works.
+        endpoint: lists the alternatives and records which one works.
         view: the interface to try first.
         binding: of that interface.
     """

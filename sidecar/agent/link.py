@@ -74,7 +74,7 @@ _MAY_HAVE_RUN = (
 
 
 class StreamingSupport:
-    """What is known about one agent's streams.
+    """The observed streaming behaviour of one agent.
 
     Attributes:
         works: True once a stream has carried an event, False once the fallback was needed, otherwise None.
@@ -171,7 +171,7 @@ def _is_refused(end: RunEnd) -> bool:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The link to the local agent: the implementation of ``ports.AgentLink``.
+# The agent link.
 
 
 _NOT_FOUND = -32001

@@ -24,7 +24,7 @@ from sidecar.errors import AgentError
 from sidecar.records import Json
 
 # -----------------------------------------------------------------------------------------------------------------
-# Proxying of requests that are not A2A, so that the agent's other paths and web pages keep working.
+# Forwarding of one request to the agent.
 
 
 RawHeaders = list[tuple[bytes, bytes]]

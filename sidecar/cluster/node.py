@@ -69,7 +69,7 @@ log = logging.getLogger(__name__)
 # -----------------------------------------------------------------------------------------------------------------
 # Wiring of a cluster node: the local voter, the links to peers, the peer port and the session.
 #
-# This part only connects the parts, so that they all share one view of the peers.
+# The components are connected in one place, so that they all share one view of the peers.
 
 
 Told = Callable[[str], Awaitable[None]]

@@ -111,7 +111,7 @@ class MisconfigurationDetector:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The handler of peers' requests: it votes, serves reads from the local store and delivers input to owners.
+# The request handler.
 
 
 TAIL_ENTRIES = 500

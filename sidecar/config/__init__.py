@@ -20,7 +20,7 @@ from sidecar.errors import ConfigError, StoreError
 from sidecar.net.egress import AllowList
 
 # -----------------------------------------------------------------------------------------------------------------
-# The sections of the option table, one for each component. ``config`` loads and validates them.
+# The sections of the option table, one for each component. ``load`` builds and validates them.
 
 
 MIB = 1 << 20
@@ -258,7 +258,7 @@ class JournalOptions:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The option table: every setting with its default, its meaning and the cost of a smaller or larger value.
+# The complete configuration: loading and validation.
 
 
 SECRET_LEAST = 16

@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 from sidecar.errors import ConfigError
 
 # -----------------------------------------------------------------------------------------------------------------
-# The ``Option`` type, and the parsing of option values from flags, environment variables and files.
+# Option declarations and value parsing.
 
 
 ENV_PREFIX = "DHP_SIDECAR_"

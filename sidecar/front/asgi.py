@@ -14,7 +14,7 @@ import orjson
 from sidecar.responses import HeaderPairs
 
 # -----------------------------------------------------------------------------------------------------------------
-# Raw ASGI helpers: reading a size-limited body and writing a response.
+# Request bodies, headers and simple responses.
 
 
 Scope = MutableMapping[str, Any]

@@ -187,7 +187,7 @@ def _with(told: Json, holder: Holder) -> Json:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The A2A operations over ``ports.TaskService``, shared by all bindings.
+# The operations.
 
 
 T = TypeVar("T")

@@ -32,7 +32,7 @@ from sidecar.front.routes import A2APaths
 from sidecar.ports import TaskService
 
 # -----------------------------------------------------------------------------------------------------------------
-# Passes requests that the sidecar does not serve to the agent.
+# The reverse proxy.
 
 
 CARD_BYTES_MAX = 2**20

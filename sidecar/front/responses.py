@@ -117,7 +117,7 @@ class BlockingResponse:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# HTTP responses to operations, for any binding: immediate, blocking or streamed.
+# The responder.
 
 
 DRAINED = RpcError(

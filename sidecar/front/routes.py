@@ -65,7 +65,7 @@ def request_path_variants(path: str, raw: str) -> Iterator[str | None]:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The set of the front's paths that are A2A, derived from the agent's card.
+# The route table.
 
 
 EARLIER_MAX = 64

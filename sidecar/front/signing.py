@@ -81,7 +81,7 @@ STRIPPED = SignaturePolicy()
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Signing of agent cards with the operator's key: a JWS over the canonical card (§8.4, RFC 7515, RFC 8785).
+# The card signer.
 
 
 _MAKE_ONE = "make one with: openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out cards.pem"

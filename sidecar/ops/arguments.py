@@ -12,7 +12,7 @@ from sidecar.console import moment, reason, said
 from sidecar.ops import helptext
 
 # -----------------------------------------------------------------------------------------------------------------
-# The argument parsers of ``dhp-sidecar cluster`` show, add, remove and force. Help texts are in ``helptext``.
+# The argument parsers of ``dhp-sidecar cluster`` show, add, remove and force.
 
 
 Actions = Any

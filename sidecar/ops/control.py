@@ -1,8 +1,8 @@
 """The control port: liveness, readiness, metrics, the cluster report and operators' orders.
 
 This Starlette application has its own port, so that it is never exposed with the A2A port by accident. It is
-read-only except for the two endpoints that accept orders (``orders``, ``desk``). An order must come from loopback
-and not from a web page. If the cluster has a secret, the order must also carry an HMAC made with it.
+read-only except for the two endpoints that accept orders (``orders``, ``task_orders``). An order must come from
+loopback and not from a web page. If the cluster has a secret, the order must also carry an HMAC made with it.
 """
 
 from __future__ import annotations

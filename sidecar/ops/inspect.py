@@ -24,7 +24,7 @@ from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, 
 from sidecar.records import TaskView
 
 # -----------------------------------------------------------------------------------------------------------------
-# The read-only commands ``tasks``, ``show``, ``verify`` and ``export``.
+# Listing, display, verification and export of journals.
 
 
 OK, WRONG = 0, 1

@@ -139,7 +139,7 @@ def open_journals(url: str | Path) -> Iterator[StoreJournalReader]:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Dispatch of the read-only commands. The store is opened only if the command needs it.
+# Command dispatch.
 
 
 _ABOUT_ONE = {"export": inspect.export, "evidence": evidence, "replay": replay}

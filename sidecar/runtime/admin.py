@@ -43,7 +43,7 @@ class OrderExecutor:
         node: the sidecar's shared state.
         ownership: claims and drives handoffs.
         tasks: accepts the message of a retry.
-        look: triggers a supervisor sweep that includes this session's handoffs.
+        look: triggers a recovery sweep that includes this session's handoffs.
         erase: removes a task's content from every file that holds it (``Store.erase``).
     """
 

@@ -144,7 +144,7 @@ def _binding(bound: Json, at: int = 0) -> Binding:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The shared state of one sidecar process: its session, store, agent link and event hub.
+# The shared state.
 
 
 @dataclass(slots=True)
@@ -165,7 +165,7 @@ class Node:
         draining: the sidecar is shutting down and starts no new work.
         superseded: a newer sidecar of this name has started; this one owns nothing and only serves reads.
         judges_from: the monotonic time from which silent sessions count as dead again; see ``living``.
-        kick: set it to trigger a supervisor sweep.
+        kick: set it to trigger a recovery sweep.
         bindings: the agents' ids for tasks.
         sessions: the sessions at the last sweep; possibly stale, so use them only as a hint.
         task_reads: decides whether the agent's stored Task is read at the end of a turn.

@@ -110,7 +110,7 @@ def stream_items(entries: Iterable[Entry]) -> list[StreamItem]:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Fan-out of committed events: all followers of a task get the same events in the same order.
+# Per-task channels and the hub that holds them.
 
 
 READ_LIMIT = 500

@@ -1,7 +1,7 @@
 """Selects the storage backend for a URL.
 
 To add a database, implement ``ports.Backend`` and list it in ``_BACKENDS``. Then allow its URLs in the
-``sqlite.store`` option and add it to the ``store_url`` fixture of the store contract tests.
+``store.url`` option and add it to the ``store_url`` fixture of the store contract tests.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ class Adapter(Protocol):
 class HttpEffect:
     """An HTTP request with an ``Idempotency-Key`` header, for a service that executes each key only once.
 
-    Do not use it with a service that ignores the key: pass your own function to ``effects`` instead. A key that is
+    Do not use it with a service that ignores the key: pass your own function to ``effect`` instead. A key that is
     not a valid header value is sent as its SHA-256, in hex.
 
     Args:

@@ -1,7 +1,8 @@
 """``TaskContext``: the API through which a worker operates on a handoff that it owns.
 
 Each call is durable when it returns, or raises and has changed nothing. Writes are refused once the handoff has
-another owner, has ended or has exceeded a cap. This module turns calls into journal entries; ``hold`` writes them.
+another owner, has ended or has exceeded a cap. This module turns calls into journal entries; ``journal`` writes
+them.
 """
 
 from __future__ import annotations

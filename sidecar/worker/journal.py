@@ -117,7 +117,7 @@ def row_after(handoff: Handoff, entries: Sequence[Entry]) -> TaskView | None:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The write path of one handoff that this process owns.
+# The owned handoff.
 
 
 _LEFT: Final = frozenset({Kind.ORPHANED, Kind.SUSPENDED, Kind.REVIEW})

@@ -18,7 +18,7 @@ from bridge.jsontext import parse, write_given
 from sidecar.errors import BadInput
 
 # -----------------------------------------------------------------------------------------------------------------
-# Validation of the worker API's arguments: ids, names, numbers and JSON.
+# Checks of single arguments.
 
 
 BYTES_MAX: Final = 16 << 20

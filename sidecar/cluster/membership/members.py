@@ -351,7 +351,7 @@ _LOOK = "check the current state with dhp-sidecar cluster show"
 #
 # A committed list does not come into force at once, and its predecessor's voters are still consulted for a while,
 # because a retried message may have been placed by it. This keeps two sidecars with different lists from
-# dispatching one message twice. ``bridge.placement`` has the rules; this part holds their state: the committed
+# dispatching one message twice. ``bridge.placement`` has the rules; the state is kept here: the committed
 # lists, the version that each voter holds, and the version in force.
 
 

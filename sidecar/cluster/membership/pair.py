@@ -93,7 +93,7 @@ class Pair:
             StoreUnavailable: the other host is not known yet.
         """
         if not self._other:
-            # Clients read this: who is missing, and where, is for operators.
+            # Clients see this message, so it omits the missing host's name and address.
             raise StoreUnavailable(
                 "This pair takes no work yet: its hosts have not connected", "ask again in a moment"
             )

@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Migration of handoffs to new voters after the member list has changed.
+# The rebalancer.
 
 
 MOVE = "move"

@@ -94,7 +94,7 @@ class ReplicationContext:
         now_ms: the sidecar's monotonic clock.
         candidacy_s: a candidate gives up after this long without progress.
         reached: returns the ids of the connected voters, which are given longer to reply.
-        answer_s: after this long without a majority, the caller of an append is told that the outcome is unknown.
+        answer_s: after this long without a majority, an append fails with an unknown outcome.
             The append stays in flight.
         linger_s: how long an ended handoff is kept for entries that may follow its end.
         taken_in: called with the ids of local inbox rows that are committed in a journal of which this host is not

@@ -177,7 +177,7 @@ class QuorumVoter:
     # --- ownership queries for the runtime --------------------------------------------------------------------
 
     def owned(self, task: str) -> Replicator | None:
-        """Returns the replicator if this session owns the task. Its ``baggage.view`` is ahead of any store's."""
+        """Returns the replicator if this session owns the task. Its task view is ahead of any store's."""
         replicator = self.replicators.get(task)
         return replicator if replicator is not None and replicator.owner and replicator.lost is None else None
 

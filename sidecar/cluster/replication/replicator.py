@@ -176,7 +176,7 @@ class EvictionPolicy:
         self._replication = replication
         self._replicator: Replicator = weakref.proxy(
             replicator
-        )  # avoids a cycle; the hand calls ``stop`` before it goes away
+        )  # avoids a cycle; the replicator calls ``stop`` before it goes away
         self._timer: asyncio.TimerHandle | None = None
 
     def rest(self) -> None:
@@ -472,7 +472,7 @@ class RequestSender:
         asking.add_done_callback(self._asking.discard)
 
     async def _asked(self, window: InflightWindow, question: Question) -> None:
-        replicator = self._replicator  # strong reference: the reply may drop the hand
+        replicator = self._replicator  # strong reference: the reply may drop the replicator
         news: Event | None = None
         try:
             news = await ask_voter(self._replication, replicator, question)
@@ -491,7 +491,7 @@ class RequestSender:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Replication of one handoff's journal.
+# The replicator.
 
 
 PATIENCE_S = 0.1

@@ -230,8 +230,8 @@ OPAQUE: Codec[bytes] = Codec(bytes, unchanged, unchanged)
 # -----------------------------------------------------------------------------------------------------------------
 # Wire formats for data other than journals: task views, message keys, session cards and listings.
 #
-# As in the first part of this part, fields are validated on decoding, so that a peer cannot send a row that the
-# local store or front cannot handle.
+# Fields are validated on decoding, so that a peer cannot send a row that the local store or front cannot
+# handle.
 
 
 Moment = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]

@@ -290,7 +290,7 @@ class Transcript:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# An authenticated, ordered message channel between two sidecars, used by both ends of a connection.
+# The channel and its WebSocket helpers.
 
 
 REFUSED = 4000

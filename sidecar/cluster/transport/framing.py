@@ -102,7 +102,7 @@ NAME: Codec[str] = Codec(Text, unchanged, unchanged)
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Framing of peer messages: requests, replies and subscription items, several to a frame.
+# Message types and frames.
 
 
 PART_BYTES = 64 << 10

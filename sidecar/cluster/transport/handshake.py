@@ -133,7 +133,7 @@ class Incarnations:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The handshake between sidecars: hello, hello with proof, proof, then the first sealed frame.
+# The client and server sides of the handshake.
 
 
 WITHIN_S = 5.0

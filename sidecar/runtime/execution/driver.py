@@ -196,7 +196,7 @@ def _may_end(batch: Sequence[Json]) -> bool:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The driver loop that sends requests to the agent and follows their streams.
+# The driver loop.
 
 
 PAUSE_FIRST_S = 0.02

@@ -144,7 +144,7 @@ ASK_S = 2.0
 
 
 class _Open(Enum):
-    """What is left to find out when the turn ends."""
+    """A check that has to wait until the turn ends."""
 
     KEEPS_TASKS = auto()  # the previous task is missing, which proves nothing if the agent keeps none
     EARLIER_TURNS = auto()  # the store could not be read

@@ -125,7 +125,7 @@ async def input_was_refused(store: Store, row: KeyRow, message_id: str, *, first
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The owner of one handoff: starts its run and handles later messages, cancels and handovers.
+# The owner.
 
 
 CANCEL_GRACE_S = 2.0

@@ -85,14 +85,14 @@ class OrphanTracker:
         )
 
     def keep(self, tasks: Collection[str]) -> None:
-        """Forgets every task not in ``runtime.service``."""
+        """Forgets every task not in ``tasks``."""
         self._since = {seen: since for seen, since in self._since.items() if seen[0] in tasks}
 
 
 # -----------------------------------------------------------------------------------------------------------------
 # Background recovery jobs: at most one per task, with bounded concurrency and a pause after a failure.
 #
-# Jobs are not queued. The supervisor submits them again at each sweep, and this part decides which ones start. A
+# Jobs are not queued. The scanner submits them again at each sweep, and the runner decides which ones start. A
 # task whose voters are unreachable does not block the others, and its repeated failures are not each logged.
 
 
@@ -269,7 +269,7 @@ def _given_up(entries: Sequence[Entry]) -> bool:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The sweep loop that finds orphans and takes them over.
+# The sweep loop.
 
 
 SWEEP_S = 0.25
@@ -281,7 +281,7 @@ _NAMED = {Evidence.LOCK_FREED: "lock"}
 
 
 class RecoveryScanner:
-    """Watches all handoffs of the store for this sidecar.
+    """Sweeps the store for orphaned handoffs and takes them over for this sidecar.
 
     Args:
         node: the sidecar's shared state.

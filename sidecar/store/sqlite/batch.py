@@ -48,7 +48,7 @@ class HandoffState:
         gist: the summary of the journal that sweeps use.
         shown_seq: the journal position of the stored task view, or 0 if unknown.
         task_view: the task view that this process last wrote, or None if unknown.
-        elsewhere: another host is the only voter and continues the journal (see the ``elsewhere`` module).
+        elsewhere: another host is the only voter and continues the journal (see ``operations``).
         lasting: the stored values of the ``LASTING`` columns, or None if there is no row yet.
     """
 
@@ -487,7 +487,7 @@ class RowCache:
             self._views[held.id] = view
 
     def ride(self, held: HandoffState, fence: Fence, seq: int, append_metadata: AppendMetadata) -> None:
-        """Applies a replicated append's riders: keys now, the view and inbox deletions once committed.
+        """Applies a replicated append's metadata: keys now, the view and inbox deletions once committed.
 
         Args:
             held: the handoff's state after the append.

@@ -310,7 +310,7 @@ class _ClaimRequest:
 # has died, and each deadline is read once, when its handoff is new.
 #
 # Any number of supervisors may poll, but only the oldest live one acts, so that two never start the same program.
-# The others detect its death through its session lock. This part never writes a journal.
+# The others detect its death through its session lock. These queries never write a journal.
 
 
 ROLE: Final = "supervisor"

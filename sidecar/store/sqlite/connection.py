@@ -456,7 +456,7 @@ class FileIdentityGuard:
 # SQLite ignores whatever follows the last commit.
 #
 # Measured on ext4 with a worker's 100-byte checkpoints: 2,500 per second without preallocation, 3,000 with it and
-# ``place``.
+# ``stat_file``.
 
 
 PART_BYTES: Final = 256 << 10

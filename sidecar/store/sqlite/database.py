@@ -121,7 +121,7 @@ class StoreLock:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Validation, creation and migration of the database file when a store is opened.
+# Checks and migrations on opening.
 
 
 SCHEMA_HEAD = "idle"

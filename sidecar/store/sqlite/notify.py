@@ -109,7 +109,7 @@ def _datagrams() -> socket.socket:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Change notifications between the processes that share a store.
+# The notifier.
 
 
 POLL_S = 0.02

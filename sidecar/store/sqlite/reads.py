@@ -127,7 +127,7 @@ def _count(connection: Connection, whole: TaskFilter) -> int:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Read access to a store: journals, task views, message keys, the inbox and the queries for sweeps.
+# The read interface.
 
 
 READERS = 2

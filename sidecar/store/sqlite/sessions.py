@@ -274,7 +274,7 @@ class SessionFile:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The asynchronous interface to sessions: which sidecars use the store, and the evidence that one has died.
+# The asynchronous interface.
 
 
 T = TypeVar("T")

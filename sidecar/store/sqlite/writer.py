@@ -178,8 +178,8 @@ class PendingOperations:
 # -----------------------------------------------------------------------------------------------------------------
 # Group commit on one connection: take the fair lock, run a batch of operations, commit, return each outcome.
 #
-# Both ``Writer`` and ``blocking`` write through this part. A batch is atomic, and the connection is reopened after
-# a failed commit. An operation that raises fails alone, without affecting the rest of its batch.
+# Both ``Writer`` and ``blocking`` write through ``Transactions``. A batch is atomic, and the connection is
+# reopened after a failed commit. An operation that raises fails alone, without affecting the rest of its batch.
 
 
 _MALFORMED = (sqlite3.DataError, sqlite3.InterfaceError, ValueError, OverflowError, TypeError, AttributeError)

@@ -156,7 +156,7 @@ class _TappedStream(httpx.AsyncByteStream):
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# A stock SDK client for one gateway that records every operation in the history.
+# The gateway client.
 
 
 ENDS = frozenset({"COMPLETED", "FAILED", "CANCELED", "REJECTED"})

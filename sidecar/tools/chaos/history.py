@@ -19,7 +19,7 @@ from sidecar.tools.chaos.script import Script, parse
 from sidecar.tools.chaos.topology import Topology
 
 # -----------------------------------------------------------------------------------------------------------------
-# The history of a storm: one timestamped JSON line for each client operation, received event and fault.
+# Writing and reading of the history file.
 
 
 Json = dict[str, Any]

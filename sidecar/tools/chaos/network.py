@@ -116,7 +116,7 @@ class Switch:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Simulated hosts on one machine: a network namespace and an address for each, joined by a switch.
+# Hosts and their network namespaces.
 
 
 HERE = "here"

@@ -18,7 +18,7 @@ from sidecar.tools.chaos.network import CLEAR, CUT, SLOW, Switch
 from sidecar.tools.chaos.topology import FRAIL_GATE, STEADY_GATE, Topology
 
 # -----------------------------------------------------------------------------------------------------------------
-# The fault schedule, computed from the seed before the storm, so that a seed always gives the same faults.
+# Process, disk and clock faults.
 
 
 TTL_S = 3.0

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 # -----------------------------------------------------------------------------------------------------------------
-# Task scripts, from which the agent produces its output and the checker derives the expected output.
+# Scripts and their expected output.
 
 
 RPC_PATH, REST_PATH = "/a2a/jsonrpc", "/a2a/rest"

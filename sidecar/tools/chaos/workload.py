@@ -1,7 +1,7 @@
 """The client workload: clients stream, block, poll, answer, cancel, watch other clients' tasks and list tasks.
 
 Each client picks one action after another with its own seeded generator and carries it through, retrying at any
-gateway if its own fails. ``wire`` records the responses; nothing is checked here.
+gateway if its own fails. ``client`` records the responses; nothing is checked here.
 """
 
 from __future__ import annotations

@@ -102,7 +102,7 @@ def kind(record: Record, op: Op) -> str:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The history checker: one function for each invariant that clients are promised.
+# The invariants.
 
 
 Json = dict[str, Any]
@@ -369,8 +369,8 @@ def _name(op: Op) -> str:
 # -----------------------------------------------------------------------------------------------------------------
 # Classification of damaged tasks as lost, repeated or forked.
 #
-# The checker reports violations by invariant; this part counts them by task and by their effect on a client. It
-# shares no code with the product.
+# The checker reports violations by invariant; this classification counts them by task and by their effect on a
+# client. It shares no code with the product.
 
 
 LOST, REPEATED, FORKED = "lost", "repeated", "forked"

@@ -68,7 +68,7 @@ def _journal(entries: list[tuple[str, dict[str, Any]]]) -> Journal:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The checker of a worker storm: finds lost, repeated and stuck jobs, and measures the cost of each kill.
+# The invariants, and the pause that each kill caused.
 
 
 LOST, REPEATED, STUCK = HARMS = "lost", "repeated", "stuck"
