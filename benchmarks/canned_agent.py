@@ -10,7 +10,7 @@ Behind it the sidecar's own ceiling shows, and in front of it the load generator
 
     python -m benchmarks.canned_agent --port P
 
-JSON-RPC is at /rpc, the card at every GET. This file must not know how anything is measured.
+JSON-RPC is at /rpc, the card at every GET.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What was measured: every sample, under the name of its group and of the way that was taken.
 
-A figure is only ever compared with one of the same run. This file must not know budgets or pages.
+A figure is only ever compared with one of the same run.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The load generator: closed loops of requests and readers of streams, cheap enough not to be the bottleneck.
 
 One asyncio protocol per kept-alive connection, httptools for HTTP, no JSON parsing while the clock runs. Its own
-ceiling is measured in every run, against the canned agent. This file must not know what is asked.
+ceiling is measured in every run, against the canned agent.
 """
 
 from __future__ import annotations

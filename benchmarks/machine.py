@@ -19,7 +19,7 @@ from tests.integration.support.processes import ROOT
 
 DISTRIBUTIONS = ("a2a-sdk", "aiohttp", "httptools", "orjson", "sqlalchemy", "starlette", "uvicorn", "uvloop")
 BUSY_PER_CORE = 0.3
-"""A load average above this times the cores, before anything was started, is somebody else's work."""
+"""Before the run starts, a load average above this times the core count means that the machine is busy."""
 
 
 def described() -> dict[str, Any]:

@@ -30,7 +30,7 @@ _FRAMES = re.compile(r'^dhp_sidecar_peers_(frames|bytes)_total\{direction="sent"
 
 
 async def recoverers(stand: Stand, scale: Scale, figures: Figures) -> None:
-    """The agent of a task's owner is killed; ten others could go on. Who does, and after how long."""
+    """Kill the owner's agent with ten standbys ready; measure which one takes over, and how soon."""
     figures.open(
         "recoverers.winners", f"{scale.recoverers} recoverers: how many took the task", "", more_is_better=False
     )

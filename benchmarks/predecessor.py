@@ -2,7 +2,7 @@
 
 Everything is done with its own public calls, and with what its documentation has people do beside them: a
 heartbeat in the background, a supervisor that looks after silent workers, a log that is shipped. It has to be
-installed (``benchmarks.guarantees`` says how). The failure this prevents: a comparison that was only argued.
+installed (``benchmarks.guarantees`` says how).
 """
 
 # ruff: noqa: SLF001 - where it has no public way to do what its own tools do
@@ -152,7 +152,7 @@ def _supervised(place, handoff):
 
 
 def status(place, handoff):
-    _supervised(place, handoff)  # who asks a second later finds that its supervisor was there
+    _supervised(place, handoff)  # as if the supervisor had scanned in the meantime
     found = dhp.status(place.door, handoff)
     waits = any(each["status"] == "pending" for each in found["approvals"])
     word = "review" if waits and found["status"] == "running" else found["status"]

@@ -1,7 +1,6 @@
 """The processes that a measurement needs: agents, sidecars, nginx where it is installed. All die with the block.
 
-This file must not know what is measured. The failure it prevents: a figure that was taken while a process of the
-measurement before still ran.
+No process outlives its measurement, so none can disturb the next one.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ class Side:
         self._count = 0
 
     def beside(self, name):
-        """The same with a store of its own below this one; the figures are told together."""
+        """Return a copy with its own store in a subdirectory; the figures are reported together."""
         other = Side(self._module, f"{self.directory}/{name}")
         other.figures = self.figures
         return other
@@ -163,14 +163,14 @@ def several(side, given):
 
 
 def running(side, given):
-    """Own many handoffs until somebody has seen enough."""
+    """Own many handoffs until the benchmark ends this run."""
     owned = [side.claim() for _ in range(given["existing"])]
     tell(len(owned))
     time.sleep(3600)
 
 
 def tell(what):
-    """A line for whoever measures."""
+    """Print a line for the benchmark process."""
     sys.stdout.write(json.dumps(what) + "\n")
     sys.stdout.flush()
 

@@ -29,7 +29,7 @@ from tests.integration.support.processes import ROOT
 
 OURS, THEIRS = "this", "dhp-protocol"
 BESIDE = "DHP_BENCHMARKS_BESIDE"
-"""Names the Python that has dhp-protocol, in the environment of whoever measures."""
+"""The environment variable that names a Python with dhp-protocol installed."""
 SIZES = {100: "100 B", 10_000: "10 KB"}
 CALLS = {
     "dispatch": "dispatch", "claim": "claim", "complete": "complete",

@@ -59,9 +59,9 @@ BY_GROUP = ("-n", "2", "--dist", "loadgroup")
 
 COVERAGE = ("--cov=bridge", "--cov-branch", "--cov-fail-under=100", "--cov-report=term:skip-covered")
 KILLS = (
-    "tests/integration/takeover/test_agent_crash.py::test_cases_6_42_81_a_standby_finishes_everything_that_a_killed_agent_began",
+    "tests/integration/takeover/test_agent_crash.py::test_a_standby_finishes_everything_that_a_killed_agent_began",
     "tests/integration/takeover/test_agent_crash.py::test_no_step_that_a_checkpoint_covers_is_done_again",
-    "tests/integration/takeover/test_sidecar_crash.py::test_cases_4_10_42_sidecar_and_agent_are_killed_together",
+    "tests/integration/takeover/test_sidecar_crash.py::test_a_task_survives_when_sidecar_and_agent_are_killed_together",
     "tests/integration/takeover/test_sidecar_crash.py::test_everything_is_killed_at_once_and_started_again",
 )
 

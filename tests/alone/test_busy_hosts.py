@@ -19,7 +19,7 @@ BUSY_S = 3 * LEASE["lease__ttl_ms"] / 1000
 
 
 @pytest.mark.chaos
-async def test_case_32_a_host_under_full_load_is_not_replaced(stage: Stage) -> None:
+async def test_a_host_under_full_load_is_not_replaced(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(3)]
     hosts = cluster(stage, agents, **LEASE)
     await stage.ready()

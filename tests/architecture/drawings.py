@@ -1,6 +1,6 @@
-"""What pages show is drawn from the tables that decide: each drawing stands between two marks of its page.
+"""Generates sections of the docs from tables in the code. Each section sits between two markers on its page.
 
-``make format`` draws them anew; a test fails while a page shows something else.
+``make format`` regenerates them; a test fails while a page is out of date.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ def proof_map() -> str:
 
 
 def scenarios() -> str:
-    """The stories that are told on purpose, each with what must really have happened in it."""
+    """Return the table of scripted scenarios, each with the events that must occur in it."""
     rows = []
     for each in SCENARIOS:
         must = "; ".join([*each.must[:MUST_SHOWN], *(["…"] if len(each.must) > MUST_SHOWN else [])])

@@ -48,7 +48,7 @@ class Cast:
         self._settled: set[str] = set()
 
     async def rearm(self, sidecar: SidecarProcess, failpoints: str) -> None:
-        """Start a sidecar anew, with failpoints armed."""
+        """Restart a sidecar with failpoints armed."""
         sidecar.kill()
         sidecar.start(failpoints)
         await self.stage.ready(sidecar)

@@ -40,7 +40,7 @@ async def own_task(exchange: Exchange) -> None:
 
 
 @pytest.mark.parametrize("point", ["store.before_read=fail:5", "store.before_commit=fail:3"])
-async def test_case_21_a_store_that_fails_now_and_then_leaves_no_orphan(stage: Stage, point: str) -> None:
+async def test_a_store_that_fails_now_and_then_leaves_no_orphan(stage: Stage, point: str) -> None:
     """One in five reads, or in three commits, fails for good: recovery cannot wait for a better time."""
     async with RawAgent(Play(SendStreamingMessage=own_task)) as agent:
         journals = [Journal(f"{number}", GROUP, "a", DEAD).claimed().bound(agent.url) for number in range(ORPHANS)]
@@ -54,7 +54,7 @@ async def test_case_21_a_store_that_fails_now_and_then_leaves_no_orphan(stage: S
     await stage.verify()
 
 
-async def test_case_39_a_writer_that_stands_still_is_told_and_takes_nothing(stage: Stage, tmp_path: Path) -> None:
+async def test_a_stalled_writer_is_reported_and_accepts_nothing(stage: Stage, tmp_path: Path) -> None:
     """No write fails: none comes back. What was under way goes on where it was once the writer moves again."""
     agent = stage.agent("long")
     frozen = tmp_path / "frozen"

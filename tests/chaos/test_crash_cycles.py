@@ -23,7 +23,7 @@ TEXT = "steps=3 pace=0.02"
 
 
 @pytest.mark.slow
-async def test_case_26_twenty_cycles_of_crashes_of_three_in_five(stage: Stage) -> None:
+async def test_five_sidecars_survive_twenty_cycles_of_three_crashes(stage: Stage) -> None:
     chance = random.Random(SEED)
     agents = [stage.agent("long") for _ in range(3)]
     sidecars = [stage.sidecar(each, name, **IMPATIENT) for each, name in zip(agents, "abc", strict=True)]

@@ -231,8 +231,8 @@ def test_every_failpoint_has_a_story() -> None:
     told = {
         point.partition("=")[0] for story in STORIES for point in story.points
     }  # the same on both sides of "|"
-    # A divergent run and a silent one: their deaths are those of any event. Of members there are several hosts.
-    # Who was told of events is shown where somebody listens: tests/integration/push/test_delivery.py.
+    # A crash in a divergent or silent run is like a crash at any other event. `members` needs several hosts. The
+    # push failpoints need a receiver: see tests/integration/push/test_delivery.py.
     untold = {"rewound", "review", "members", "push", "pushed"}
     failing = {
         "session.before_renew",

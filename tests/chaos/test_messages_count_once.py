@@ -31,7 +31,7 @@ def runs_of(agent: AgentProcess, params: Json) -> int:
 
 
 @pytest.mark.slow
-async def test_case_19_nothing_that_an_agent_has_seen_is_without_its_record(quick: None, tmp_path: Path) -> None:
+async def test_nothing_that_an_agent_has_seen_is_without_its_record(quick: None, tmp_path: Path) -> None:
     """The sidecar dies 0 to 27 ms after it began to write a dispatch."""
     cast = Cast(tmp_path / "stage", "long", both=False, standby=False)
     try:
@@ -57,8 +57,8 @@ async def _first_text(stage: Stage, task_id: str) -> str:
 
 
 @pytest.mark.slow
-async def test_case_20_recovery_at_boot_leaves_what_is_just_being_accepted_alone(stage: Stage) -> None:
-    """200 tasks (a fifth of the case's) while 20 older ones are recovered and every commit is told late."""
+async def test_recovery_at_boot_leaves_what_is_just_being_accepted_alone(stage: Stage) -> None:
+    """200 tasks arrive while 20 older ones are recovered and every commit is acknowledged late."""
     agent = stage.agent("long")
     a = stage.sidecar(agent, "a")
     await stage.ready()
@@ -93,7 +93,7 @@ async def _all_over(stage: Stage) -> bool:
     return True
 
 
-async def test_case_43_a_client_that_hung_up_and_asks_again_attaches(stage: Stage) -> None:
+async def test_a_client_that_hung_up_and_asks_again_attaches(stage: Stage) -> None:
     agent = stage.agent("long")
     a = stage.sidecar(agent)
     await stage.ready()
@@ -117,7 +117,7 @@ async def _journalled(stage: Stage, task_id: str, kind: str) -> bool:
     return kind in await stage.kinds(task_id)
 
 
-async def test_case_44_a_repeated_answer_joins_the_turn_that_it_began(stage: Stage) -> None:
+async def test_a_repeated_answer_joins_the_turn_that_it_began(stage: Stage) -> None:
     agent = stage.agent("input")
     a = stage.sidecar(agent)
     await stage.ready()
@@ -185,7 +185,7 @@ async def _begun(cast: Cast) -> bool:
     return bool(ids) and (await cast.stage.kinds(ids[0])).count("event") > 5
 
 
-async def test_case_48_a_context_of_another_task_is_refused_before_the_agent_hears(stage: Stage) -> None:
+async def test_a_context_of_another_task_is_refused_before_the_agent_hears(stage: Stage) -> None:
     agent = stage.agent("input")
     a = stage.sidecar(agent)
     await stage.ready()
@@ -202,7 +202,7 @@ async def test_case_48_a_context_of_another_task_is_refused_before_the_agent_hea
     await stage.verify()
 
 
-async def test_case_56_a_finished_task_stays_finished_at_the_standby(stage: Stage) -> None:
+async def test_a_finished_task_stays_finished_at_the_standby(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each, lease__ttl_ms=800, lease__margin_ms=100) for each in agents)
     await stage.ready()
@@ -226,7 +226,7 @@ async def test_case_56_a_finished_task_stays_finished_at_the_standby(stage: Stag
     await stage.verify()
 
 
-async def test_case_108_one_changed_byte_in_a_copy_of_the_store_is_named(stage: Stage) -> None:
+async def test_one_changed_byte_in_a_copy_of_the_store_is_named(stage: Stage) -> None:
     agent = stage.agent("long")
     a = stage.sidecar(agent)
     await stage.ready()

@@ -157,7 +157,7 @@ async def test_nothing_that_an_owner_has_forgotten_is_stranded(stage: Stage) -> 
 
 
 async def test_nothing_that_came_to_a_gateway_is_stranded(stage: Stage) -> None:
-    """A living gateway owns it, has no agent and never will: whoever has one gets what has to be run."""
+    """The owner is a live gateway with no agent, so a sidecar that has an agent must get the work."""
     agent = stage.agent("input")
     a = stage.gateway("a", group=GROUP)
     stage.sidecar(agent, "b")

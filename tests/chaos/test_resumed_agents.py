@@ -33,8 +33,8 @@ def paying_agent(stage: Stage, name: str) -> AgentProcess:
 
 
 @pytest.mark.parametrize("dies", ["agent", "agent and sidecar"])
-async def test_cases_46_47_a_resumed_agent_adds_no_turn_and_pays_once(stage: Stage, dies: str) -> None:
-    """Case 47 light: a receipt is durable before what follows the next step is."""
+async def test_a_resumed_agent_adds_no_turn_and_pays_once(stage: Stage, dies: str) -> None:
+    """A receipt is durable before any output of the next step is."""
     agents = [paying_agent(stage, name) for name in ("one", "two")]
     a, b = (stage.sidecar(each, lease__ttl_ms=800, lease__margin_ms=100) for each in agents)
     await stage.ready()
@@ -60,7 +60,7 @@ async def test_cases_46_47_a_resumed_agent_adds_no_turn_and_pays_once(stage: Sta
 
 
 async def test_a_run_that_resumed_inside_an_artifact_is_followed_again_without_loss(stage: Stage) -> None:
-    """Its agent's own Task has only the rest of the artifact: who reattaches reads that, and keeps the start."""
+    """The agent's Task has only the artifact's tail; the sidecar reads it on reattach and keeps the start."""
     agents = [stage.agent("steady"), stage.agent("steady")]
     a, b = (stage.sidecar(each, lease__ttl_ms=800, lease__margin_ms=100) for each in agents)
     gateway = stage.gateway()

@@ -42,7 +42,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Every test that asks anybody asks everybody."""
+    """Run every test that uses a target against all targets."""
     if "place" in metafunc.fixturenames:
         elsewhere = metafunc.config.getoption("--url")
         metafunc.parametrize("place", [ELSEWHERE] if elsewhere else PLACES, scope="session")
@@ -167,7 +167,7 @@ def a2a(card: Json, binding: str, reach: Reach) -> Binding:
 
 @pytest.fixture(scope="session")
 def bare_card(place: str, reach: Reach, request: pytest.FixtureRequest) -> Json:
-    """The card of somebody who offers nothing that is optional."""
+    """The card of an agent that offers no optional capability."""
     if place == ELSEWHERE:
         pytest.skip("an agent elsewhere offers what it offers")
     return reach.card(request.getfixturevalue("urls")["bare " + place])
@@ -181,7 +181,7 @@ def bare(bare_card: Json, binding: str, reach: Reach) -> Binding:
 
 @pytest.fixture(scope="session")
 def guarded_card(place: str, card: Json, reach: Reach, request: pytest.FixtureRequest) -> Json:
-    """The card of somebody who demands credentials, signs and encrypts; elsewhere, the one that is there."""
+    """The card of an agent that demands credentials, signs and encrypts; failing that, the target's own card."""
     return card if place == ELSEWHERE else reach.card(request.getfixturevalue("urls")["guarded " + place])
 
 

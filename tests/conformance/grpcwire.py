@@ -35,7 +35,7 @@ class Grpc(Binding):
     Args:
         url: as in the card.
         web: its time-out holds here, too.
-        channel: to that address; whoever made it closes it.
+        channel: to that address; the caller closes it.
         ours: as for the other bindings.
     """
 

@@ -59,7 +59,7 @@ async def _place(stage: Stage, agents: list[AgentProcess], through: str) -> str:
     if through == "sidecar":
         asked = stage.sidecar(agents[0], grpc_port=free_port(), **options)
     else:
-        options["cluster_secret"] = secrets.token_hex(16)  # whoever runs a task can read who is to be notified
+        options["cluster_secret"] = secrets.token_hex(16)  # the task's owner must be able to read push configs
         hosts = cluster(stage, agents, grpc_port=0, **options)
         peers = ",".join(f"http://127.0.0.1:{host._env['DHP_SIDECAR_PEER_PORT']}" for host in hosts)
         own: dict[str, Any] = {

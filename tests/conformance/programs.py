@@ -222,7 +222,7 @@ class Program(RuleBasedStateMachine):
 
 
 def asked_at(url: str, web: httpx.Client) -> dict[str, Binding]:
-    """How whoever's card is there can be asked."""
+    """Return a binding for each interface in the card at this URL."""
     card = web.get(url + CARD_PATH).raise_for_status().json()
     places = {each["protocolBinding"]: each["url"] for each in card["supportedInterfaces"]}
     return {name: Binding(name, place, web, ours=True) for name, place in places.items()}

@@ -122,7 +122,7 @@ def _is_not_spoken(a2a: Binding, version: str, operation: str) -> None:
 
 @shows("13.4 size")
 def test_a_request_has_its_limits(a2a: Binding) -> None:
-    """Over HTTP it is announced, not sent: who has a limit needs not read what is above it."""
+    """Over HTTP the size is announced but the body is not sent: a server need not read past its limit."""
     if isinstance(a2a, Grpc):
         assert a2a.code_for(bytes(65 << 20)) == "RESOURCE_EXHAUSTED"
         return

@@ -20,7 +20,7 @@ PRIVATE = "http://10.0.0.1/hook"
 
 
 class Webhook(NamedTuple):
-    """Where a client is told, and what it was told there: headers and bodies."""
+    """A webhook's address, and the headers and bodies that it received."""
 
     url: str
     posts: SimpleQueue[tuple[Json, Json]]

@@ -44,7 +44,7 @@ def owner(guarded: Binding) -> Binding:
 
 @pytest.fixture
 def other(guarded: Binding, callers: Sequence[Json]) -> Binding:
-    """Another one, who has no right to the owner's tasks."""
+    """A second caller, with no right to the owner's tasks."""
     if len(callers) < 2:
         pytest.skip("no second --caller is given")
     return guarded.by(callers[1])
@@ -141,7 +141,7 @@ def test_the_extended_card_is_not_for_strangers(
 ) -> None:
     if not guarded_card["capabilities"].get("extendedAgentCard"):
         pytest.skip("there is none")
-    if guarded.credentials:  # first, so that whoever keeps cards has one
+    if guarded.credentials:  # first, so that any card cache is filled
         assert guarded.ask("GetExtendedAgentCard").result["name"]
     for each in strangers:
         _turned_away(each, answer := each.ask("GetExtendedAgentCard"))

@@ -97,8 +97,8 @@ class Binding:
     Args:
         name: as in the card.
         url: as in the card.
-        web: what requests go through; whoever made it closes it.
-        ours: the suite's own agent stands behind it, which does what it is told.
+        web: the HTTP client; the caller closes it.
+        ours: whether it leads to the suite's own scripted agent.
     """
 
     def __init__(self, name: str, url: str, web: httpx.Client, *, ours: bool = False) -> None:
@@ -106,7 +106,7 @@ class Binding:
         self.credentials: dict[str, str] = {}
 
     def by(self, credentials: Mapping[str, str]) -> Self:
-        """The same, asked by somebody whose calls bring these headers."""
+        """Return the same binding with these headers added to every call."""
         other = copy.copy(self)
         other.credentials = dict(credentials)
         return other

@@ -108,7 +108,7 @@ class Walk:
         return [(owner, str(next(group)["reason"])) for owner, group in groups]
 
     def owners(self) -> list[str]:
-        """Who owned the task, one after the other."""
+        """Return the task's owners in order."""
         return [owner for owner, _ in self.moves()]
 
     def at_work(self) -> tuple[str, str]:

@@ -35,7 +35,7 @@ TASKS_KNOWN = 40
 SHOWN = 700
 _TASK = re.compile(rb'"task":\{"id":"([0-9a-f-]{36})"')
 STILL_S = 3.0
-"""A machine that stops everybody for so long has every request that was under way time out at once."""
+"""If the machine stalls this long, every request in flight times out at once."""
 
 _FREE = 4
 """Descriptors that come and go by themselves."""
@@ -146,7 +146,7 @@ class Siege:
         return {"memory_mb": memory, "descriptors": process.num_fds(), "connections": len(open_now)}
 
     async def leaves_nothing(self, before: dict[str, int]) -> dict[str, int]:
-        """Wait until it is rid of everybody; what it has then. A kept connection to its agent may be left."""
+        """Wait until all clients' resources are freed; return the counts. One idle agent connection may remain."""
         await wait_for(
             lambda: self.stands()["descriptors"] <= before["descriptors"] + _FREE, 30,
             f"descriptors go back to {before}, now {self.stands()}",

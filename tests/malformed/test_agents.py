@@ -54,7 +54,7 @@ async def rambling(exchange: Exchange) -> None:
         await exchange.end()
 
 
-async def test_cases_61_and_64_streams_with_anything_in_them() -> None:
+async def test_random_streams_always_end_and_leak_no_connection() -> None:
     before = psutil.Process().num_fds()
     whole = 0
     async with Linked(rambling) as (link, agent):

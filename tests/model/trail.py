@@ -1,7 +1,7 @@
 """A counterexample for people: what happened, and after it what every voter and owner holds.
 
 Decodes the lines that the models print while spin repeats a trail; a journal becomes `1:claimed 1:event`,
-each entry with its fence. It prevents a trail of thousands of assignments from being the only witness of a fault.
+each entry with its fence. The raw trail has thousands of assignments and is too long to read.
 """
 
 from __future__ import annotations

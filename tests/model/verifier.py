@@ -1,7 +1,7 @@
 """Runs spin: a model becomes C, the C a program, the program searches every state within the bounds.
 
-Knows spin's and the verifier's command lines and what they print, not what a model is about. It prevents a search
-that did not see everything (too deep, out of memory, stopped) from counting as one that found nothing.
+Builds the command lines for spin and the verifier, and parses their output. An incomplete search (too deep, out
+of memory, stopped) never counts as one that found no error.
 """
 
 from __future__ import annotations

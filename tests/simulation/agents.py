@@ -141,7 +141,7 @@ class AgentHost(Process):
             what(Connection(self._world.network, self._kernel, self, car, heard.ended), heard, *args)
 
     def _loses(self) -> bool:
-        """Whether a request's connection breaks before the agent has read it: who has sent it cannot know that."""
+        """Whether a request's connection breaks before the agent reads it. The sender cannot tell."""
         lost = self._world.faulty and self._world.options.has("request_lost") and self._kernel.chance(0.2)
         self._kernel.fired["request to an agent lost"] += lost
         return lost

@@ -48,6 +48,6 @@ class HostClock:
         self._at_ms -= min(ms * self.rate, self._at_ms + (self._kernel.now - self._since_us) * self.rate / 1_000)
 
     def reboot(self) -> None:
-        """Monotonic time begins anew."""
+        """Reset the monotonic clock."""
         self.boots += 1
         self._since_us, self._at_ms = self._kernel.now, 0.0

@@ -49,7 +49,7 @@ class Disk:
         file: which voter it says that it is.
         written: journals as the process sees them.
         synced: journals as they survive a crash.
-        copy: as they were when somebody made a copy.
+        copy: journals as of the last backup copy.
         dead: nothing is synced any more.
         lost: how often it came back with less than it had.
         graves: what was durable under each identity that is lost.
@@ -135,7 +135,7 @@ class Disk:
         self._dirty, self._waiting, self._syncing = {}, [], None
 
     def keep_copy(self) -> None:
-        """Somebody makes a copy of the file."""
+        """Take a backup copy of the file."""
         self.copy = dict(self.synced)
 
     def replace(self, fresh_id: str, *, empty: bool) -> None:

@@ -120,7 +120,7 @@ class Doer(Agent):
         return event, marks
 
     def intent(self) -> tuple[Json, Marks]:
-        """What it tells before it does what it holds at; again, to whoever follows it anew."""
+        """The intent event for the pending effect. A new subscriber receives it again."""
         assert self.held is not None
         return self._carrier(), Marks(effects=({**_mark(self.held), "phase": INTENDED},), bare=True)
 

@@ -147,7 +147,7 @@ class Faults:
         pairs = [(other, name) for other in others if deaf] + [(name, other) for other in others if mute]
         self.kernel.fired["answers to an owner late" if late_ms else "owner cut off"] += 1
         if late_ms:
-            # What it is told is of long ago when it comes, and it can say nothing itself.
+            # The node receives messages long after they were sent, and cannot send any.
             self.world.network.lag_us[name] = late_ms * MS
             self.kernel.after(2_500 * MS, None, "answers in time", self._in_time, name)
         ms = 2_500 if late_ms else self.rng.choice((950, 1_100, 1_300, 2_500))
@@ -250,7 +250,7 @@ class Faults:
     # --- the end ----------------------------------------------------------------------------------------------
 
     def heal(self) -> None:
-        """Nothing strikes any more, and what was broken works; who stands still goes on when its pause is over."""
+        """Stop injecting faults and repair everything. Paused processes resume when their pause ends."""
         self.striking = False
         self.kernel.fuse = 0
         self.world.network.faulty = False

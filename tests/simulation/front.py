@@ -88,7 +88,7 @@ class Front:
         reply(upto, fresh, refold(entries[:upto]).task())
 
     def take(self, kind: Kind, task: str, body: Json, told: Told) -> None:
-        """A later message, or the wish to cancel: for the owner, here or elsewhere, or for whoever becomes it."""
+        """Pass a follow-up message or a cancel to the owner, local or remote, or keep it for the next owner."""
         hand = self.car.hands.get(task)
         if hand is not None and hand.owner:
             self._record(hand, kind, body, told)
@@ -125,13 +125,13 @@ class Front:
             return
         if kind is Kind.CANCEL:
             if handoff.cancel is None and not hand.write([Draft(kind, write(body))], pursuit.decide):
-                return  # there is no room for it: whoever wishes it repeats it
+                return  # no room: the client will retry
             hand.when_committed(handoff.tip.seq, lambda: told("taken"))
             return
         if kind is Kind.RESOLVED:
             if handoff.review is not None and handoff.review["attempt"] == body["attempt"]:
                 self.car.kernel.fired["review resolved"] += 1
-                # Whoever may run it takes it from here; the owner of a review has nothing that runs.
+                # A sidecar that can run the task takes over from here; the owner of a review has no run.
                 hand.write([Draft(kind, write(body))], pursuit.given_up)
             return
         at = hand.recorded.get(body["id"])
@@ -159,9 +159,9 @@ class Front:
             return hand.log, hand.committed, True
         stored = self.car.nearest(task)
         committed = stored.view.committed
-        # Before a crash this front may have shown more than its own disk knows to be committed: it says nothing
-        # of its own until somebody has told it since.
-        # An end that is known to be committed has nothing behind it that anybody could have been shown.
+        # Before a crash this front may have shown more than its own disk knows to be committed, so it serves
+        # nothing locally until a peer has updated it. A committed terminal entry is the exception: no client can
+        # have seen anything after it.
         known = self.knows_all(task) or self.car.sweep.ended(task, committed)
         return stored.entries, committed, known and committed > 0
 
@@ -170,7 +170,7 @@ class Front:
         voter = self.car.voter
         if voter is None or voter.knows_all(voter.durable(task)) or self.car.looks.told.get(task, False):
             return True
-        # A host that was a voter once may hear late of what it was told then: only its owner's word counts there.
+        # A former voter may receive delayed messages from that time, so it trusts only the owner.
         return len(self.car.world.names) == self.car.world.options.voters and task in voter.heard
 
     def _follow(self, follower: Follower) -> None:

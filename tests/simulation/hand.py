@@ -159,8 +159,8 @@ class Hand:
         return self.standing.fresh()
 
     def tells(self) -> bool:
-        """Whether it knows all of the handoff that anybody has been shown."""
-        # A voter that knows alone what is committed may have told somebody before its owner has heard of it.
+        """Whether it knows every entry of the handoff that any client has seen."""
+        # A sole voter knows what is committed first, and may show it to a client before the owner learns of it.
         return self.fresh() and all(len(voters) > 1 for voters in self.sets)
 
     def write(self, drafts: Sequence[Draft], then: Callable[[], None] | None = None) -> int:
@@ -230,7 +230,8 @@ class Hand:
                 send(self, effect)
 
     def _fenced(self, pursuit: Pursuit) -> None:
-        # Whoever was promised more may never commit a claim: until one is known to be, the run goes on unheard.
+        # A candidate with a higher fence may never commit its claim. Until one is known to be committed, the run
+        # continues and its output is held back.
         over = self.handoff.state is State.ORPHANED or (self.handoff.terminal is not None and self.settled)
         if self.lapse is None and not over:
             self.car.kernel.fired["fenced owner held on"] += 1

@@ -32,7 +32,7 @@ class Lapse:
 
     Attributes:
         handoff, log: as the run sees them: what is held stands there as an entry that it may never become.
-        lost: somebody else has gone on.
+        lost: another owner has taken over.
         full: there was no room: the run is not listened to.
         settled: never: so nothing is concluded from silence.
     """
@@ -87,7 +87,7 @@ class Lapse:
         self._made = made
 
     def drop(self) -> None:
-        """Somebody else has gone on: nothing of it is shown, and the run is stopped."""
+        """Another owner has taken over: discard the held output and stop the run."""
         self.lost = True
         self.pursuit.stop()
         del self.car.lapses[self.task]
@@ -95,7 +95,7 @@ class Lapse:
     # --- its way back -----------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Claim anew, as long as nobody is known to have gone on."""
+        """Claim again, unless another owner is known to have taken over."""
         car = self.car
         if self.task in car.hands or not car.session.may_write(self.sets):
             return
@@ -110,7 +110,7 @@ class Lapse:
             car.stand(self.task, "contact")
 
     def reopen(self, adopted: Sequence[Entry], handoff: Handoff) -> list[Draft] | None:
-        """What a new fence opens with behind its ``claimed``; None where somebody else has gone on."""
+        """Return the entries that follow the new fence's ``claimed``, or None if another owner took over."""
         rest = self._held.flushable(self.car.session.name, adopted)
         if rest is None:
             self._parted()

@@ -25,8 +25,8 @@ class Looks:
 
     Attributes:
         remote: journals as another host has shown them.
-        held: where somebody living seemed to hold them there.
-        told: of which somebody has shown everything that anybody can have been shown.
+        held: those that a live session appeared to own there.
+        told: those for which a peer has sent every entry that a client can have seen.
     """
 
     def __init__(self, car: Sidecar) -> None:

@@ -24,8 +24,8 @@ class Operator:
     """Wants voter sets, and says so.
 
     Attributes:
-        replaced: who stands for each lost voter.
-        moved: the voters that somebody wants a handoff to have.
+        replaced: the replacement for each lost voter.
+        moved: the requested voter set of each handoff.
     """
 
     def __init__(self, world: World) -> None:

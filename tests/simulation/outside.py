@@ -52,7 +52,7 @@ class Outside:
         return self.result(key) if key in self.done else None
 
     def result(self, key: str) -> str:
-        """What whoever has it done gets."""
+        """Return the result of the effect with this key."""
         return f"{key} was number {self.done[key]}"
 
 

@@ -87,7 +87,7 @@ class Pursuit(Asking):
                 car.kernel.fired["review"] += 1
                 car.kernel.fired["effect unknown"] += len(unknown)
                 body = {"reason": reason, "attempt": hand.handoff.attempts, "effects": unknown}
-                # An operator looks at journals: who is killed while it writes this may have written it.
+                # An operator reads journals: a process killed during this write may have completed it.
                 car.world.reviewer.called()
                 hand.write([Draft(Kind.REVIEW, write(body))])
 
@@ -242,7 +242,7 @@ class Pursuit(Asking):
         hand.write([Draft(Kind.ORPHANED, write({"reason": reason, "by": self.car.name}))], self.given_up)
 
     def given_up(self) -> None:
-        """What gives it up is committed. A claim of this session behind that took it back: it is given up anew."""
+        """The release is committed. If a later claim by this session took the handoff back, release it again."""
         ends = (
             entry.kind for entry in reversed(self.hand.log) if entry.kind in GIVEN_UP or entry.kind is Kind.CLAIMED
         )
@@ -252,7 +252,7 @@ class Pursuit(Asking):
             self._orphan("given_up")
 
     def hand_over(self) -> None:
-        """This sidecar drains: somebody else shall go on."""
+        """Hand the handoff to another sidecar, because this one is draining."""
         if self.hand.handoff.state in (State.CLAIMED, State.RUNNING, State.SUSPENDED):
             self._orphan("drain")
         else:

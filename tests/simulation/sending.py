@@ -26,7 +26,7 @@ def dispatches(hand: Hand) -> bool:
 
 
 def dispatch(hand: Hand) -> None:
-    """Begin a journal. Nobody is known to be there; if somebody is, the only voter refuses the first append."""
+    """Start a journal. No owner is known; if there is one, the sole voter refuses the first append."""
     nobody = Granted(genesis(hand.task), 0)
     (voter,) = hand.proposer.voters
     hand.tell(PreVoted(voter, hand.fence, nobody))

@@ -24,8 +24,8 @@ class Session:
         incarnation: which life.
 
     Attributes:
-        renewal: what voters are told.
-        own: what they have answered.
+        renewal: the renewal sent to voters.
+        own: the voters' replies.
         released: it let go of everything.
     """
 

@@ -130,7 +130,7 @@ class Sidecar(Process):
         return hand
 
     def come_back(self, hand: Hand) -> None:
-        """Claim anew what this session owned when its lease lapsed, once the lease lives again."""
+        """Reclaim a handoff that this session owned when its lease lapsed, once the lease is valid again."""
         if self.session.may_write(hand.sets):
             hand.lost = True
             del self.hands[hand.task]
@@ -144,7 +144,7 @@ class Sidecar(Process):
             self.lists_held[voter.disk.identity] = voter.held_list().version
 
     def _behind_list(self) -> bool:
-        """Whether somebody holds a newer member list than the voter here."""
+        """Whether a peer holds a newer member list than the local voter."""
         if self.voter is None or not self.world.listed:
             return False
         held = self.voter.held_list().version
@@ -175,7 +175,7 @@ class Sidecar(Process):
             self.draining.begin()
 
     def promised(self, task: str, n: int) -> None:
-        """Somebody was promised this fence."""
+        """Record that this fence was promised to a candidate."""
         self._used[task] = max(self._used.get(task, 0), n)
 
     def bury(self, stone: Tombstone) -> None:
@@ -263,13 +263,13 @@ class Sidecar(Process):
         self.looks.looked(journals)
 
     def blocked(self, task: str, stored: Stored | None = None) -> bool:
-        """Whether somebody living seems to hold a handoff."""
+        """Whether a live session appears to own the handoff."""
         if self.voter is None:
             return self.looks.held.get(task, False)
         near = stored or self.nearest(task)
         if near is self.looks.remote.get(task):
             return self.looks.held[task]
         if near.view.promised.session == self.session.name and task not in self.lapses:
-            # Its claim may stand at voters that this one is not, and keeps everybody else off while it lives.
+            # Its claim may be stored at other voters, and blocks other claimants while it lives.
             return False
         return self.voter.blocks(near, self.session.name)

@@ -67,7 +67,7 @@ class Standing:
         return any(self._acked.get(each, 0) < end for each in self._hand.proposer.voters)
 
     def hopeless(self) -> bool:
-        """Whether an owner should claim anew, above the fence that some voter has promised.
+        """Whether an owner should claim again, above the fence that some voter has promised.
 
         That voter never takes this fence again, and its host shows nothing new for as long as this owner lives; if
         the others are silent, nothing is committed either, and nothing is fresh: such an owner neither acts nor

@@ -44,7 +44,7 @@ class Sweep:
         return fold.state in FINAL and fold.tip.seq == committed
 
     def dropped(self, task: str) -> None:
-        """A candidacy, or an ownership, is over: whoever waits for it begins to count anew."""
+        """A candidacy or an ownership has ended: restart the wait before the next claim."""
         self._claimable_since.pop(task, None)
 
     def _consider(self, task: str, stored: Stored) -> None:
@@ -76,12 +76,12 @@ class Sweep:
         if not isinstance(decision, Wait):
             car.stand(task, type(decision).__name__.lower())
         elif now - since > 300 + place * 200 and self._must_learn(task, stored, handoff):
-            # Nobody living tells it what of its journal is committed: whoever claims learns it, and so do all.
+            # No live owner reports the commit position. A claim establishes it for every voter.
             car.stand(task, "learn")
 
     def _ask_for_tombstone(self, task: str) -> None:
         car = self._car
-        # Its owner lives and says nothing of it any more: perhaps it has ended, and whoever knew has purged it.
+        # The owner is alive but no longer mentions the handoff: it may have ended and been purged elsewhere.
         keep_us = car.world.options.tombstones_ms * MS
         if car.voter is None or not keep_us:
             return

@@ -26,7 +26,7 @@ def journal(n: int) -> list[Entry]:
 
 
 def offer(world: World, n: int) -> Database:
-    """Somebody appends a journal of its own at the only voter."""
+    """Append a competing journal at the sole voter."""
     database = world.database
     assert database is not None
     assert database.voter is not None

@@ -144,7 +144,7 @@ def test_a_copy_that_missed_the_end_is_buried_although_its_owner_lives() -> None
 
 
 class PurgedWhileRead(Story):
-    """The owner is gone; who claims reads the journal entry by entry, and after the first the voter purges it."""
+    """The owner is gone; a claimant reads the journal entry by entry, and the voter purges it after the first."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, Options(safety_ms=8_000, bounds=Bounds(entries_max=1), reads_first=False))

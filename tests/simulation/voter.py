@@ -89,7 +89,7 @@ class Voter:
         self.heard, self.touched_us, self._kept = {}, {}, {}
 
     def boot(self) -> None:
-        """It lives again. Grants were times on a clock that may have begun anew."""
+        """Restart the voter. Its grants were timed by a clock that may have been reset."""
         self.sessions = SessionTable(self.clock.ms(), TTL_MS, MARGIN_MS)
         for task, stored in self.disk.written.items():
             if stored.view.granted is not None:
@@ -136,7 +136,7 @@ class Voter:
         return self._list[1]
 
     def knows_all(self, stored: Stored) -> bool:
-        """Whether it is the only voter of a journal: what it has is all that anybody can have been shown."""
+        """Whether it is a journal's only voter, and so has every entry that a client can have seen."""
         return self._alone(stored.entries, stored.view.committed)
 
     def _alone(self, entries: Sequence[Entry], committed: int) -> bool:

@@ -25,6 +25,6 @@ class Waits:
         return ready
 
     def taken(self) -> list[tuple[int, Then]]:
-        """All of it; it is somebody else's now."""
+        """Remove and return all waiters."""
         waiting, self._waiting = self._waiting, []
         return waiting

@@ -124,7 +124,7 @@ class World:
                 self.begin_client(task, 400, "x" * copy)
 
     def begin_client(self, task: str, within_ms: int, suffix: str = "") -> None:
-        """Somebody sends the message that a task begins with, in a while."""
+        """Schedule a client to send a task's first message."""
         rng = self.kernel.rng
         kind = LateClient if self.options.has("late") else Client
         client = kind(self, f"client{task[1:]}{suffix}", task, rng.choice(self.sidecars))
@@ -184,7 +184,7 @@ class World:
         return self.options.voters > 1
 
     def sets(self) -> list[Voters]:
-        """Every voter set that somebody may ask for a majority."""
+        """Return every voter set in which a majority may be sought."""
         found = [(*self.names,)] if self.listed else []
         for task in (MEMBERS, *self.works):
             for _, stored in self.journals(task):
@@ -208,7 +208,7 @@ class World:
         return not has_majority(self.sets(), kept)
 
     def dispatch_body(self, task: str) -> Json:
-        """Body of a ``dispatched`` entry: the same from whoever is sent the message."""
+        """Return the body of a ``dispatched`` entry, which is the same at every sidecar."""
         message = {"messageId": f"u-{task}", "role": "ROLE_USER", "parts": [{"text": "go"}]}
         return {"task": task, "handoff": "f" * 64, "intent": {"inputs": {"message": message}}}
 

@@ -319,9 +319,7 @@ async def test_followers_here_hear_of_a_word_that_comes_without_entries(
     peer_store: SqliteStore, local_voter: LocalVoter
 ) -> None:
     heard: list[tuple[frozenset[str] | None, bool]] = []
-    await peer_store.keep(
-        "name", "value"
-    )  # the first look at a file finds what others have written, whoever that was
+    await peer_store.keep("name", "value")  # the first poll reports all earlier writes, from any process
     peer_store.on_change(lambda tasks, urgent: heard.append((tasks, urgent)))
     log = grown("t", journal(1), A, [Draft(Kind.ORPHANED, b"{}")])
     await local_voter.append_soon(part("t", log, 0, A, 0, 3))
@@ -333,7 +331,7 @@ async def test_followers_here_hear_of_a_word_that_comes_without_entries(
     await local_voter.append_soon(part("t", log, 3, A, 3))
     assert len(heard) == 1  # given up, but nobody can know that yet
     await local_voter.append_soon(part("t", log, 4, A, 4))
-    assert heard[1:] == [(frozenset({"t"}), True)]  # somebody has to act
+    assert heard[1:] == [(frozenset({"t"}), True)]  # urgent: a sidecar has to act
 
 
 async def test_a_repeat_costs_no_row(peer_store: SqliteStore, local_voter: LocalVoter) -> None:

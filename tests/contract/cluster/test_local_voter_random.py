@@ -67,7 +67,7 @@ class Owner:
 
 
 class World:
-    """One voter, its reference, and everybody who ever owned the handoff."""
+    """One voter, its reference model, and every owner that the handoff has had."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)

@@ -147,7 +147,7 @@ def test_who_is_said_to_be_gone_is_so_however_late_an_earlier_answer_came(clock:
     assert heard.card("s1") == far, "it was heard of again"
 
 
-# What is told.
+# Notifications.
 
 
 async def topics_of(at: NotificationPublisher, told: list[str]) -> None:

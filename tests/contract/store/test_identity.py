@@ -55,7 +55,7 @@ def test_a_copy_is_another_voter(tmp_path: Path, how: str, caplog: pytest.LogCap
 
 
 def test_a_copy_that_votes_with_nobody_is_no_news(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Workers that begin with a copied store are told nothing that they could do anything about."""
+    """Workers that start on a copied store get no warning, since they could not act on it."""
     id_ = prepare(tmp_path / "one.db", alone=True)
     shutil.copy(tmp_path / "one.db", tmp_path / "copy.db")
     assert prepare(tmp_path / "copy.db", alone=True) != id_

@@ -19,7 +19,7 @@ async def waits(store: SqliteStore, task: str, since: int) -> None:
     await store.voter.append(asked, view_of(task, state="suspended", status_at=since))
 
 
-async def test_case_51_a_task_is_reported_once_for_each_question(store: SqliteStore) -> None:
+async def test_a_task_is_reported_once_for_each_question(store: SqliteStore) -> None:
     for task, since in (("old", 10), ("older", 5), ("young", 30)):
         await waits(store, task, since)
     await store.voter.append(beginning("running", A), view_of("running", status_at=1))

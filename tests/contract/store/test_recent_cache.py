@@ -16,7 +16,7 @@ LOG = journal(9)
 
 @pytest.fixture(autouse=True)
 async def followed(peer_store: SqliteStore, local_voter: LocalVoter) -> None:
-    """Somebody has read the first four entries and waits for more."""
+    """A subscriber has read the first four entries and waits for more."""
     await begun(local_voter, LOG[:4], 4)
     assert await peer_store.latest("t", 4, 9, ALL) == []
 

@@ -125,7 +125,7 @@ async def test_sessions_do_not_wait_behind_a_writer_that_hangs(store: SqliteStor
 
 
 async def test_a_death_is_heard_of_when_the_kernel_frees_the_lock(store: SqliteStore) -> None:
-    """No clock is asked: whoever listens can look at the facts at once."""
+    """No timeout is involved: a listener can check the session at once."""
     died: list[float] = []
     await store.sessions.register("a")
     other = await SqliteStore.open(store.path)

@@ -31,7 +31,7 @@ def moving(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
     event.set()
 
 
-async def test_case_39_who_waits_is_told_and_what_was_given_is_written_once(
+async def test_a_waiting_caller_gets_an_error_and_its_entries_are_written_once(
     store: SqliteStore, moving: threading.Event
 ) -> None:
     first = beginning("t", A)

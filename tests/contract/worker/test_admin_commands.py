@@ -56,7 +56,7 @@ def store(where: Path) -> Iterator[Store]:
 
 
 def busy(where: Path, handoff: str) -> subprocess.Popen[str]:
-    """A worker that has claimed a handoff and thinks; told to go on it writes, and says what it is told."""
+    """Start a worker that claims a handoff and waits. When resumed, it writes and prints the outcome."""
     command = [sys.executable, "-m", "tests.contract.worker.test_admin_commands", str(where), handoff]
     worker = subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     assert worker.stdout is not None

@@ -121,7 +121,7 @@ def test_what_is_spent_counts_over_owners_and_ends_it(
 
 
 def test_working_time_is_counted_over_owners_and_not_between_them(store: Store, time: Time) -> None:
-    """Kinds 17 and 21: it does not begin anew, and the world's clock has no say."""
+    """Kinds 17 and 21: a new owner does not reset working time, and the wall clock does not affect it."""
     handoff = dispatch(store, "count", budget={"max_wallclock_s": 100})
     with claim(store, handoff, "w1") as work:
         time.s += 60

@@ -1,4 +1,4 @@
-"""One owner at a time, whoever claims, releases, fails or dies (kinds 1 to 7 of the predecessor's faults)."""
+"""One owner at a time through claims, releases, errors and crashes (kinds 1 to 7 of the predecessor's faults)."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_of_many_that_recover_at_once_one_wins(opened: OpenStore) -> None:
 
 
 def race(handoff: str, stores: list[Store]) -> list[TaskContext]:
-    """Who owns it after three threads of each process have tried at once."""
+    """Race three threads per process for the claim; return the winners."""
     won: list[TaskContext] = []
     start = threading.Barrier(3 * len(stores))
 
@@ -105,7 +105,7 @@ def test_what_a_dead_owner_writes_late_is_refused_for_ever(shelf: Shelf) -> None
     handoff = dispatch(first, "count")
     late = claim(first, handoff, "w")
     late.checkpoint({"n": 1})
-    voters[0].die()  # as far as anybody can tell
+    voters[0].die()  # dead, as far as other processes can tell
     with claim(second, handoff, "w") as work:
         assert work.fence > late.fence
         work.checkpoint({"n": 2})

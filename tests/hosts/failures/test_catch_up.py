@@ -36,7 +36,7 @@ async def test_what_a_host_missed_reaches_it_although_the_owner_has_died(stage: 
     assert hosts[1].alive
 
 
-async def test_case_108_a_task_that_a_host_never_heard_of_reaches_it_although_its_owner_has_died(
+async def test_a_task_that_a_host_never_heard_of_reaches_it_although_its_owner_has_died(
     stage: Stage,
 ) -> None:
     """What it has then is proven, entry by entry: one byte that changes is noticed."""

@@ -16,10 +16,10 @@ from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happen
 
 HOUR_S, APART_S = 3600, 600
 LONGER_S = clocks.LOOKS_EVERY_S + 2 * (BRIEF["lease__ttl_ms"] + BRIEF["lease__margin_ms"]) / 1000
-"""A process looks at its clock anew, and leases that were counted by it would have run out."""
+"""Long enough for a process to reread its clock offset, and for wall-clock leases to expire."""
 
 
-async def test_cases_33_34_leases_are_not_counted_by_clocks_that_jump_and_differ(stage: Stage) -> None:
+async def test_leases_are_not_counted_by_clocks_that_jump_and_differ(stage: Stage) -> None:
     """Kind 21, among sidecars."""
     library = clocks.library()
     if not library:

@@ -17,7 +17,7 @@ TEXT = "steps=12 pace=0.01 hold=6"
 ORPHANS = 12
 
 
-async def test_case_39_a_host_whose_disk_stands_still_says_so_and_keeps_nobody_waiting(
+async def test_a_host_whose_disk_stands_still_says_so_and_keeps_nobody_waiting(
     stage: Stage, tmp_path: Path
 ) -> None:
     agents = [stage.agent("long") for _ in range(3)]
@@ -47,7 +47,7 @@ async def says_why(stage: Stage, host: SidecarProcess) -> bool:
     return any("has not completed" in reason for reason in await stage.reasons(host))
 
 
-async def test_case_21_reads_that_fail_now_and_then_leave_no_orphan_of_a_host_that_died(
+async def test_reads_that_fail_now_and_then_leave_no_orphan_of_a_host_that_died(
     stage: Stage, tmp_path: Path
 ) -> None:
     """One in three fails at both hosts that are left, until they have recovered what the third one ran."""

@@ -24,7 +24,7 @@ SECRET = "what all of them know"
 
 
 def refusals(at: SidecarProcess, peer: SidecarProcess) -> list[str]:
-    """What its operators were told of a peer with another secret."""
+    """Return what the sidecar logged about a peer with a different secret."""
     return [line for line in alarms(at) if line.startswith(f"peer {peer.name} at ") and "secret" in line]
 
 
@@ -39,7 +39,7 @@ async def test_a_member_that_comes_back_with_another_secret(stage: Stage) -> Non
     assert told.startswith("the session cannot be renewed: 1 of 3 members confirmed the lease")
     assert "error" in await stage.rpc(c, "SendMessage", message("steps=1"))
     for each in (a, b):
-        # Whoever dials is refused, by either side: that it was counted does not say that this host has dialled.
+        # Either side may dial and be refused, so a counted refusal does not prove that this host dialled.
         (told,) = await wait_for(partial(refusals, each, c))
         assert "different cluster secrets (secret); give every sidecar of the cluster the same" in told
         assert await refused(stage, each, "peers_refused", "secret") >= 1
@@ -180,7 +180,7 @@ async def test_a_member_that_answers_slowly_slows_nobody(stage: Stage) -> None:
             begin = time.monotonic()
             tasks.append(await done(stage, host))
             times.append(time.monotonic() - begin)
-        # Each append of a task would cost 0.6 s if anybody waited for the slow one, and there are four and more.
+        # Waiting for the slow peer would cost 0.6 s per append, and a task has at least four.
         assert sorted(times)[1] < 1.2
         for task in tasks:
             await completed(stage, task, *hosts)

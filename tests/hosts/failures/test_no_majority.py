@@ -20,7 +20,7 @@ from tests.integration.takeover.test_grpc_clients import asking
 from tests.integration.tasks.test_followups import asked
 
 AT_ONCE_S = 1.0
-"""An HTTP+JSON client is told the status of an error only where the response has not begun (decision 0005)."""
+"""An HTTP+JSON client gets an error status only if the response has not begun (decision 0005)."""
 
 
 async def _knows(stage: Stage, at: SidecarProcess) -> bool:
@@ -78,7 +78,7 @@ def _agents(stage: Stage, count: int) -> list[AgentProcess]:
 
 
 @pytest.mark.parametrize("hosts_of", [partial(cluster), partial(pair)], ids=["two of three", "of a pair"])
-async def test_case_34_new_work_is_refused_at_once_while_the_others_are_gone(stage: Stage, hosts_of: Any) -> None:
+async def test_new_work_is_refused_at_once_while_the_others_are_gone(stage: Stage, hosts_of: Any) -> None:
     agents = _agents(stage, 2 if hosts_of.func is pair else 3)
     a, *others = hosts = hosts_of(stage, agents, grpc_port=free_port(), **LEASE)
     await stage.ready()
@@ -102,7 +102,7 @@ async def test_case_34_new_work_is_refused_at_once_while_the_others_are_gone(sta
     await verify(stage, hosts)
 
 
-async def test_case_36_a_host_that_is_cut_off_refuses_at_once_and_after_a_blip_takes_everything(
+async def test_a_host_that_is_cut_off_refuses_at_once_and_after_a_blip_takes_everything(
     stage: Stage,
 ) -> None:
     async with Walls(stage, _agents(stage, 3), grpc_port=free_port(), **LEASE) as walls:

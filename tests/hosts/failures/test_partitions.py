@@ -29,7 +29,7 @@ async def _one_task(stage: Stage, hosts: Sequence[SidecarProcess], seen: Recordi
         assert "".join(part["text"] for part in artifact["parts"]) == whole(12)
 
 
-async def test_case_28_two_hosts_that_take_each_other_for_dead_write_no_task_twice(stage: Stage) -> None:
+async def test_two_hosts_that_take_each_other_for_dead_write_no_task_twice(stage: Stage) -> None:
     """Each is the only voter of what the other one runs: it takes that over, and its own run is heard no more."""
     agents = [stage.agent("long") for _ in range(2)]
     async with Walls(stage, agents, "pair") as walls:
@@ -54,7 +54,7 @@ async def test_case_28_two_hosts_that_take_each_other_for_dead_write_no_task_twi
         await verify(stage, hosts)
 
 
-async def test_cases_28_38_an_owner_that_is_cut_off_from_two_others_stops_and_shows_nothing_more(
+async def test_an_owner_that_is_cut_off_from_two_others_stops_and_shows_nothing_more(
     stage: Stage,
 ) -> None:
     agents = [stage.agent("long") for _ in range(3)]
@@ -84,7 +84,7 @@ async def test_cases_28_38_an_owner_that_is_cut_off_from_two_others_stops_and_sh
         await verify(stage, hosts)
 
 
-async def test_case_36_a_cut_that_is_shorter_than_a_lease_changes_nothing(stage: Stage) -> None:
+async def test_a_cut_that_is_shorter_than_a_lease_changes_nothing(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(3)]
     async with Walls(stage, agents, lease__ttl_ms=5000) as walls:
         a, *_ = hosts = walls.hosts
@@ -103,8 +103,8 @@ async def test_case_36_a_cut_that_is_shorter_than_a_lease_changes_nothing(stage:
         await verify(stage, hosts)
 
 
-async def test_cases_25_29_37_nobody_hears_anybody_and_later_all_are_at_work_again(stage: Stage) -> None:
-    """An orphan that none of them can acquire is run by none; who was taken for dead is found again."""
+async def test_nobody_hears_anybody_and_later_all_are_at_work_again(stage: Stage) -> None:
+    """No host runs an orphan that it cannot claim; hosts declared dead are rediscovered."""
     agents = [stage.agent("long") for _ in range(3)]
     async with Walls(stage, agents) as walls:
         a, b, c = hosts = walls.hosts

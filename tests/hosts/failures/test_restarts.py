@@ -17,12 +17,12 @@ TEXT = "steps=12 pace=0.01 hold=6"
 CYCLES = 9
 
 
-async def test_cases_20_30_the_whole_cluster_is_restarted_and_the_run_that_lived_through_it_is_found(
+async def test_the_whole_cluster_is_restarted_and_the_run_that_lived_through_it_is_found(
     stage: Stage,
 ) -> None:
     """What comes at once, while the hosts look for what they ran, is run once as well."""
     agents = [stage.agent("long") for _ in range(3)]
-    # As long as by default: who is back within a lease comes before those that would run it again.
+    # The default lease: a host that returns within it has priority over hosts that would rerun the task.
     hosts = cluster(stage, agents, **LEASE)
     await stage.ready()
     seen = stage.send(hosts[0], TEXT)
@@ -48,7 +48,7 @@ async def test_cases_20_30_the_whole_cluster_is_restarted_and_the_run_that_lived
     await verify(stage, hosts)
 
 
-async def test_cases_77_78_a_rolling_restart_of_the_hosts_is_not_noticed_at_the_third(stage: Stage) -> None:
+async def test_a_rolling_restart_of_the_hosts_is_not_noticed_at_the_third(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b, gate = hosts = cluster(stage, [*agents, None])
     await stage.ready()
@@ -65,7 +65,7 @@ async def test_cases_77_78_a_rolling_restart_of_the_hosts_is_not_noticed_at_the_
     await verify(stage, hosts)
 
 
-async def test_case_23_a_newer_host_of_the_same_name_comes_while_the_older_one_drains(stage: Stage) -> None:
+async def test_a_newer_host_of_the_same_name_can_start_while_the_older_one_drains(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(2)]
     older, b, gate = hosts = cluster(stage, [agents[0], None, None])
     await stage.ready()
@@ -87,7 +87,7 @@ async def test_case_23_a_newer_host_of_the_same_name_comes_while_the_older_one_d
     assert b.alive
 
 
-async def test_case_26_hosts_that_crash_over_and_over_agree_in_the_end_that_all_is_well(stage: Stage) -> None:
+async def test_hosts_that_crash_over_and_over_agree_in_the_end_that_all_is_well(stage: Stage) -> None:
     """Two of three each time, also while they start."""
     hosts = cluster(stage, [stage.agent("long") for _ in range(3)])
     await stage.ready()

@@ -12,7 +12,7 @@ from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happen
 from tests.integration.tasks.test_followups import asked, changing_ids, ids_stay
 
 
-async def test_case_41_a_task_is_known_at_every_host_at_once(stage: Stage) -> None:
+async def test_a_task_is_known_at_every_host_at_once(stage: Stage) -> None:
     a, b, c = hosts = cluster(stage, [stage.agent("long") for _ in range(3)])
     await stage.ready()
     seen = stage.send(a, "steps=5 pace=0.01")
@@ -34,7 +34,7 @@ async def test_case_41_a_task_is_known_at_every_host_at_once(stage: Stage) -> No
     await verify(stage, hosts)
 
 
-async def test_case_81_an_agent_dies_and_another_hosts_agent_goes_on(stage: Stage) -> None:
+async def test_an_agent_dies_and_another_hosts_agent_goes_on(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(3)]
     a, b, _ = hosts = cluster(stage, agents)
     await stage.ready()
@@ -51,7 +51,7 @@ async def test_case_81_an_agent_dies_and_another_hosts_agent_goes_on(stage: Stag
     await verify(stage, hosts)
 
 
-async def test_case_42_a_host_is_destroyed(stage: Stage) -> None:
+async def test_a_task_survives_the_destruction_of_its_host(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(3)]
     a, b, c = hosts = cluster(stage, agents)
     await stage.ready()
@@ -132,7 +132,7 @@ async def test_a_wish_to_cancel_that_comes_to_another_host_reaches_the_owner(sta
     await verify(stage, hosts)
 
 
-async def test_case_112_a_wish_to_cancel_that_comes_while_nobody_owns_the_task_is_heard_by_its_next_owner(
+async def test_a_wish_to_cancel_that_comes_while_nobody_owns_the_task_is_heard_by_its_next_owner(
     stage: Stage,
 ) -> None:
     """The lease of the host that was destroyed lasts its usual three seconds: until then nobody may act."""
@@ -148,11 +148,11 @@ async def test_case_112_a_wish_to_cancel_that_comes_while_nobody_owns_the_task_i
     stage.go()
     for each in (b, c):
         await wait_for(partial(state_is, stage, each, seen.task_id, "TASK_STATE_CANCELED"))
-    assert not any(each.journal() for each in agents[1:])  # whoever took it over had heard of the wish before
+    assert not any(each.journal() for each in agents[1:])  # the new owner already knew of the cancel
     await verify(stage, [b, c])
 
 
-async def test_case_50_agent_ids_that_change_at_every_turn_are_seen_at_no_host(stage: Stage) -> None:
+async def test_agent_ids_that_change_at_every_turn_are_seen_at_no_host(stage: Stage) -> None:
     """Each turn of the conversation comes to another host."""
     async with changing_ids() as agent:
         hosts = cluster(stage, [agent.url] * 3)

@@ -197,7 +197,7 @@ async def test_a_joined_standby_goes_on_where_no_voter_has_an_agent_any_more(sta
 
 
 async def test_voters_without_agents_keep_what_joined_standbys_run(stage: Stage) -> None:
-    """Three gateways with votes, two standbys without, a gateway without: whoever dies, the stream goes on."""
+    """Three voting gateways, two non-voting standbys, one non-voting gateway: streams survive any one crash."""
     hosts = cluster(stage, [None, None, None])
     agents = [stage.agent("long") for _ in range(2)]
     standbys = [joined_standby(stage, hosts, agent, f"s{at}") for at, agent in enumerate(agents)]

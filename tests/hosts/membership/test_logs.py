@@ -55,7 +55,7 @@ async def test_a_host_that_dies_and_returns_is_one_line_each(stage: Stage) -> No
         (told,) = alarms(each)
         assert told.startswith(f"peer c at {address(c)} was lost: the connection was cut, and cannot be reached: ")
         refused = f"connection refused, nothing listens on port {address(c).rpartition(':')[2]} there"
-        # Whoever dials while it dies still meets its listener.
+        # A peer that dials while the host is dying may still reach its listener.
         whys = (refused, "it closed the connection at once", "the connection was cut")
         assert told.endswith(tuple(f"{why}; redialling until it answers" for why in whys)), told
         ((level, told),) = logged(each, "connected to peer c", "again after")

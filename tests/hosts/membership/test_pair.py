@@ -127,7 +127,7 @@ async def test_while_the_voter_is_away_nothing_begins_and_what_runs_waits_for_it
     await verify(stage, hosts)
 
 
-async def test_case_43_one_message_at_both_hosts_is_one_task(stage: Stage) -> None:
+async def test_one_message_at_both_hosts_is_one_task(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(2)]
     a, b = hosts = pair(stage, agents)
     await stage.ready()
@@ -244,7 +244,7 @@ async def test_what_was_begun_and_never_reached_the_voter_is_settled_once_it_is_
     await verify(stage, hosts)
 
 
-async def test_case_24_a_host_that_stood_still_is_replaced_and_its_clients_stream_goes_on(stage: Stage) -> None:
+async def test_a_host_that_stood_still_is_replaced_and_its_clients_stream_goes_on(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(2)]
     a, b = hosts = pair(stage, agents)
     await stage.ready()

@@ -99,7 +99,7 @@ async def test_an_address_of_the_sidecar_itself_is_no_refusal(
         dialling = asyncio.create_task(to.run_forever())
 
         def dialled_again() -> bool:
-            to.needed()  # whoever waits for a majority looks for all who are missing
+            to.needed()  # a caller that waits for a majority redials every missing peer
             return to.itself and len(dials) >= 3
 
         await until(dialled_again)  # the address may be another sidecar's later
@@ -198,7 +198,7 @@ async def test_a_recorded_handshake_is_of_no_use_again() -> None:
 
 
 async def test_a_port_without_the_secret_is_not_told_one() -> None:
-    """Who pretends to be a peer's port gets a hello, and no proof to try secrets on."""
+    """A fake peer port gets a hello, but no proof against which it could test secrets."""
     got: list[bytes] = []
 
     async def pretends(request: aiohttp.web.BaseRequest) -> aiohttp.web.StreamResponse:
@@ -223,7 +223,7 @@ async def test_what_is_no_websocket_of_a_peer_is_answered_by_http() -> None:
         assert (await session.get(end.url + PATH)).status == 400
         with pytest.raises(aiohttp.WSServerHandshakeError) as page:
             await session.ws_connect(end.url + PATH, origin="http://127.0.0.1:8080")
-        assert page.value.status == 403  # a page in somebody's browser
+        assert page.value.status == 403  # a request from a web page
         reader, writer = await asyncio.open_connection(*end.url.removeprefix("http://").split(":"))
         writer.write(
             f"GET {PATH} HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: ".encode() + b"\xff\r\n\r\n"

@@ -24,7 +24,7 @@ Answers = Callable[[Ask], list[bytes]]
 
 @asynccontextmanager
 async def answering(answers: Answers) -> AsyncIterator[tuple[PeerLink, list[Message], list[Rejected]]]:
-    """A link to a port that answers as it is told; what it heard, and why connections ended."""
+    """Yield a link to a scripted port, the messages that the port received, and why connections ended."""
     heard: list[Message] = []
     ended: list[Rejected] = []
 

@@ -43,7 +43,7 @@ async def test_a_silent_line_is_noticed_and_dialled_anew(monkeypatch: pytest.Mon
         answered, (why,) = await asyncio.wait_for(outcomes(waiting), 20)
         assert (answered, "lost" in why) == (0, True)
         line.silent = False
-        line.cut()  # whoever dialled while it was silent has learnt nothing
+        line.cut()  # drop connections dialled during the silence
         await until(lambda: to.connected)
         assert await to.renew(LIFE, CARD)
         assert line.made >= 2

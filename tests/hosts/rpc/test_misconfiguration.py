@@ -97,7 +97,7 @@ async def test_two_clusters_that_point_at_each_other(stage: Stage) -> None:
     assert (status, found["formed"], found["wrong"]) == (1, True, found["wrong"][:1])
     assert f"peer at {address(c)} refuses this sidecar" in found["wrong"][0]
 
-    # A new host that is told of both joins neither, and writes nothing into either.
+    # A new host that is configured with both joins neither, and writes to neither.
     e = peered(stage, "e", ports[4], *ports)
     told = await _reason(stage, e, "different clusters")
     clusters = [(await report(each))[1]["cluster"] for each in (a, c)]

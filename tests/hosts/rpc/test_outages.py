@@ -61,7 +61,7 @@ async def test_a_peer_that_is_heard_of_is_dialled_at_once(monkeypatch: pytest.Mo
 async def test_a_peer_that_is_needed_is_dialled_soon_and_not_more_often_than_that(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A client was told that no majority answers while the host that made one had been back for two seconds."""
+    """Regression: a client got a no-majority error two seconds after the missing host had returned."""
     async with port() as end:
         at, url = end.listener.getsockname()[1], end.url
     monkeypatch.setattr(client, "DIAL_AGAIN_S", (60.0, 60.0))
@@ -100,7 +100,7 @@ async def test_a_peer_that_comes_back_is_found() -> None:
                     task.cancel()
             answered, failed = await outcomes(*waiting)
             assert (answered, len(failed)) == (0, 10)  # nobody knows what became of them
-            assert len({id(each.exception()) for each in waiting}) == 10  # who keeps one does not keep them all
+            assert len({id(each.exception()) for each in waiting}) == 10  # each waiter has its own exception
             assert changes == [False]
             await until(lambda: "cannot be reached" in to.problem)
             async with port("south", at=at) as again:

@@ -260,7 +260,7 @@ async def test_a_peer_in_another_process_that_stands_still_and_dies() -> None:
             await to.renew(LIFE, CARD)
         os.kill(there.pid, signal.SIGCONT)
         async with asyncio.timeout(30):
-            while True:  # the connection may be dialled anew meanwhile
+            while True:  # the connection may be redialled meanwhile
                 try:
                     assert await to.renew(LIFE, CARD)
                     break

@@ -125,5 +125,5 @@ async def journal(stage: Stage, at: SidecarProcess, task: str) -> list[Entry]:
 
 
 async def voters(stage: Stage, at: SidecarProcess, task: str) -> Voters:
-    """Who keeps a task, by the file of a host."""
+    """Return a task's voters, as recorded in one host's store."""
     return VoterSets(((),)).follow(await journal(stage, at, task)).newest

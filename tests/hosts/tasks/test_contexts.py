@@ -17,7 +17,7 @@ from tests.integration.support.unstable_ids_agent import SENDS, MintingAgent
 TURNS = 8
 
 
-async def test_case_51_a_client_that_goes_on_at_once_stays_in_its_agents_context(stage: Stage) -> None:
+async def test_a_client_that_goes_on_at_once_stays_in_its_agents_context(stage: Stage) -> None:
     """What an agent said a moment ago is known here, though the hosts' files hear a little later of it."""
     async with MintingAgent() as agent:
         hosts = cluster(stage, [agent.url, stage.agent("long"), stage.agent("long")])

@@ -29,7 +29,7 @@ LEASE: Json = {"lease__ttl_ms": 6000, "lease__margin_ms": 300}
 async def begun(
     running: AsyncExitStack, at: SidecarProcess, binding: str, sent: Json, tries: int = 5
 ) -> tuple[Json, AsyncIterator[Json]]:
-    """The first event and those to come. Where voters take over 2 s to write, a client is told to send again."""
+    """Return the first event and the rest. If voters take over 2 s to write, the client must resend."""
     try:
         events = await running.enter_async_context(streamed(at, binding, sent))
         return await anext(events), events
@@ -41,8 +41,8 @@ async def begun(
 
 
 @pytest.mark.parametrize("binding", PLACES)
-async def test_cases_63_and_103_everything_arrives_though_the_owners_host_dies(stage: Stage, binding: str) -> None:
-    """Client, joined gateway, owner, voters; who takes over has the message from the journal's copies alone."""
+async def test_everything_arrives_though_the_owners_host_dies(stage: Stage, binding: str) -> None:
+    """Client, joined gateway, owner, voters; the new owner gets the message only from journal replicas."""
     speakers, sent = [Speaker(binding, pause_at=5) for _ in range(3)], everything()
     async with AsyncExitStack() as running:
         agents = [await running.enter_async_context(each.agent()) for each in speakers]

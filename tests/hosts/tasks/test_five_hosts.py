@@ -201,7 +201,7 @@ async def test_everybody_is_heard_of_by_everybody(five: Five) -> None:
 
 
 async def test_whoever_lies_costs_time_and_nothing_else(five: Five) -> None:
-    """A member that knows the secret tells everybody that all are gone and who owns what: none of it is true."""
+    """A member with the secret gossips false deaths and false owners to all the others."""
     stage = five.stage
     report = (await stage.web.get(f"{five.a.control}/cluster")).json()
     liar = HandshakeConfig(Identity("liar", "f" * 32, 1, "gateway", "", report["cluster"]), b"")
@@ -227,7 +227,7 @@ async def test_whoever_lies_costs_time_and_nothing_else(five: Five) -> None:
     assert third.text == "2 answers, the last was two"
     as_if_nothing_had_happened(running, steps(20), whole(20))
     for host in five.hosts:
-        for name in "abcde":  # whoever is accused says that it lives
+        for name in "abcde":  # a suspected host refutes the suspicion
             await wait_for(partial(stands, five, host, name, "alive"), what=f"{host.name} takes {name} for living")
 
 

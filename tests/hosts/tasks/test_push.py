@@ -8,7 +8,7 @@ from tests.integration.support.stage import Stage, wait_for
 from tests.integration.support.webhook import receiving
 
 
-async def test_case_89_a_host_dies_between_a_post_and_its_mark(stage: Stage) -> None:
+async def test_delivery_continues_when_a_host_dies_between_a_post_and_its_mark(stage: Stage) -> None:
     key = stage.directory / "secret"
     key.write_text("s" * 40)
     agents = [stage.agent("long", "--push") for _ in range(3)]

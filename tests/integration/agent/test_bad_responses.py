@@ -32,7 +32,7 @@ AT_ONCE = [
 AFTER_AN_EVENT = [bad.clean_end, bad.reset, bad.hang_up, bad.half_event, bad.garbage_event]
 
 
-async def test_case_14_an_answer_that_is_none_is_told_to_every_kind_of_client(stage: Stage) -> None:
+async def test_an_invalid_answer_is_reported_to_every_kind_of_client(stage: Stage) -> None:
     async with RawAgent(bad.good) as agent:
         sidecar = stage.sidecar(agent.url)
         await stage.ready()
@@ -84,7 +84,7 @@ async def test_a_connection_that_breaks_before_an_answer_is_made_again(stage: St
     await stage.verify()
 
 
-async def test_case_2_a_stream_that_ends_too_early_is_not_the_end_of_the_task(stage: Stage) -> None:
+async def test_a_stream_that_ends_too_early_is_not_the_end_of_the_task(stage: Stage) -> None:
     """The tasks complete two seconds later (the issue's five, times 0.4), and no client asks meanwhile."""
     scripts = {script.__name__: script for script in AFTER_AN_EVENT}
 
@@ -123,7 +123,7 @@ async def test_case_2_a_stream_that_ends_too_early_is_not_the_end_of_the_task(st
     await stage.verify()
 
 
-async def test_case_17_a_run_that_leads_to_nothing_is_parked_where_an_operator_sees_it(stage: Stage) -> None:
+async def test_a_run_that_leads_to_nothing_is_parked_where_an_operator_sees_it(stage: Stage) -> None:
     """Thirty minutes without progress are 2.5 s here (factor 1/720), longer than any pause between two looks."""
     says_so = answer(task(WORKING)["task"])
     play = Play(
@@ -157,7 +157,7 @@ async def test_case_17_a_run_that_leads_to_nothing_is_parked_where_an_operator_s
     await stage.verify()
 
 
-async def test_case_18_everything_is_journalled_when_the_client_has_long_gone(stage: Stage) -> None:
+async def test_everything_is_journalled_when_the_client_has_long_gone(stage: Stage) -> None:
     pieces = [chunk(f"{number} ", append=number > 0) for number in range(50)]
     play = Play(SendStreamingMessage=stream(task(WORKING), *pieces, status(COMPLETED), pause_s=0.01))
     async with RawAgent(play) as agent:

@@ -203,7 +203,7 @@ def certified(directory: Path) -> tuple[bytes, bytes]:
 async def test_an_agent_at_an_https_address_is_asked_with_tls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever is trusted over HTTP is trusted over gRPC, and nobody else is."""
+    """gRPC trusts exactly the certificates that HTTP trusts."""
 
     async def get(_: Any, __: Any) -> pb.Task:
         return ParseDict(TASK, pb.Task())

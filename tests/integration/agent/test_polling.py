@@ -116,7 +116,7 @@ async def test_close_ends_a_polled_run_while_it_sleeps_and_while_it_asks(script:
         assert run.end.kind is EndKind.CLOSED
 
 
-async def test_case_97_the_card_of_an_agent_below_a_path_may_be_at_the_origin() -> None:
+async def test_the_card_of_an_agent_below_a_path_may_be_at_the_origin() -> None:
     async with RawAgent(scripts.good) as agent:
         for url in (agent.url, agent.url + "/v3/a2a/x/"):
             link = HttpAgentLink(url)

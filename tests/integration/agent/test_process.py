@@ -135,7 +135,7 @@ async def test_reattaching_to_a_run_that_is_still_alive() -> None:
         link = HttpAgentLink(url)
         run = await link.start(params("steps=20 pace=0.02 status=0"), {})
         _, task = await first_task(run)
-        await run.close()  # closing is not cancelling (case 68)
+        await run.close()  # closing is not cancelling
         found = await link.get(task)
         assert found is not None
         assert found["status"]["state"] in {"TASK_STATE_SUBMITTED", "TASK_STATE_WORKING"}

@@ -89,7 +89,7 @@ async def test_a_cancelled_reader_leaves_no_connection() -> None:
         assert run.end.kind is EndKind.CLOSED
 
 
-async def test_case_75_a_small_pool_survives_a_thousand_aborted_runs() -> None:
+async def test_a_small_pool_survives_a_thousand_aborted_runs() -> None:
     async with Linked(scripts.silent, AgentSettings(connections_max=4), card=True) as (link, agent):
         assert await link.refresh()
         for number in range(250):

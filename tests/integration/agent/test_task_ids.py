@@ -21,7 +21,7 @@ def seen_of(*turns: Recording) -> str:
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
 @pytest.mark.parametrize("binding", BINDINGS)
-async def test_case_50_each_turn_has_another_id_and_clients_see_the_first(
+async def test_each_turn_has_another_id_and_clients_see_the_first(
     stage: Stage, binding: str, streaming: bool
 ) -> None:
     async with MintingAgent(streaming=streaming) as agent:
@@ -45,7 +45,7 @@ async def test_case_50_each_turn_has_another_id_and_clients_see_the_first(
 
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
-async def test_case_50_reads_subscriptions_and_cancels_reach_the_turn_that_is_at_work(
+async def test_reads_subscriptions_and_cancels_reach_the_turn_that_is_at_work(
     stage: Stage, streaming: bool
 ) -> None:
     async with MintingAgent(streaming=streaming) as agent:
@@ -68,7 +68,7 @@ async def test_case_50_reads_subscriptions_and_cancels_reach_the_turn_that_is_at
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
 @pytest.mark.parametrize("last", ["first", "second", "second slow"])
-async def test_case_50_a_message_to_a_task_at_work_is_answered_by_another_task(
+async def test_a_message_to_a_task_at_work_is_answered_by_another_task(
     stage: Stage, last: str, streaming: bool
 ) -> None:
     """Nothing of either is lost, and the task ends with the one that ends last, also if its answer begins late."""
@@ -98,7 +98,7 @@ async def test_case_50_a_message_to_a_task_at_work_is_answered_by_another_task(
         await stage.verify()
 
 
-async def test_case_50_a_task_id_that_is_another_ones_by_now_is_not_followed(stage: Stage) -> None:
+async def test_a_task_id_that_is_another_ones_by_now_is_not_followed(stage: Stage) -> None:
     """An agent that counts its tasks begins again with its first id after a restart."""
     async with MintingAgent(names=["task-1", "task-1", "task-1"]) as agent:
         a = stage.sidecar(agent.url)
@@ -111,7 +111,7 @@ async def test_case_50_a_task_id_that_is_another_ones_by_now_is_not_followed(sta
         agent.held["task-1"].set()
         await theirs.ended()
         assert list(theirs.texts.values()) == ["heard theirs hold end"]
-        await wait_for(lambda: len(agent.asked(*SENDS)) == 3)  # begun anew, and not taken for the other one
+        await wait_for(lambda: len(agent.asked(*SENDS)) == 3)  # restarted, not mistaken for the other task
         agent.held["task-1"].set()
         await first.ended()
         assert first.completed
@@ -119,7 +119,7 @@ async def test_case_50_a_task_id_that_is_another_ones_by_now_is_not_followed(sta
 
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
-async def test_case_51_a_message_with_a_context_alone_is_a_task_of_its_own_in_the_agents_context(
+async def test_a_message_with_a_context_alone_is_a_task_of_its_own_in_the_agents_context(
     stage: Stage, streaming: bool
 ) -> None:
     async with MintingAgent(streaming=streaming) as agent:
@@ -144,7 +144,7 @@ async def test_case_51_a_message_with_a_context_alone_is_a_task_of_its_own_in_th
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
 @pytest.mark.parametrize("how", ["stream", "blocking", "REST", "GRPC"])
-async def test_case_51_a_message_with_a_context_alone_that_its_agent_takes_for_an_answer_is_one(
+async def test_a_message_with_a_context_alone_that_its_agent_takes_for_an_answer_is_one(
     stage: Stage, how: str, streaming: bool
 ) -> None:
     """The client sees the task that it knows go on, and nothing of it waits for ever."""
@@ -173,7 +173,7 @@ async def test_case_51_a_message_with_a_context_alone_that_its_agent_takes_for_a
 
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
-async def test_case_50_the_next_owner_knows_the_ids_of_the_last_turn(stage: Stage, streaming: bool) -> None:
+async def test_the_next_owner_knows_the_ids_of_the_last_turn(stage: Stage, streaming: bool) -> None:
     async with MintingAgent(streaming=streaming) as agent:
         a, b = (stage.sidecar(agent.url, **BRIEF) for _ in range(2))
         await stage.ready()
@@ -202,7 +202,7 @@ async def test_case_50_the_next_owner_knows_the_ids_of_the_last_turn(stage: Stag
 
 
 @pytest.mark.parametrize("way", [*BINDINGS, "0.3"])
-async def test_case_50_other_tasks_that_a_message_refers_to_are_named_as_the_agent_knows_them(
+async def test_other_tasks_that_a_message_refers_to_are_named_as_the_agent_knows_them(
     stage: Stage, way: str
 ) -> None:
     older = {"url": "http://agent.invalid:1/rpc", "protocolBinding": "JSONRPC", "protocolVersion": "0.3"}

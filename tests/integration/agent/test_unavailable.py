@@ -125,7 +125,7 @@ async def test_a_message_waits_for_an_agent_that_is_being_restarted(stage: Stage
     await stage.verify()
 
 
-async def test_case_26_what_comes_before_a_restarted_agent_has_answered_belongs_to_its_group(stage: Stage) -> None:
+async def test_what_comes_before_a_restarted_agent_has_answered_belongs_to_its_group(stage: Stage) -> None:
     """The group is the card's name, and that card was read in an earlier life only."""
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each) for each in agents)
@@ -201,7 +201,7 @@ async def test_a_message_whose_last_agent_dies_before_it_is_sent_is_refused_in_t
 
 
 async def test_a_message_that_was_given_up_begins_when_it_is_sent_again(stage: Stage) -> None:
-    """Its sidecar died while it waited for an agent, so its client was told nothing."""
+    """The sidecar died while it waited for an agent, so the client got no response."""
     port, asked = free_port(), message("hello")
     async with RawAgent(good, port=port):
         sidecar = stage.sidecar(f"http://127.0.0.1:{port}", agent__absent_timeout_s=1)

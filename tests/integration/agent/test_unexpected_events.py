@@ -39,7 +39,7 @@ def sized(size: int) -> Script:
     return stream(task(WORKING), chunk("x" * size, append=False), status(COMPLETED))
 
 
-async def test_case_63_large_events_pass_and_one_above_the_limit_fails_one_task(stage: Stage) -> None:
+async def test_large_events_pass_and_one_above_the_limit_fails_one_task(stage: Stage) -> None:
     async def by_text(exchange: Exchange) -> None:
         await sized(int(exchange.rpc["params"]["message"]["parts"][0]["text"]))(exchange)
 
@@ -66,7 +66,7 @@ async def test_case_63_large_events_pass_and_one_above_the_limit_fails_one_task(
 
 
 @pytest.mark.parametrize("opening", [True, False])
-async def test_case_64_a_line_without_end_costs_one_task_and_no_memory(stage: Stage, opening: bool) -> None:
+async def test_a_line_without_end_costs_one_task_and_no_memory(stage: Stage, opening: bool) -> None:
     async def endless_at_once(exchange: Exchange) -> None:
         await exchange.head()
         while True:
@@ -97,9 +97,7 @@ async def test_case_64_a_line_without_end_costs_one_task_and_no_memory(stage: St
 
 
 @pytest.mark.parametrize("pause_s", [0, 0.05])
-async def test_case_111_the_first_terminal_counts_and_what_follows_is_counted(
-    stage: Stage, pause_s: float
-) -> None:
+async def test_the_first_terminal_counts_and_what_follows_is_counted(stage: Stage, pause_s: float) -> None:
     late = (status(CANCELED), status(WORKING), chunk("late", append=False), task(FAILED))
     play = Play(SendStreamingMessage=stream(task(WORKING), status(COMPLETED), *late, pause_s=pause_s))
     async with RawAgent(play) as agent:
@@ -122,7 +120,7 @@ async def test_case_111_the_first_terminal_counts_and_what_follows_is_counted(
     await stage.verify()
 
 
-async def test_case_52_ids_are_filled_and_events_about_something_else_are_dropped_and_counted(
+async def test_ids_are_filled_and_events_about_something_else_are_dropped_and_counted(
     stage: Stage,
 ) -> None:
     other = status(WORKING, "of another task", taskId="t2")
@@ -147,7 +145,7 @@ async def test_case_52_ids_are_filled_and_events_about_something_else_are_droppe
     await stage.verify()
 
 
-async def test_case_50_an_agent_that_changes_its_ids_is_one_task_to_the_client(stage: Stage) -> None:
+async def test_an_agent_that_changes_its_ids_is_one_task_to_the_client(stage: Stage) -> None:
     turn = 0
 
     async def another_id_each_turn(exchange: Exchange) -> None:
@@ -190,7 +188,7 @@ async def test_a_task_that_is_made_up_is_in_the_context_that_its_agent_opened(st
         await stage.verify()
 
 
-async def test_case_79_chunks_for_no_artifact_after_the_last_one_and_in_place_of_all_are_kept(
+async def test_chunks_for_no_artifact_after_the_last_one_and_in_place_of_all_are_kept(
     stage: Stage,
 ) -> None:
     """An artifact that begins with a continuation, goes on after its last chunk, and is then replaced."""
@@ -219,8 +217,8 @@ async def test_case_79_chunks_for_no_artifact_after_the_last_one_and_in_place_of
     await stage.verify()
 
 
-async def test_case_99_the_agent_gets_its_callers_headers_and_a_later_run_does_as_well(stage: Stage) -> None:
-    """The run is forgotten by its agent and begins anew: nobody is there to say who asks but the journal."""
+async def test_the_agent_gets_its_callers_headers_and_a_later_run_does_as_well(stage: Stage) -> None:
+    """The agent forgets the run and it restarts; only the journal still has the caller's headers."""
     play = Play(
         SendStreamingMessage=in_turn(
             stream(task(WORKING)), stream(task(WORKING, id="t2"), status(COMPLETED, taskId="t2"))

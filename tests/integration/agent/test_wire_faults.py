@@ -122,7 +122,7 @@ async def test_compressed_answers_are_refused() -> None:
 
 
 @pytest.mark.parametrize("size", [63_000, 65_000, 513_000, 1_100_000, 10_000_000])
-async def test_case_63_large_events(size: int) -> None:
+async def test_large_events_arrive_whole(size: int) -> None:
     big = artifact("x" * size)
 
     async def script(exchange: Exchange) -> None:
@@ -135,7 +135,7 @@ async def test_case_63_large_events(size: int) -> None:
         assert await drain(await link.start(PARAMS, {})) == [big, COMPLETED]
 
 
-async def test_case_63_one_event_above_the_limit_fails_one_run_only() -> None:
+async def test_one_event_above_the_limit_fails_one_run_only() -> None:
     async def script(exchange: Exchange) -> None:
         await (scripts.endless_line if exchange.number == 0 else scripts.good)(exchange)
 
@@ -147,7 +147,7 @@ async def test_case_63_one_event_above_the_limit_fails_one_run_only() -> None:
         assert await drain(await link.start(PARAMS, {})) == [WORKING, HELLO, COMPLETED]
 
 
-async def test_case_64_an_endless_line_does_not_fill_memory_and_is_hung_up_on() -> None:
+async def test_an_endless_line_does_not_fill_memory_and_is_hung_up_on() -> None:
     async with Linked(scripts.endless_line) as (link, agent):
         before = psutil.Process().memory_info().rss
         run = await link.start(PARAMS, {})

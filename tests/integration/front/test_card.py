@@ -23,7 +23,7 @@ async def test_the_path_of_the_card_s_interface_with_and_without_a_slash_and_pos
 
 
 async def test_a_public_url_with_a_path_is_understood_with_and_without_it() -> None:
-    """Cases 94, 97: proxies may keep the prefix or take it away."""
+    """Proxies may keep the prefix or take it away."""
     async with serving(public_url="https://gateway/agents/tick/") as served, httpx.AsyncClient() as client:
         send = SEND["params"]
         for prefix in ("", "/agents/tick"):
@@ -43,7 +43,7 @@ async def test_a_public_url_with_a_path_is_understood_with_and_without_it() -> N
     ("own", "expected"), [("http://agent", ""), ("https://gateway/agents/tick", "/agents/tick")]
 )
 async def test_an_agent_is_asked_at_its_own_paths_whatever_ours_are(own: str, expected: str) -> None:
-    """Case 94: a prefix that proxies keep and the agent does not know would end in its 404."""
+    """A prefix that proxies keep and the agent does not know would end in its 404."""
     agent = FakeAgent(card=agent_card(own))
     agent.answer = (200, json.dumps(agent_card()).encode())
     async with (
@@ -101,7 +101,6 @@ async def test_everything_else_passes_through() -> None:
 
 
 async def test_a_binding_that_is_not_served_passes_through_marked() -> None:
-    """Case 95."""
     rest = {"url": "http://agent/old/rest", "protocolBinding": "HTTP+JSON", "protocolVersion": "0.4"}
     card = agent_card()
     agent = FakeAgent(card=card | {"supportedInterfaces": [*card["supportedInterfaces"], rest]})
@@ -199,7 +198,7 @@ async def test_signatures_that_no_longer_fit_are_stripped_left_or_made_anew(
 
 
 async def test_who_names_no_tenant_gets_that_of_the_interface_at_which_it_asks() -> None:
-    """Case 92: an agent may have an address for each tenant, and one for another binding."""
+    """An agent may have an address for each tenant, and one for another binding."""
     ways = [
         ("http://agent/rpc", "JSONRPC", "first"),
         ("http://agent/rpc/more", "JSONRPC", "second"),

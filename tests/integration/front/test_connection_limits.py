@@ -118,7 +118,7 @@ async def test_a_slow_body_that_goes_on_is_taken(monkeypatch: pytest.MonkeyPatch
 
 
 async def test_what_is_no_http_is_not_written_into_an_answer() -> None:
-    """Whoever reads a stream would take it for a part of that."""
+    """A client that is reading a stream would take the error for part of the stream."""
     go_on = asyncio.Event()
 
     async def slow(scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:

@@ -23,7 +23,7 @@ def permitted(answer: httpx.Response) -> dict[str, str]:
 
 
 async def both(stage: Stage, at: Any, origin: str) -> list[dict[str, str]]:
-    """What a page of this origin is told before it sends a message, and with each kind of answer."""
+    """Return the CORS headers for this origin, from the preflight and from each kind of response."""
     web, asking = stage.web, {"Origin": origin}
     paths = (at.rpc_path, f"{REST_PATH}/message:send")
     said = [permitted(await web.options(at.url + path, headers=asking | ASKS)) for path in paths]

@@ -63,7 +63,7 @@ async def test_what_is_no_request_is_its_clients_fault(operation: str, caplog: p
 
 
 async def test_the_tenant_of_the_card_counts_from_the_first_call() -> None:
-    """Whoever else may have asked before: over gRPC nobody reads the card first."""
+    """A gRPC client does not fetch the card first, so no earlier request can be relied on."""
     card = with_grpc(agent_card())
     named = [each | {"tenant": "acme"} for each in card["supportedInterfaces"]]
     async with serving(agent=FakeAgent(card | {"supportedInterfaces": named})) as served:
@@ -189,7 +189,7 @@ async def test_a_front_that_drains_ends_calls_and_takes_no_more() -> None:
 
 
 async def test_a_message_of_too_many_parts_is_refused_at_once() -> None:
-    """Each costs next to nothing; millions of them would keep everybody else waiting."""
+    """One part is cheap, but millions would block every other request."""
     message = {**MESSAGE, "parts": [{"text": "x"}] * (PARTS_MAX + 1)}
     async with asking() as (_, ask):
         code, text, _ = await ask("SendMessage", {"message": message})

@@ -62,7 +62,7 @@ async def test_what_may_be_behind_is_marked(stale: bool) -> None:
 
 
 async def test_a_stream_is_journalled_bytes_with_journal_positions() -> None:
-    """Cases 65, 72: ids are journal positions; nothing may buffer, compress or count the stream."""
+    """Ids are journal positions; nothing may buffer, compress or count the stream."""
 
     async def odd(task: FakeTask, call: SendCall) -> None:
         await task.begin()
@@ -86,7 +86,7 @@ async def test_a_stream_is_journalled_bytes_with_journal_positions() -> None:
 
 
 async def test_many_events_in_a_batch_stay_single_events() -> None:
-    """Case 63: events are never merged, however large or small."""
+    """Events are never merged, however large or small."""
     sizes = [63_000, 65_000, 513_000, 1_100_000, 10_000_000, *[10] * 200]
 
     async def large(task: FakeTask, call: SendCall) -> None:
@@ -105,7 +105,6 @@ async def test_many_events_in_a_batch_stay_single_events() -> None:
 
 
 async def test_last_event_id_gives_exactly_the_gap() -> None:
-    """Cases 9, 67."""
     async with serving() as served:
         task = served.tasks.add("t")
         await task.begin()  # 2
@@ -135,7 +134,7 @@ async def test_last_event_id_gives_exactly_the_gap() -> None:
 @pytest.mark.parametrize("after_events", [0, 1, 2])
 @pytest.mark.parametrize("request_", [SEND, STREAM])
 async def test_a_departure_changes_nothing_and_leaks_nothing(request_: Json, after_events: int) -> None:
-    """Cases 1, 68, 69, 75."""
+    """A client's disconnect neither cancels the task nor leaks a subscription."""
     gate = asyncio.Event()
 
     async def gated(task: FakeTask, call: SendCall) -> None:
@@ -167,7 +166,7 @@ async def test_a_departure_changes_nothing_and_leaks_nothing(request_: Json, aft
 
 
 async def test_a_departure_while_the_message_is_being_accepted_does_not_stop_its_acceptance() -> None:
-    """Case 75: before the first byte of the answer."""
+    """The client disconnects before the first byte of the response."""
     tasks = FakeTasks()
     tasks.send_delay_s = 0.3
     async with serving(tasks) as served:
@@ -195,7 +194,7 @@ async def test_a_draining_front_ends_streams_and_waiting_answers_cleanly() -> No
 
 
 async def test_a_full_store_is_a_clear_error_and_the_response_is_not_taken_for_an_answer() -> None:
-    """Case 13, as far as the front goes."""
+    """A store failure ends the request with an error; it does not hang."""
     tasks = FakeTasks()
     tasks.send_error = StoreFull("no space is left for the journal")
     async with serving(tasks) as served:
@@ -228,7 +227,6 @@ async def test_too_large_a_request_is_refused_unread() -> None:
 
 
 async def test_numbers_and_texts_arrive_as_they_were() -> None:
-    """Case 103."""
     data = (
         '{"n":1,"big":9007199254740993,"huge":123456789012345678901234567890,"z":0,"f":false,"e":"",'
         '"u":"\\u00e9\\ud83d\\ude00","neg":-0.0,"unknownField":{}}'
@@ -259,7 +257,7 @@ BATCHES = [b"[]", b"[1]"]
 
 
 @pytest.mark.parametrize("body", BATCHES)
-async def test_case_102_a_batch_without_requests_is_refused(body: bytes) -> None:
+async def test_a_batch_without_requests_is_refused(body: bytes) -> None:
     async with serving() as served, httpx.AsyncClient(headers=V1) as web:
         answer = await web.post(served.rpc, content=body, headers={"Content-Type": "application/json"})
         assert answer.status_code == 200
@@ -268,7 +266,7 @@ async def test_case_102_a_batch_without_requests_is_refused(body: bytes) -> None
 
 
 @pytest.mark.parametrize("name", ["foo/bar", "message/send", "sendMessage", ""])
-async def test_case_102_a_method_that_is_not_offered_passes_and_a_notification_answered(name: str) -> None:
+async def test_an_unknown_method_passes_through_and_a_notification_is_answered(name: str) -> None:
     """The card offers 1.0 alone, so names of 0.3 are as unknown as any other."""
     async with serving() as served:
         answer = await post(served, rpc(name, {"message": MESSAGE | {"kind": "message"}}))

@@ -125,7 +125,7 @@ async def test_the_same_code(both: list[httpx.AsyncClient], request_: Any) -> No
 @pytest.mark.parametrize("version", ["", "0.3", "0.3.0", "99.0", "2.0", "nonsense", "1.0", "1.0.1", " 1.0 "])
 @pytest.mark.parametrize("method", ["GetTask", "SubscribeToTask"])
 async def test_versions(both: list[httpx.AsyncClient], version: str, method: str) -> None:
-    """Case 100: without a header the version is 0.3, which this agent does not speak."""
+    """Without a header the version is 0.3, which this agent does not speak."""
     request = body(rpc(method, {"id": "none"}))
     agent, front = [await ask(client, request, **{"A2A-Version": version}) for client in both]
     assert front[2]["error"]["code"] == agent[2]["error"]["code"]

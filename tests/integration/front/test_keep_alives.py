@@ -48,7 +48,7 @@ async def test_a_stock_client_lives_through_silence(client_of: ClientOf, streami
 @pytest.mark.parametrize("client_of", OVER_HTTP, indirect=True)
 @pytest.mark.parametrize("streaming", [True, False])
 async def test_and_dies_without_keep_alives(client_of: ClientOf, streaming: bool) -> None:
-    """The other half of the proof: it is the keep-alives that keep it alive. The work goes on (case 69)."""
+    """The other half of the proof: it is the keep-alives that keep it alive. The work goes on."""
     async with (
         serving(FakeTasks(silent), keep_alive_s=600) as served,
         client_of(served, streaming=streaming, timeout_s=TIMEOUT_S) as client,
@@ -80,7 +80,7 @@ async def test_an_outcome_that_is_unknown_is_not_taken_for_an_answer(client_of: 
 async def test_an_error_is_that_error_before_and_after_the_response_began(
     client_of: ClientOf, request: pytest.FixtureRequest, streaming: bool, late: bool
 ) -> None:
-    """Case 14. With HTTP+JSON a 200 that was begun cannot become an error: it is cut off (decision 0005)."""
+    """With HTTP+JSON a 200 that was begun cannot become an error: it is cut off (decision 0005)."""
 
     async def failing(task: FakeTask, call: SendCall) -> None:
         if late:

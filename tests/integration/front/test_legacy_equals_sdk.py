@@ -161,7 +161,7 @@ VERSIONS = [None, "", "0.3", "0.3.0", "1.0", "1.0.1", "99.0", "nonsense"]
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("method", ["tasks/get", "tasks/resubscribe", "GetTask", "SubscribeToTask"])
 async def test_versions(both: list[httpx.AsyncClient], version: str | None, method: str) -> None:
-    """Case 100: no version is 0.3; a method is of one version, and a request that says another is refused."""
+    """No version is 0.3; a method is of one version, and a request that says another is refused."""
     headers = {} if version is None else {"A2A-Version": version}
     agent, front = [await ask(client, rpc(method, {"id": "none"}), **headers) for client in both]
     assert front == agent
@@ -174,7 +174,6 @@ async def test_versions(both: list[httpx.AsyncClient], version: str | None, meth
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("path", ["/v1/tasks/none", "/tasks/none"])
 async def test_versions_over_http_json(both: list[httpx.AsyncClient], version: str | None, path: str) -> None:
-    """Case 100."""
     headers = {} if version is None else {"A2A-Version": version}
     agent, front = [await client.get(REST + path, headers=headers) for client in both]
     assert (front.status_code, front.json()) == (agent.status_code, agent.json())

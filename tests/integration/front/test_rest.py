@@ -53,7 +53,6 @@ async def test_a_stream_is_journalled_bytes_with_journal_positions_and_nothing_a
 
 @pytest.mark.parametrize("verb", ["GET", "POST"])
 async def test_last_event_id_gives_exactly_the_gap(verb: str) -> None:
-    """Cases 9, 67."""
     async with serving() as served:
         task = served.tasks.add("t")
         await task.begin()  # 2
@@ -144,7 +143,7 @@ async def test_too_large_a_request_is_refused_unread() -> None:
 
 
 async def test_an_error_of_ours_says_so_and_the_response_is_not_taken_for_an_answer() -> None:
-    """Case 13, as far as the front goes."""
+    """A store failure ends the request with an error; it does not hang."""
     tasks = FakeTasks()
     tasks.send_error = StoreFull("no space is left for the journal")
     async with serving(tasks) as served:
@@ -170,7 +169,7 @@ async def test_what_the_agent_should_see_of_the_request_goes_with_it() -> None:
 
 @pytest.mark.parametrize("path", ["/message:send", "/message:stream"])
 async def test_a_departure_changes_nothing_and_leaks_nothing(path: str) -> None:
-    """Cases 1, 68, 69, 75."""
+    """A client's disconnect neither cancels the task nor leaks a subscription."""
     gate = asyncio.Event()
 
     async def gated(task: FakeTask, call: SendCall) -> None:

@@ -139,7 +139,6 @@ async def test_the_same_code(both: list[Any], verb: str, path: str, body: Any) -
 @pytest.mark.parametrize("version", ["", "0.3", "99.0", "2.0", "nonsense", "1.0", "1.0.1"])
 @pytest.mark.parametrize(("verb", "path"), [("GET", "/tasks/none"), ("POST", "/tasks/none:subscribe")])
 async def test_versions(both: list[Any], version: str, verb: str, path: str) -> None:
-    """Case 100."""
     headers = {"A2A-Version": version}
     agent, front = [await ask(client, verb, path, headers=headers) for client in both]
     assert front[0] == agent[0] == (404 if version.startswith("1.0") else 400)

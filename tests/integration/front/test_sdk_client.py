@@ -52,7 +52,6 @@ async def test_a_blocking_send_answers_with_the_finished_task(client_of: ClientO
 
 
 async def test_return_immediately_answers_at_the_first_event_and_the_work_goes_on(client_of: ClientOf) -> None:
-    """Case 18."""
     go_on = asyncio.Event()
 
     async def waiting(task: FakeTask, call: SendCall) -> None:
@@ -97,7 +96,7 @@ STATES = {
 
 @pytest.mark.parametrize(("state", "expected"), STATES.items())
 async def test_subscribing_to_a_task_in_each_state(client_of: ClientOf, state: str, expected: str) -> None:
-    """Case 12: one table of states that end a stream; a subscription waits for the answer to a question."""
+    """One table of states that end a stream; a subscription waits for the answer to a question."""
     async with serving() as served, client_of(served) as client:
         task = served.tasks.add("t")
         await task.begin()
@@ -151,7 +150,6 @@ async def test_pages_follow_each_other(client_of: ClientOf) -> None:
 
 
 async def test_history_length_reaches_blocking_answers_and_streamed_tasks(client_of: ClientOf) -> None:
-    """Case 104."""
 
     async def chatty(task: FakeTask, call: SendCall) -> None:
         history = [{"messageId": f"m{at}", "role": "ROLE_AGENT", "parts": [{"text": "x"}]} for at in range(3)]

@@ -36,7 +36,7 @@ def listed(stage: Stage) -> list[str]:
     return [json.loads(line)["task"] for line in out.getvalue().splitlines()]
 
 
-async def test_case_51_tasks_that_a_client_forgot_are_reported_once_and_wait_on(stage: Stage) -> None:
+async def test_tasks_that_a_client_forgot_are_reported_once_and_wait_on(stage: Stage) -> None:
     """A day is 2 s here. The client names the context alone, so its answers begin new tasks."""
     agent = stage.agent("input")
     a, b = (stage.sidecar(agent, front__idle_limit_s=LIMIT_S) for _ in range(2))

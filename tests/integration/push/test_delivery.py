@@ -28,14 +28,14 @@ async def send(stage: Stage, sidecar: SidecarProcess, text: str, url: str, **mor
 
 
 def in_order(receiver: Receiver, path: str = "/") -> list[str]:
-    """What a receiver was told; nothing twice but under the same id, nothing out of order."""
+    """Return what a receiver got, asserting that it is in order and that repeats have the same id."""
     posts = receiver.at(path)
     seqs = [post.seq for post in posts]
     assert seqs == sorted(set(seqs)), seqs
     return [post.says for post in posts]
 
 
-async def test_cases_86_89_every_event_is_posted_in_order_with_both_proofs(stage: Stage) -> None:
+async def test_every_event_is_posted_in_order_with_both_proofs(stage: Stage) -> None:
     agent = stage.agent("long", "--push")
     sidecar = stage.sidecar(agent, **LOCAL)
     await stage.ready()
@@ -85,7 +85,7 @@ async def owner_dies(stage: Stage, failpoint: str) -> tuple[Receiver, list[int]]
     return receiver, shown
 
 
-async def test_case_89_an_owner_dies_between_a_post_and_its_mark(stage: Stage) -> None:
+async def test_delivery_continues_when_an_owner_dies_between_a_post_and_its_mark(stage: Stage) -> None:
     receiver, shown = await owner_dies(stage, "push.after_post=kill:4")
     repeated = [post.id for post in receiver.posts]
     assert len(repeated) == len(set(repeated)) + 1
@@ -130,7 +130,7 @@ async def test_the_end_is_told_by_the_next_owner_though_the_task_was_over(stage:
     await stage.verify()
 
 
-async def test_case_85_a_dead_receiver_is_given_up_and_tried_again_for_the_end(stage: Stage) -> None:
+async def test_a_dead_receiver_is_given_up_and_tried_again_for_the_end(stage: Stage) -> None:
     agent = stage.agent("long", "--push")
     sidecar = stage.sidecar(agent, **LOCAL, push__patience_s=0.4, push__end_patience_s=0.4)
     await stage.ready()
@@ -156,7 +156,7 @@ async def test_case_85_a_dead_receiver_is_given_up_and_tried_again_for_the_end(s
     await stage.verify()
 
 
-async def test_case_85_a_receiver_that_comes_back_gets_everything(stage: Stage) -> None:
+async def test_a_receiver_that_comes_back_gets_everything(stage: Stage) -> None:
     agent = stage.agent("long", "--push")
     sidecar = stage.sidecar(agent, **LOCAL)
     await stage.ready()
@@ -211,7 +211,7 @@ async def test_any_sidecar_takes_a_receiver_in_also_after_the_end(stage: Stage) 
     await stage.verify()
 
 
-async def test_cases_82_83_87_what_is_refused_and_how_pages_look(stage: Stage) -> None:
+async def test_bad_push_configs_are_refused_and_lists_are_paged(stage: Stage) -> None:
     agent = stage.agent("long", "--push")
     sidecar = stage.sidecar(agent, push__receivers_max=3)  # nothing private may be posted to
     await stage.ready()
@@ -248,8 +248,8 @@ async def test_cases_82_83_87_what_is_refused_and_how_pages_look(stage: Stage) -
     assert found == ["a", "b", "c"]
 
 
-async def test_case_89_a_client_of_0_3_is_told_the_task_after_each_event(stage: Stage) -> None:
-    """Both ways to ask for it; beside it a client of 1.0, who is told the events."""
+async def test_a_client_of_0_3_is_told_the_task_after_each_event(stage: Stage) -> None:
+    """Covers both ways to configure it. A 1.0 client on the same task gets the events instead."""
     places = [
         {"url": "http://agent.invalid/rpc", "protocolBinding": "JSONRPC", "protocolVersion": version}
         for version in ("1.0", "0.3")

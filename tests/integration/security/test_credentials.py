@@ -65,7 +65,7 @@ class Guarded:
 
 
 async def _works(exchange: Exchange, named: str) -> None:
-    """Begins, and stays at it until it is canceled; asks a question first where it is told to."""
+    """Start a task and work until canceled; ask a question first if the message requests one."""
     method = exchange.rpc["method"]
     if method == "CancelTask":
         await answer(task(CANCELED, id=named)["task"])(exchange)
@@ -96,7 +96,7 @@ async def _sent(stage: Stage, at: SidecarProcess, text: str, **fields: object) -
     return told["result"]["task"]
 
 
-async def test_case_99_a_gateway_and_whoever_gets_an_answer_hand_the_credentials_on(stage: Stage) -> None:
+async def test_a_gateway_and_the_sidecar_that_gets_an_answer_forward_credentials(stage: Stage) -> None:
     guarded = Guarded(_works)
     async with RawAgent(guarded) as agent:
         a, b, gateway = stage.sidecar(agent.url), stage.sidecar(agent.url), stage.gateway()
@@ -111,7 +111,7 @@ async def test_case_99_a_gateway_and_whoever_gets_an_answer_hand_the_credentials
     await stage.verify()
 
 
-async def test_case_99_the_agent_is_told_who_cancels(stage: Stage) -> None:
+async def test_the_agent_is_told_who_cancels(stage: Stage) -> None:
     guarded = Guarded(_works)
     async with RawAgent(guarded) as agent:
         a = stage.sidecar(agent.url)
@@ -124,7 +124,7 @@ async def test_case_99_the_agent_is_told_who_cancels(stage: Stage) -> None:
     await stage.verify()
 
 
-async def test_case_99_a_standby_goes_on_with_the_credentials_of_the_client(stage: Stage) -> None:
+async def test_a_standby_goes_on_with_the_credentials_of_the_client(stage: Stage) -> None:
     first, second = Guarded(_works), Guarded(_finishes)
     async with RawAgent(second) as other:
         async with RawAgent(first) as agent:
@@ -140,7 +140,7 @@ async def test_case_99_a_standby_goes_on_with_the_credentials_of_the_client(stag
     await stage.verify()
 
 
-async def test_case_99_a_task_whose_token_has_expired_waits_for_another_and_goes_on(stage: Stage) -> None:
+async def test_a_task_whose_token_has_expired_waits_for_another_and_goes_on(stage: Stage) -> None:
     first, second = Guarded(_works), Guarded(_finishes)
     second.accepts = "Bearer new"
     async with RawAgent(second) as other:
@@ -202,7 +202,7 @@ async def test_credentials_that_come_while_there_is_no_agent_wait_for_one(stage:
 
 
 @pytest.mark.parametrize("own", [True, False])
-async def test_case_99_an_operator_may_have_nothing_kept(stage: Stage, tmp_path: Path, own: bool) -> None:
+async def test_an_operator_may_have_nothing_kept(stage: Stage, tmp_path: Path, own: bool) -> None:
     """Then the sidecar's own credentials speak for a client that is not there, if it has any."""
     (file := tmp_path / "token").write_text("Bearer sidecar\n")
     first, second = Guarded(_works), Guarded(_finishes)

@@ -25,7 +25,7 @@ from tests.integration.support.tenancy import ask, is_seen_by_its_tenant_alone, 
 
 
 async def test_another_tenants_task_does_not_exist(stage: Stage) -> None:
-    """Cases 91, 92."""
+    """The tenant is part of every lookup; another tenant gets the same error as for an unknown task."""
     agents = [stage.agent("input", "--by-tenant") for _ in range(2)]
     a, b = (stage.sidecar(each) for each in agents)
     gateway = stage.gateway()
@@ -38,7 +38,7 @@ async def test_another_tenants_task_does_not_exist(stage: Stage) -> None:
 
 
 async def test_the_same_ids_in_two_tenants_are_two_tasks(stage: Stage) -> None:
-    """Case 92: agents that keep tenants apart use an id in each; clients do so with theirs."""
+    """Agents that keep tenants apart use an id in each; clients do so with theirs."""
     play = Play(SendStreamingMessage=stream(task(WORKING), status(INPUT_REQUIRED)))
     async with RawAgent(play) as agent:
         a, b = (stage.sidecar(agent.url) for _ in range(2))
@@ -95,7 +95,7 @@ async def test_a_tenant_that_path_and_request_say_differently_is_refused_and_cha
 
 @pytest.mark.parametrize("binding", ["JSONRPC", "HTTP+JSON"])
 async def test_the_tenant_of_the_cards_interface_is_that_of_who_names_none(stage: Stage, binding: str) -> None:
-    """Stock clients say what the card says; whoever does not is taken for one of them, and so does the agent."""
+    """Stock clients send the card's tenant. The sidecar and the agent both assume it if a client sends none."""
     agent = stage.agent("input", "--by-tenant", "--tenant", "acme")
     at = stage.sidecar(agent)
     await stage.ready()

@@ -45,7 +45,7 @@ async def test_a_message_and_its_reply_cost_two_commits(stage: Stage) -> None:
     await stage.verify()
 
 
-async def test_case_44_an_id_used_again_as_soon_as_its_answer_is_there_is_a_new_message(stage: Stage) -> None:
+async def test_an_id_used_again_as_soon_as_its_answer_is_there_is_a_new_message(stage: Stage) -> None:
     agent = stage.agent("long")
     sidecar = stage.sidecar(agent)
     await stage.ready()
@@ -57,7 +57,7 @@ async def test_case_44_an_id_used_again_as_soon_as_its_answer_is_there_is_a_new_
     await stage.verify()
 
 
-async def test_case_43_one_message_sent_many_times_at_once_is_one_task(stage: Stage) -> None:
+async def test_one_message_sent_many_times_at_once_is_one_task(stage: Stage) -> None:
     agent = stage.agent("long")
     sidecar = stage.sidecar(agent)
     await stage.ready()

@@ -76,9 +76,7 @@ def complaint(error: object) -> str:
     return text
 
 
-async def test_case_13_clients_are_told_and_what_happened_meanwhile_is_there_afterwards(
-    stage: Stage, disk: Disk
-) -> None:
+async def test_clients_are_told_and_what_happened_meanwhile_is_there_afterwards(stage: Stage, disk: Disk) -> None:
     agent_side = Counting()
     async with RawAgent(agent_side.play) as agent:
         sidecar = stage.sidecar(agent.url)
@@ -182,7 +180,7 @@ async def test_an_outage_longer_than_a_lease_moves_no_run(stage: Stage, disk: Di
 
 
 async def test_messages_and_cancels_for_a_known_task_are_answered_in_time(stage: Stage, disk: Disk) -> None:
-    """What they wanted is carried out once the disk writes again, although they were told that nobody knows."""
+    """The requests take effect once the disk recovers, although their clients got "outcome unknown"."""
 
     async def asks_or_runs(exchange: Exchange) -> None:
         said = exchange.rpc["params"]["message"]
@@ -223,7 +221,7 @@ async def state_is(stage: Stage, sidecar: SidecarProcess, task_id: str, state: s
     return bool((await stage.task(sidecar, task_id))["status"]["state"] == state)
 
 
-async def test_cases_25_37_after_an_outage_everybody_is_at_work_again_and_nothing_was_run_meanwhile(
+async def test_after_an_outage_everybody_is_at_work_again_and_nothing_was_run_meanwhile(
     stage: Stage, disk: Disk
 ) -> None:
     """Three sidecars and a gateway; the orphan of a fourth cannot be acquired by any of them while it lasts."""

@@ -296,7 +296,7 @@ async def main() -> None:
     if args.grpc:
         from tests.integration.support.agent_grpc import grpc_server
 
-        over_grpc = await grpc_server(handler, args.grpc)  # noqa: F841 - it serves for as long as somebody holds it
+        over_grpc = await grpc_server(handler, args.grpc)  # noqa: F841 - this reference keeps the server alive
     serving = asyncio.create_task(server.serve())
     while not server.started and not serving.done():
         await asyncio.sleep(0.01)

@@ -82,7 +82,7 @@ class ReadOnlyDisk(Disk):
         self._change("-i")
 
     def _change(self, flag: str) -> None:
-        # Not what is mapped into memory: whoever writes to an immutable mapping dies of SIGBUS.
+        # Skip memory-mapped files: a write to an immutable mapping kills the process with SIGBUS.
         names = ("journal.db", "journal.db-wal", "journal.db-sessions", "journal.db-sessions-wal")
         files = [str(path) for name in names if (path := self.directory / name).exists()]
         if files:

@@ -166,7 +166,7 @@ def _reap(children: set[int]) -> None:
 
 
 def _become(module: str, arguments: list[str], env: dict[str, str], log: str) -> None:
-    """The child: as if it had been started anew."""
+    """Make the forked child behave like a newly started process."""
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)

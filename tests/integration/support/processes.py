@@ -34,7 +34,7 @@ class AgentProcess(processes.AgentProcess):
     def journal(self, event: str = "exec") -> list[Json]:
         """Its ``--exec-log`` over all its lives: ``exec``, ``done`` or ``cancel`` lines.
 
-        Only what is new is read: whoever waits for a line would take a core from those who are to cause it.
+        Reads only new lines, so that polling does not take a core from the processes under test.
         """
         if self._journal.exists():
             with self._journal.open("rb") as file:

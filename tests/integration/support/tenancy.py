@@ -12,7 +12,7 @@ from tests.integration.support.stage import V1, SidecarProcess, Stage, message
 
 Json = dict[str, Any]
 BINDINGS = ("JSONRPC", "HTTP+JSON")
-#: Each with its verb and path of HTTP+JSON. The last two change the task of whoever may see it.
+#: Each operation with its HTTP+JSON verb and path. The last two change the task if the caller can see it.
 OPERATIONS = {
     "GetTask": ("GET", "/tasks/{id}"),
     "SubscribeToTask": ("GET", "/tasks/{id}:subscribe"),
@@ -66,7 +66,7 @@ async def listed(stage: Stage, at: SidecarProcess, binding: str, tenant: str) ->
 
 
 async def is_seen_by_its_tenant_alone(stage: Stage, begins: SidecarProcess, places: list[SidecarProcess]) -> None:
-    """Operation x tenant x binding x place: others are told what is told of a task that there is not."""
+    """Operation x tenant x binding x sidecar: other tenants get the same answer as for an unknown task."""
     mine = {tenant: await waiting(stage, begins, tenant) for tenant in ("acme", "other", "")}
     for at, binding in product(places, BINDINGS):
         for tenant, task_id in mine.items():

@@ -89,7 +89,7 @@ class MintingAgent(RawAgent):
         task["history"].append(message)
         task["artifacts"].append({"artifactId": f"a{self._turns}", "parts": [{"text": f"heard {text}"}]})
         self.tasks[name], self.held[name] = task, asyncio.Event()
-        self._at_work.append(asyncio.ensure_future(self._work(task, text)))  # whoever asked may leave
+        self._at_work.append(asyncio.ensure_future(self._work(task, text)))  # the caller may disconnect
         if "slow" in text:
             await asyncio.sleep(SLOW_S)
         if streamed:

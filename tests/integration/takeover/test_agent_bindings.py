@@ -15,7 +15,7 @@ LONG = "steps=12 pace=0.01 hold=6"
 
 
 @pytest.mark.parametrize("offer", ["HTTP+JSON 1.0", "JSONRPC 0.3", "HTTP+JSON 0.3"])
-async def test_case_100_an_agent_is_asked_as_its_card_says(stage: Stage, offer: str) -> None:
+async def test_an_agent_is_asked_as_its_card_says(stage: Stage, offer: str) -> None:
     agents = [stage.agent("long", "--offer", offer) for _ in range(2)]
     a, b = (stage.sidecar(each) for each in agents)
     await stage.ready()
@@ -45,9 +45,7 @@ async def test_an_agent_without_streams_is_polled_over_http_json(stage: Stage) -
 
 
 @pytest.mark.parametrize("binding", ASKED)
-async def test_case_100_an_agent_of_the_old_sdk_serves_a_client_of_1_0(
-    stage: Stage, tmp_path: Path, binding: str
-) -> None:
+async def test_an_agent_of_the_old_sdk_serves_a_client_of_1_0(stage: Stage, tmp_path: Path, binding: str) -> None:
     logs = [tmp_path / f"{number}.old" for number in range(2)]
     script = [sys.executable, str(HERE / "old_agent.py"), "--port", "{port}", "--binding", binding, "--log"]
     agents = [stage.start_agent([*script, str(log)], env=environment()) for log in logs]

@@ -30,7 +30,7 @@ def as_if_nothing_had_happened(seen: Recording, said: list[str], text: str) -> N
     assert sum(state == "TASK_STATE_COMPLETED" for state, _ in seen.statuses) == 1
 
 
-async def test_cases_6_42_81_a_standby_finishes_everything_that_a_killed_agent_began(stage: Stage) -> None:
+async def test_a_standby_finishes_everything_that_a_killed_agent_began(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each) for each in agents)
     await stage.ready()
@@ -52,7 +52,7 @@ async def test_cases_6_42_81_a_standby_finishes_everything_that_a_killed_agent_b
     assert len(agents[1].journal()) == 4
     first = min(frame.at for each in everything for frame in each.frames[held[everything.index(each)] :])
     assert first - killed < RESUMED_WITHIN_S
-    for sidecar in (a, b):  # case 6: there is nothing to subscribe to any more, on either side
+    for sidecar in (a, b):  # there is nothing to subscribe to any more, on either side
         for seen in everything:
             late = stage.stream(sidecar, "SubscribeToTask", {"id": seen.task_id})
             await late.answered()
@@ -194,7 +194,7 @@ async def test_a_silent_agent_that_answers_probes_is_left_alone(stage: Stage) ->
     await stage.verify()
 
 
-async def test_case_16_an_agent_that_blocks_in_a_long_call_is_left_alone(stage: Stage) -> None:
+async def test_an_agent_that_blocks_in_a_long_call_is_left_alone(stage: Stage) -> None:
     """It answers no probe for 12 probes' time (3 min at 15 s each; here 0.2 s): no orphan, no other fence."""
     agents = [stage.agent("long"), stage.agent("long")]
     a, _ = (stage.sidecar(each, agent__probe_timeout_s=0.2) for each in agents)
@@ -211,7 +211,7 @@ async def test_case_16_an_agent_that_blocks_in_a_long_call_is_left_alone(stage: 
     await stage.verify()
 
 
-async def test_case_112_a_cancel_while_nobody_can_run_the_task_is_carried_out_by_the_next_owner(
+async def test_a_cancel_while_nobody_can_run_the_task_is_carried_out_by_the_next_owner(
     stage: Stage,
 ) -> None:
     agents = [stage.agent("long"), stage.agent("long")]

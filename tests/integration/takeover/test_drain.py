@@ -33,7 +33,7 @@ async def _says_so(stage: Stage, sidecar: SidecarProcess) -> bool:
     return "draining" in await stage.reasons(sidecar)
 
 
-async def test_case_77_a_hundred_streams_hear_nothing_of_the_end_of_their_sidecar(stage: Stage) -> None:
+async def test_a_hundred_streams_hear_nothing_of_the_end_of_their_sidecar(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each, name) for each, name in zip(agents, "ab", strict=True))
     gateway = stage.gateway()
@@ -243,9 +243,7 @@ async def test_an_answer_that_comes_during_a_drain_goes_where_it_can_run(stage: 
 
 
 @pytest.mark.parametrize("standby", [True, False])
-async def test_case_23_a_newer_sidecar_of_the_same_name_starts_during_the_drain(
-    stage: Stage, standby: bool
-) -> None:
+async def test_a_newer_sidecar_of_the_same_name_starts_during_the_drain(stage: Stage, standby: bool) -> None:
     agent = stage.agent("long")
     older = stage.sidecar(agent, "twin")
     if standby:

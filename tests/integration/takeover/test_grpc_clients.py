@@ -34,7 +34,7 @@ def sidecar(stage: Stage, of: AgentProcess | str, name: str = "", **options: Any
 
 
 async def address(stage: Stage, of: SidecarProcess) -> str:
-    """Where gRPC clients are told to go."""
+    """Return the gRPC address that the sidecar advertises."""
     card = (await stage.web.get(f"{of.url}/.well-known/agent-card.json")).json()
     (found,) = [each["url"] for each in card["supportedInterfaces"] if each["protocolBinding"] == GRPC]
     return str(found)
@@ -138,7 +138,7 @@ async def test_a_stock_client_waits_while_there_is_no_agent(stage: Stage) -> Non
 @pytest.mark.parametrize("operation", ["SendMessage", "SendStreamingMessage"])
 @pytest.mark.parametrize("leaves", ["by deadline", "by cancelling", "with its connection"])
 async def test_leaving_is_not_canceling(stage: Stage, operation: str, leaves: str) -> None:
-    """Case 68. A message that was not answered is the same message when it is sent again."""
+    """A message that was not answered is the same message when it is sent again."""
     long = agent(stage, "long")
     a = sidecar(stage, long)
     await stage.ready()

@@ -27,9 +27,7 @@ async def failures(stage: Stage, sidecar: SidecarProcess, count: int) -> bool:
     return await stage.metric(sidecar, "renewal_failures") >= count
 
 
-async def test_case_36_renewals_that_fail_for_less_than_a_lease_change_nothing(
-    stage: Stage, tmp_path: Path
-) -> None:
+async def test_renewals_that_fail_for_less_than_a_lease_change_nothing(stage: Stage, tmp_path: Path) -> None:
     """Two of four: the margin (1.9 s here) is what a busy machine may need to say that the third may succeed."""
     lease: dict[str, Any] = {"lease__ttl_ms": 4000, "lease__margin_ms": 1900}
     agents = [stage.agent("long"), stage.agent("long")]
@@ -54,7 +52,7 @@ async def test_case_36_renewals_that_fail_for_less_than_a_lease_change_nothing(
 
 
 @pytest.mark.parametrize("kind", ["long", "silent"])
-async def test_cases_36_38_an_owner_that_cannot_renew_is_replaced_and_stops_its_run(
+async def test_an_owner_that_cannot_renew_is_replaced_and_stops_its_run(
     stage: Stage, tmp_path: Path, kind: str
 ) -> None:
     """It still reaches its agent, and the store of journals: nothing of it hangs or dies."""

@@ -59,12 +59,12 @@ class Load:
         await wait_for(lambda: len(self.tasks) >= goal or self.failed(), 30, f"{count} more tasks end")
 
     async def end(self) -> None:
-        """Let everybody come to an end; what a client saw is raised here."""
+        """Let all clients finish, and raise any error that one of them saw."""
         self._over.set()
         await asyncio.gather(*self._clients)
 
 
-async def test_case_78_a_rolling_restart_under_load(stage: Stage) -> None:
+async def test_tasks_survive_a_rolling_restart_under_load(stage: Stage) -> None:
     """First the sidecars one by one, then each together with its agent, as when a pod is replaced."""
     agents = [stage.agent("long"), stage.agent("long")]
     sidecars = [stage.sidecar(each, name) for each, name in zip(agents, "ab", strict=True)]

@@ -25,7 +25,7 @@ async def owners(stage: Stage, task_id: str) -> list[str]:
     return [parse(body)["owner"] for body in claims if body is not None]
 
 
-async def test_case_8_a_restarted_sidecar_finds_the_run_that_is_still_alive(stage: Stage) -> None:
+async def test_a_restarted_sidecar_finds_the_run_that_is_still_alive(stage: Stage) -> None:
     agent = stage.agent("long")
     a = stage.sidecar(agent, "a")
     await stage.ready()
@@ -56,17 +56,17 @@ def _numbered(count: int) -> dict[str, object]:
     return {"message": {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": text}]}}
 
 
-async def test_cases_4_10_42_sidecar_and_agent_are_killed_together(stage: Stage) -> None:
+async def test_a_task_survives_when_sidecar_and_agent_are_killed_together(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each) for each in agents)
     await stage.ready()
     direct = stage.send(a, "steps=12 pace=0.01 hold=6")
     await direct.at_least(2)
-    beside = stage.subscribe(b, direct.task_id)  # case 10: a subscriber where the task does not run
+    beside = stage.subscribe(b, direct.task_id)  # a subscriber where the task does not run
     await beside.at_least(5)
     a.kill()
     agents[0].kill()
-    task = await stage.task(b, direct.task_id)  # case 4: asked at once, answered from the journal
+    task = await stage.task(b, direct.task_id)  # asked at once, answered from the journal
     stage.go()
     assert task["status"]["state"] == "TASK_STATE_WORKING", task
     await beside.ended()
@@ -142,7 +142,7 @@ async def test_a_superseded_sidecar_takes_nothing_any_more(stage: Stage) -> None
     await stage.verify()
 
 
-async def test_case_24_a_sidecar_that_wakes_after_its_lease_writes_nothing_any_more(stage: Stage) -> None:
+async def test_a_sidecar_that_wakes_after_its_lease_writes_nothing_any_more(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each, name, **BRIEF) for each, name in zip(agents, "ab", strict=True))
     await stage.ready()

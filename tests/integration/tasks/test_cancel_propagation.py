@@ -7,7 +7,7 @@ from tests.integration.support.scripted import CANCELED, WORKING, Play, chunk, i
 from tests.integration.support.stage import Stage, wait_for
 
 
-async def test_case_112_a_task_that_the_agent_began_for_a_later_message_is_canceled_too(stage: Stage) -> None:
+async def test_a_task_that_the_agent_began_for_a_later_message_is_canceled_too(stage: Stage) -> None:
     child = stream(task(WORKING, id="t2"), chunk("more", append=False, taskId="t2"), end=False)
     play = Play(SendStreamingMessage=in_turn(stream(task(WORKING), end=False), child))
     async with RawAgent(play) as agent:

@@ -59,7 +59,7 @@ async def gauge(stage: Stage, sidecar: SidecarProcess, which: str) -> int:
 
 
 @pytest.mark.slow
-async def test_case_1_a_client_that_goes_just_before_the_end(stage: Stage) -> None:
+async def test_a_task_completes_when_its_client_leaves_just_before_the_end(stage: Stage) -> None:
     """200 sockets closed right after the artifact, within 50 ms around the terminal status."""
     chance = random.Random(SEED)
     pause_s = 0.02
@@ -86,7 +86,7 @@ async def test_case_1_a_client_that_goes_just_before_the_end(stage: Stage) -> No
 
 
 @pytest.mark.parametrize("method", ["SendStreamingMessage", "SendMessage"])
-async def test_case_68_leaving_is_not_canceling(stage: Stage, method: str) -> None:
+async def test_leaving_is_not_canceling(stage: Stage, method: str) -> None:
     pieces = [chunk(f"{number} ", append=number > 0) for number in range(20)]
     play = Play(SendStreamingMessage=stream(task(WORKING), *pieces, status(COMPLETED), pause_s=0.03))
     async with RawAgent(play) as agent:
@@ -103,7 +103,7 @@ async def test_case_68_leaving_is_not_canceling(stage: Stage, method: str) -> No
     await stage.verify()
 
 
-async def test_case_69_a_proxy_that_cuts_idle_connections_takes_one_subscriber(stage: Stage) -> None:
+async def test_a_proxy_that_cuts_idle_connections_takes_one_subscriber(stage: Stage) -> None:
     """An idle limit of 0.5 s (the issue's 10 s, divided by 20), with keep-alives as good as off."""
     go_on = asyncio.Event()
 
@@ -136,7 +136,7 @@ async def test_case_69_a_proxy_that_cuts_idle_connections_takes_one_subscriber(s
     await stage.verify()
 
 
-async def test_case_75_no_connection_to_the_agent_is_lost(stage: Stage) -> None:
+async def test_no_connection_to_the_agent_is_lost(stage: Stage) -> None:
     """Four clients at a time abort 240 requests (the issue's 1,000, divided by 4) in any phase."""
     chance = random.Random(SEED)
     scripts = [
@@ -181,10 +181,8 @@ async def test_case_75_no_connection_to_the_agent_is_lost(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"Content-Length: 2\r\n\r\n{}"], ids=["no body", "a body"])
-async def test_case_75_what_passes_through_to_a_silent_agent_ends_with_its_client(
-    stage: Stage, body: bytes
-) -> None:
-    """A page of the agent's own that never comes; whoever asked for it has closed the window."""
+async def test_what_passes_through_to_a_silent_agent_ends_with_its_client(stage: Stage, body: bytes) -> None:
+    """The agent never answers a request for one of its own pages, and the client disconnects."""
     async with RawAgent(no_answer) as agent:
         sidecar = stage.sidecar(agent.url)
         await stage.ready()
@@ -201,7 +199,7 @@ async def test_case_75_what_passes_through_to_a_silent_agent_ends_with_its_clien
 
 
 @pytest.mark.parametrize("behind", [b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n", b"\x00 no request\r\n\r\n"])
-async def test_case_75_who_sends_more_behind_a_request_and_leaves_is_waited_for_no_longer(behind: bytes) -> None:
+async def test_a_disconnect_after_pipelined_bytes_ends_the_first_request(behind: bytes) -> None:
     """A server that only tells what came last of it keeps the other one, and its body, for ever."""
     ended: asyncio.Queue[str] = asyncio.Queue()
 

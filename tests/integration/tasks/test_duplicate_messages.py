@@ -99,7 +99,7 @@ async def test_a_repeat_attaches_though_another_has_had_its_id_since(stage: Stag
         working, ended = ({"state": f"TASK_STATE_{state}"} for state in ("WORKING", "COMPLETED"))
         await exchange.head()
         await exchange.event({"task": {"id": ids["taskId"], "contextId": "c", "status": working}})
-        # What a later message leads to is told where the run is followed.
+        # Events caused by a follow-up message go to the stream that follows the run.
         where = agent.requests[0] if "taskId" in sent else exchange
         await where.event({"statusUpdate": {**ids, "status": {**working, "message": said}}})
         await go.wait()

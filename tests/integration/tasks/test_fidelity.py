@@ -31,7 +31,7 @@ from tests.integration.support.scripted import (
 from tests.integration.support.stage import V1, Recording, Stage, message, wait_for
 
 
-async def test_case_103_client_to_agent(stage: Stage) -> None:
+async def test_a_clients_content_reaches_the_agent_unchanged(stage: Stage) -> None:
     turns = [
         stream(task(WORKING), status(INPUT_REQUIRED, "?")),
         stream(status(COMPLETED)),
@@ -60,7 +60,7 @@ async def test_case_103_client_to_agent(stage: Stage) -> None:
     await stage.verify()
 
 
-async def test_case_103_agent_to_client_live_later_and_after_a_restart(stage: Stage) -> None:
+async def test_an_agents_content_arrives_unchanged_live_later_and_after_a_restart(stage: Stage) -> None:
     events = shown()
     go_on = asyncio.Event()
 
@@ -102,7 +102,7 @@ async def test_case_103_agent_to_client_live_later_and_after_a_restart(stage: St
     await stage.verify()
 
 
-async def test_case_103_an_escaped_nul_is_a_letter_like_any_other_in_ids_too(stage: Stage) -> None:
+async def test_an_escaped_nul_is_a_letter_like_any_other_in_ids_too(stage: Stage) -> None:
     """Ids are kept in columns and looked up there: none may end at its NUL (decision 0035)."""
     sidecar = stage.sidecar(stage.agent("long"))
     await stage.ready()
@@ -115,7 +115,7 @@ async def test_case_103_an_escaped_nul_is_a_letter_like_any_other_in_ids_too(sta
     await stage.verify()
 
 
-async def test_case_103_a_reply_without_a_task(stage: Stage) -> None:
+async def test_a_reply_without_a_task_arrives_unchanged(stage: Stage) -> None:
     async with RawAgent(Play(SendStreamingMessage=stream({"message": said("reply")}))) as agent:
         sidecar = stage.sidecar(agent.url)
         await stage.ready()
@@ -126,7 +126,7 @@ async def test_case_103_a_reply_without_a_task(stage: Stage) -> None:
     await stage.verify()
 
 
-async def test_case_103_the_stock_client_reads_lines_that_are_none(stage: Stage) -> None:
+async def test_unicode_line_separators_reach_the_stock_client(stage: Stage) -> None:
     """It splits at Unicode's line separators, which SSE and JSON do not; an SDK agent happens to escape them."""
     text = "one\u2028two\u2029three\x85four\x0bfive\x1csix"
 
@@ -147,7 +147,7 @@ async def test_case_103_the_stock_client_reads_lines_that_are_none(stage: Stage)
     await stage.verify()
 
 
-async def test_case_103_what_is_no_json_value_is_refused_or_repaired(
+async def test_what_is_no_json_value_is_refused_or_repaired(
     stage: Stage,
 ) -> None:
     async def bad_answer(exchange: Exchange) -> None:

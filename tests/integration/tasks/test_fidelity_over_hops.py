@@ -144,7 +144,7 @@ async def is_kept(stage: Stage, at: SidecarProcess, binding: str, task: str) -> 
 
 
 @pytest.mark.parametrize("binding", PLACES)
-async def test_cases_63_and_103_everything_arrives_though_the_agent_dies(stage: Stage, binding: str) -> None:
+async def test_everything_arrives_though_the_agent_dies(stage: Stage, binding: str) -> None:
     dying, other = Speaker(binding, pause_at=5), Speaker(binding)
     sent = everything()
     async with dying.agent() as first, other.agent() as second:

@@ -63,9 +63,7 @@ async def test_the_agent_dies_while_its_task_waits_for_the_client(stage: Stage, 
 
 @pytest.mark.parametrize("answered", [False, True], ids=["at the question", "at the answer"])
 @pytest.mark.parametrize("question", [1, 2, 3])
-async def test_case_53_of_three_questions_each_may_be_its_agents_last(
-    stage: Stage, question: int, answered: bool
-) -> None:
+async def test_of_three_questions_each_may_be_its_agents_last(stage: Stage, question: int, answered: bool) -> None:
     """The agent is killed once, before or after that question is answered; nobody is asked or answers twice."""
     agent = stage.agent("input")
     a = stage.sidecar(agent)
@@ -104,7 +102,7 @@ async def test_an_answer_to_another_sidecar_reaches_the_owner(stage: Stage) -> N
     assert await conversation(stage, await stage.task(a, first.task_id)) == WHOLE
 
 
-async def test_case_54_the_owner_dies_while_its_task_waits_for_the_client(stage: Stage) -> None:
+async def test_a_task_that_waits_for_its_client_survives_its_owner(stage: Stage) -> None:
     agents = [stage.agent("input"), stage.agent("input")]
     a, b = (stage.sidecar(each) for each in agents)
     await stage.ready()
@@ -160,7 +158,7 @@ async def ids_stay(stage: Stage, agent: RawAgent, at: Sequence[SidecarProcess]) 
     assert [each.get("referenceTaskIds") for each in sent] == [None, ["agent-task-1"], ["agent-task-2"]]
 
 
-async def test_case_50_agent_ids_that_change_at_every_turn_are_never_seen(stage: Stage) -> None:
+async def test_agent_ids_that_change_at_every_turn_are_never_seen(stage: Stage) -> None:
     async with changing_ids() as agent:
         a = stage.sidecar(agent.url)
         await stage.ready()
@@ -168,7 +166,7 @@ async def test_case_50_agent_ids_that_change_at_every_turn_are_never_seen(stage:
         await stage.verify()
 
 
-async def test_case_112_a_cancel_while_its_owner_hangs_is_carried_out_by_the_next_one(stage: Stage) -> None:
+async def test_a_cancel_while_its_owner_hangs_is_carried_out_by_the_next_one(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each, **BRIEF) for each in agents)
     await stage.ready()
@@ -183,7 +181,7 @@ async def test_case_112_a_cancel_while_its_owner_hangs_is_carried_out_by_the_nex
         a.signal(signal.SIGCONT)
     await seen.ended()
     assert seen.state == "TASK_STATE_CANCELED"
-    await wait_for(lambda: agents[0].journal("cancel"))  # and the run of the one that hung is told, once it wakes
+    await wait_for(lambda: agents[0].journal("cancel"))  # the hung owner cancels its run once it wakes
     stage.go()
     assert (await stage.task(b, seen.task_id))["status"]["state"] == "TASK_STATE_CANCELED"
     await stage.verify()
@@ -239,7 +237,7 @@ async def test_the_stream_of_a_later_message_is_let_go_after_the_task_has_ended(
 
 @pytest.mark.parametrize("lost", [1, 2])
 async def test_an_answer_that_is_replayed_and_lost_on_its_way_is_sent_again(stage: Stage, lost: int) -> None:
-    """A run that was forgotten begins anew and asks again; what it is answered breaks before it has read it."""
+    """A forgotten run restarts and asks again; the replayed answer is lost before the agent reads it."""
     question = {"messageId": "m", "role": "ROLE_AGENT", "parts": [{"text": "why?"}]}
     asking = {"state": "TASK_STATE_INPUT_REQUIRED", "message": question}
     runs, breaks = 0, 1 + lost

@@ -82,7 +82,7 @@ async def test_every_operation_works_through_a_gateway(stage: Stage, binding: st
 
 @pytest.mark.parametrize("lost", [0, 1], ids=["at-once", "after-a-lost-run"])
 async def test_a_message_that_the_agent_refuses_is_refused_and_not_run_again(stage: Stage, lost: int) -> None:
-    """The client is told what the agent said, as beside the agent; no task is left that nobody began."""
+    """The client gets the agent's refusal, as it would at the agent's sidecar; no unstarted task remains."""
     refused: Json = {"code": -32005, "message": "Only text", "data": [{"reason": "CONTENT_TYPE_NOT_SUPPORTED"}]}
     async with RawAgent(answer(error=refused)) as agent:
         gateway, _ = stage.gateway(), stage.sidecar(agent.url)

@@ -25,7 +25,7 @@ async def asked(stage: Stage, where: Any, params: Json, *, durable: bool) -> str
 @pytest.mark.parametrize(
     ("message_id", "durable", "attaches"),  # "": a random id
     [
-        ("", True, True),  # case 43: the answer was written, but the client may not have read it
+        ("", True, True),  # the answer was written, but the client may not have read it
         ("", False, False),  # an answered id is free again (the TCK uses ids twice)
         ("1", True, False),  # anybody may say "1": it proves nothing where nothing authenticates callers
     ],

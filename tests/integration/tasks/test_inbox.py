@@ -56,9 +56,7 @@ async def test_what_waits_in_the_inbox_when_its_owner_dies_is_carried_out_at_onc
 
 
 @pytest.mark.parametrize("at", ["the standby", "a gateway"])
-async def test_case_112_a_cancel_between_death_and_takeover_keeps_the_standby_from_resuming(
-    stage: Stage, at: str
-) -> None:
+async def test_a_cancel_between_death_and_takeover_keeps_the_standby_from_resuming(stage: Stage, at: str) -> None:
     """The standby is of the same group and would take over at once, were its agent not away just then."""
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each, name, **LONG) for each, name in zip(agents, "ab", strict=True))

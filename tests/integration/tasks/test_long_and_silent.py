@@ -33,7 +33,7 @@ OFF = {"Prefer": "dhp-keep-alive=0"}
 
 
 @pytest.mark.slow
-async def test_cases_16_70_74_silence_is_neither_death_nor_a_reason_to_hang_up(stage: Stage) -> None:
+async def test_silence_is_neither_death_nor_a_reason_to_hang_up(stage: Stage) -> None:
     """Three minutes, five minutes and ten minutes are 6 s here (factors 1/30, 1/50, 1/100).
 
     That is more than the stock client's 5 s, than two idle limits of the proxy on the way, and than six leases.
@@ -66,7 +66,7 @@ async def test_cases_16_70_74_silence_is_neither_death_nor_a_reason_to_hang_up(s
     await stage.verify()
 
 
-async def test_case_58_comments_are_no_events_to_a_client_that_takes_them_for_some(stage: Stage) -> None:
+async def test_comments_are_no_events_to_a_client_that_takes_them_for_some(stage: Stage) -> None:
     """The SDK's client before its pull request 636: what ends at a blank line after an id is parsed as JSON.
 
     The agent's own comments, which would be the end of that client, are not handed on. 60 s with a comment every
@@ -124,7 +124,7 @@ def dispatched(text: str) -> list[str]:
     return events
 
 
-async def test_case_72_events_pass_a_proxy_that_collects(stage: Stage) -> None:
+async def test_events_pass_a_proxy_that_collects(stage: Stage) -> None:
     play = Play(SendStreamingMessage=stream(task(WORKING), status(COMPLETED), pause_s=1.5))
     headers = V1 | {"Accept-Encoding": "gzip, br"}
     body = {"jsonrpc": "2.0", "id": 1, "method": "SendStreamingMessage", "params": message("x")}
@@ -152,7 +152,7 @@ async def test_case_72_events_pass_a_proxy_that_collects(stage: Stage) -> None:
             assert not {"content-length", "content-encoding"} & set(answer.headers)
 
 
-async def test_case_73_what_was_said_long_ago_is_there_while_the_task_runs(stage: Stage) -> None:
+async def test_what_was_said_long_ago_is_there_while_the_task_runs(stage: Stage) -> None:
     """Three MiB of output, three times what a tail keeps in memory, read again from the first event on."""
     go_on = asyncio.Event()
     pieces = [chunk(f"{number:04}" + "x" * 4092, append=number > 0) for number in range(768)]
@@ -183,7 +183,7 @@ async def test_case_73_what_was_said_long_ago_is_there_while_the_task_runs(stage
 
 
 @pytest.mark.slow
-async def test_case_73_a_stream_outlives_a_pause_in_which_nothing_is_owed(stage: Stage) -> None:
+async def test_a_stream_outlives_a_pause_in_which_nothing_is_owed(stage: Stage) -> None:
     """The pause is longer than an idle owner is kept in memory (5 s)."""
     turns = [stream(task(WORKING), status(INPUT_REQUIRED, "?")), stream(status(COMPLETED, "thanks"))]
 
@@ -208,7 +208,7 @@ async def test_case_73_a_stream_outlives_a_pause_in_which_nothing_is_owed(stage:
 
 
 @pytest.mark.slow
-async def test_case_106_many_streams_on_one_file_never_hear_of_its_locks(stage: Stage) -> None:
+async def test_many_streams_on_one_file_never_hear_of_its_locks(stage: Stage) -> None:
     """60 streams (the issue's 100) of 20 events a second through two processes, with readers beside them."""
     pieces = [chunk(f"{number} ", append=number > 0) for number in range(20)]
     play = Play(SendStreamingMessage=stream(task(WORKING), *pieces, status(COMPLETED), pause_s=0.05))

@@ -55,7 +55,7 @@ async def check_history_length(stage: Stage, sidecar: SidecarProcess, task_id: s
         assert refused["error"]["code"] == -32602
 
 
-async def test_case_104_history_length_on_send_get_and_list(stage: Stage) -> None:
+async def test_history_length_applies_to_send_get_and_list(stage: Stage) -> None:
     play = Play(SendStreamingMessage=talks(*SAID))
     async with RawAgent(play) as agent:
         sidecar = stage.sidecar(agent.url)
@@ -77,7 +77,7 @@ async def test_case_104_history_length_on_send_get_and_list(stage: Stage) -> Non
     await stage.verify()
 
 
-async def test_case_104_history_has_nothing_twice_after_a_takeover(stage: Stage) -> None:
+async def test_history_has_nothing_twice_after_a_takeover(stage: Stage) -> None:
     first, second = Play(SendStreamingMessage=talks(*SAID[:3], end=False)), Play(SendStreamingMessage=talks(*SAID))
     async with RawAgent(second) as standing_by:
         async with RawAgent(first) as agent:
@@ -93,7 +93,7 @@ async def test_case_104_history_has_nothing_twice_after_a_takeover(stage: Stage)
     await stage.verify()
 
 
-async def test_cases_109_113_a_canceled_task_ends_whatever_its_agent_makes_of_it(stage: Stage) -> None:
+async def test_a_canceled_task_ends_whatever_its_agent_makes_of_it(stage: Stage) -> None:
     """Agents that say yes and go on, refuse, answer nothing at all, or wait for an answer."""
     cancels: dict[str, Script] = {
         "goes on": answer(task(WORKING)["task"]),
@@ -154,7 +154,7 @@ async def test_cases_109_113_a_canceled_task_ends_whatever_its_agent_makes_of_it
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["deaf", "cancel"])
-async def test_case_109_an_agent_of_the_sdk_is_canceled(stage: Stage, kind: str) -> None:
+async def test_an_agent_of_the_sdk_is_canceled(stage: Stage, kind: str) -> None:
     agent = stage.agent(kind)
     sidecar = stage.sidecar(agent)
     await stage.ready()

@@ -13,7 +13,7 @@ from tests.integration.support.stage import V1, Stage, message, wait_for
 TASKS = 30
 
 
-async def test_case_41_a_task_is_found_everywhere_at_once(stage: Stage) -> None:
+async def test_a_task_is_found_everywhere_at_once(stage: Stage) -> None:
     """GetTask, ListTasks and a subscription the moment that its id is known: it is nowhere unknown."""
     play = Play(SendStreamingMessage=stream(task(WORKING), status(COMPLETED), pause_s=1))
     async with RawAgent(play) as agent:
@@ -42,7 +42,7 @@ async def test_case_41_a_task_is_found_everywhere_at_once(stage: Stage) -> None:
     await stage.verify()
 
 
-async def test_case_41_who_cannot_read_does_not_say_that_there_is_nothing(stage: Stage, tmp_path: Path) -> None:
+async def test_a_failed_read_is_not_reported_as_task_not_found(stage: Stage, tmp_path: Path) -> None:
     """Both bindings, for a task that there is and for one that nobody has heard of."""
     blind = tmp_path / "blind"
     async with RawAgent(Play(SendStreamingMessage=stream(task(WORKING), status(COMPLETED)))) as agent:

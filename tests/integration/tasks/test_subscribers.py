@@ -13,7 +13,7 @@ from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happen
 
 
 def same(first: Recording, other: Recording) -> int:
-    """Frames with one id hold the same, whoever got them; none is missing. Returns how many."""
+    """Assert that both subscribers got the same frame for each id, with no gaps. Returns the count."""
     ours = {frame.id: frame.event for frame in first.frames}
     after = other.frames if "task" not in other.frames[0].event else other.frames[1:]
     for frame in after:
@@ -23,7 +23,7 @@ def same(first: Recording, other: Recording) -> int:
     return len(after)
 
 
-async def test_cases_9_10_65_67_subscribers_on_both_sidecars_through_a_takeover(stage: Stage) -> None:
+async def test_subscribers_on_both_sidecars_get_the_same_events_through_a_takeover(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each) for each in agents)
     await stage.ready()
@@ -60,7 +60,7 @@ async def test_cases_9_10_65_67_subscribers_on_both_sidecars_through_a_takeover(
         assert each.completed
         assert each.text == whole(200)
         assert each.said == steps(200)
-    # Case 67: a cursor of another task is a position in this one at most, and shows this one only.
+    # A cursor of another task is a position in this one at most, and shows this one only.
     other = stage.stream(b, "SendStreamingMessage", message("steps=3 pace=0.01"))
     await wait_for(lambda: other.task_id)
     borrowed = stage.stream(a, "SubscribeToTask", {"id": other.task_id}, **{"Last-Event-ID": str(sender.ids[-1])})
@@ -90,7 +90,7 @@ def in_state(state: str) -> Json:
     return {"task": {"id": "t1", "contextId": "c1", "status": {"state": f"TASK_STATE_{state}"}}}
 
 
-STREAMS = {  # case 12: does a subscription to a task in this state stay open?
+STREAMS = {  # does a subscription to a task in this state stay open?
     "SUBMITTED": True,
     "WORKING": True,
     "AUTH_REQUIRED": True,
@@ -102,7 +102,7 @@ STREAMS = {  # case 12: does a subscription to a task in this state stay open?
 }
 
 
-async def test_cases_6_12_a_subscription_to_each_of_the_states(stage: Stage) -> None:
+async def test_the_task_state_decides_whether_a_subscription_stays_open(stage: Stage) -> None:
     async def script(exchange: Exchange) -> None:
         if exchange.rpc["method"] != "SendStreamingMessage":
             await exchange.answer(exchange.frame(in_state("WORKING")["task"]))
@@ -138,8 +138,8 @@ async def test_cases_6_12_a_subscription_to_each_of_the_states(stage: Stage) -> 
 
 
 @pytest.mark.slow
-async def test_case_2_a_stream_that_ends_early_is_followed_by_one_owner_without_any_client(stage: Stage) -> None:
-    """The 5 s of the case are a number of questions here: the task is done at the fifth."""
+async def test_a_stream_that_ends_early_is_followed_by_one_owner_without_any_client(stage: Stage) -> None:
+    """The agent completes the task at the fifth poll, so the test does not depend on elapsed time."""
     asked: list[str] = []
 
     async def script(exchange: Exchange) -> None:

@@ -8,7 +8,7 @@ from sidecar.testing import free_port
 
 
 def test_a_process_is_not_given_a_port_twice() -> None:
-    """A gRPC channel that was refused at a port fails those that are made for it later, whoever listens then."""
+    """Once a gRPC channel is refused at a port, later channels to that port fail too, even if a server listens."""
     ports = [free_port() for _ in range(2000)]
     assert len(set(ports)) == len(ports)
 

@@ -1,4 +1,4 @@
-"""Every promise, and who is told of what."""
+"""Lists all checkers and passes each observation to them."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ ALONE = 0
 
 
 class AnEffectHasOneReceipt(Checker):
-    """Books of how each receipt was told, and of which one is committed."""
+    """Tracks how each receipt was reported and which one is committed."""
 
     name = "an effect has one receipt"
 

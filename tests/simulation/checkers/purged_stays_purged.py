@@ -63,7 +63,8 @@ class PurgedStaysPurged(Checker):
 
     def owns(self, hand: Hand) -> None:
         end = self.ends.get(hand.task)
-        # Who claimed before the end was written may hear late that its claim is committed, and of the end later.
+        # A sidecar that claimed before the end was written may learn late of its claim's commit, and later still
+        # of the end.
         if end is not None and hand.fence >= end.fence and end not in hand.log:
             raise self.broken(f"{hand.task}: {hand.fence} owns it without its end, and it is purged")
 

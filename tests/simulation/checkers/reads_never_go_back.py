@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class ReadsNeverGoBack(Checker):
-    """How far each front, and anybody, has shown each task."""
+    """Tracks how far each task has been shown, per front and overall."""
 
     name = "reads never go back"
 

@@ -1,8 +1,8 @@
 """No agent is asked for anything by an owner whose claim is not committed, nor for what is not recorded.
 
-Recorded is a run by its ``bound`` entry, an effect by its intent. Whoever acts before its claim is committed acts
-beside another that may be owner; what is begun before its record is committed is known to no later owner. Claims
-and records are looked for on the voters' disks.
+A run is recorded by its ``bound`` entry, an effect by its intent. A sidecar that acts before its claim commits may
+act alongside the real owner. Work started before its record commits is unknown to later owners. The checker reads
+claims and records from the voters' disks.
 """
 
 from __future__ import annotations

@@ -15,19 +15,19 @@ from tests.simulation.gossip.world import SECOND, World
 
 
 def kill(world: World) -> None:
-    """Somebody is gone, but never the last two."""
+    """Kill a member, but never one of the last two."""
     living = world.living()
     if len(living) > 2:
         world.kill(world.kernel.rng.choice(living))
 
 
 def restart(world: World) -> None:
-    """Somebody begins anew, dead before or not."""
+    """Restart a member, dead or alive."""
     world.restart(world.kernel.rng.choice(world.nodes))
 
 
 def pause(world: World) -> None:
-    """Somebody stands still for up to half a minute."""
+    """Pause a member for up to half a minute."""
     world.pause(world.kernel.rng.choice(world.living()), int(world.kernel.rng.random() * 30 * SECOND))
 
 
@@ -39,13 +39,13 @@ def part(world: World) -> None:
 
 
 def deafen(world: World) -> None:
-    """Somebody sends, and hears nothing."""
+    """Let a member send but not receive."""
     world.deaf[world.kernel.rng.choice(world.nodes).name] = None
     world.kernel.fired["deaf"] += 1
 
 
 def delay(world: World) -> None:
-    """Somebody hears everything late."""
+    """Delay every message to a member."""
     rng = world.kernel.rng
     world.lag_us[rng.choice(world.nodes).name] = int(rng.random() * 3 * SECOND)
     world.kernel.fired["late"] += 1
@@ -57,7 +57,7 @@ def lose(world: World) -> None:
 
 
 def slander(world: World) -> None:
-    """Somebody is told that most others have left, in words that they never said and without their addresses."""
+    """Send a member forged records, without addresses, which say that most other members have left."""
     rng = world.kernel.rng
     living = world.living()
     node = rng.choice(living)
@@ -79,7 +79,7 @@ STRIKES: Final[tuple[Callable[[World], None], ...]] = (
 
 
 def strike(world: World, times: int) -> None:
-    """So many faults, each followed by up to twenty seconds; then all is healed and everybody is there again."""
+    """Inject faults, each followed by up to twenty seconds; then heal everything and restart dead members."""
     rng = world.kernel.rng
     for _ in range(times):
         rng.choice(STRIKES)(world)

@@ -53,7 +53,7 @@ def measured(world: World, what: str, seconds: float, until: Callable[[], bool] 
 
 
 def settled(seed: int, count: int, *, loss: float = 0.0, voting: int = 1_000_000) -> World:
-    """A cluster in which everybody has known everybody for a while."""
+    """Return a cluster whose members have all known each other for a while."""
     world = World(seed, count, loss=loss, voting=voting)
     world.acquaint()
     world.run(10 * SECOND)
@@ -66,7 +66,7 @@ def idle(world: World) -> Measured:
 
 
 def owner_change(world: World, number: int = 0) -> Measured:
-    """One member announces that it owns a handoff; until everybody has heard."""
+    """Measure how long an ownership announcement takes to reach every member."""
     count, task = len(world.living()), f"task-{number}"
     node = world.living()[number % count]
     node.gossip.announce(task, Fence(1, node.gossip.me.session), OwnershipState.OWNS)
@@ -76,7 +76,7 @@ def owner_change(world: World, number: int = 0) -> Measured:
 
 
 def death(world: World, number: int) -> Measured:
-    """One member is killed; until everybody has concluded that it is dead."""
+    """Kill one member and measure how long until all others consider it dead."""
     node, begin = world.nodes[number], world.kernel.now
     world.kill(node)
     world.first.clear()
@@ -95,7 +95,7 @@ def join(world: World, number: int) -> Measured:
 
 
 def partition(world: World, apart_s: float) -> Iterator[Measured]:
-    """A cluster in two halves for a while; then until everybody holds everybody for living again."""
+    """Split the cluster in two for a while, then measure how long until all members see each other alive."""
     half = [node.name for node in world.living()[::2]]
     other = len(world.living()) - len(half)
     world.part(half)
@@ -113,7 +113,7 @@ def partition(world: World, apart_s: float) -> Iterator[Measured]:
 
 
 def all_well(world: World) -> bool:
-    """Whether nobody holds anybody for anything but alive, and all know the same."""
+    """Whether all members consider each other alive and have the same view."""
     return not any(world.verdicts.values()) and world.agreed()
 
 

@@ -53,7 +53,7 @@ def test_a_death_is_concluded_by_all_in_a_logarithm_of_periods_and_its_return_is
     world = world_of(count)
     dead = death(world, count // 2)
     assert dead.came
-    shortest = 4 * max(1, log10(count))  # periods that whoever is accused has at least
+    shortest = 4 * max(1, log10(count))  # minimum periods that a suspect has to refute
     assert shortest <= dead.seconds <= shortest + 4 + log2(count)
     assert dead.messages < 15
     back = join(world, count // 2)
@@ -65,7 +65,7 @@ def test_a_death_is_concluded_by_all_in_a_logarithm_of_periods_and_its_return_is
 
 @pytest.mark.parametrize("count", SIZES[:2])
 def test_a_partition_that_heals_is_noticed_within_the_time_of_a_revival(count: int) -> None:
-    """Case 29: noticing failures fast is one thing, forgetting members another."""
+    """Noticing failures fast is one thing, forgetting members another."""
     apart, healed = partition(world_of(count), 60)
     assert apart.came
     assert healed.came
@@ -94,7 +94,7 @@ def test_loss_alone_kills_nobody(loss: float) -> None:
 
 
 def test_who_hears_late_is_not_buried() -> None:
-    """Case 32: a member under heavy load serves, only late."""
+    """A member under heavy load serves, only late."""
     world = settled(6, 8)
     world.lag_us["n0003"] = 2 * SECOND
     world.run(60 * SECOND)
@@ -103,7 +103,7 @@ def test_who_hears_late_is_not_buried() -> None:
 
 
 def test_after_a_restart_of_all_at_once_everybody_knows_everybody() -> None:
-    """Case 30: after a long uptime five members restart within two seconds."""
+    """After a long uptime five members restart within two seconds."""
     world = World(7, 5)
     world.run(30 * SECOND)
     for node in world.nodes:
@@ -127,7 +127,7 @@ def strike_word(world: World, name: str) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_who_lives_and_is_said_to_have_left_is_soon_back(seed: int) -> None:
-    """By whoever knows the cluster's secret and lies: none of them ever said so."""
+    """The leave records are forged by a member that knows the cluster secret."""
     world = settled(seed, 5)
     for _ in range(6):
         slander(world)

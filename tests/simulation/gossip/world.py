@@ -75,7 +75,7 @@ class World:
         held: by observer's name, whom it does not hold for living.
         holders: how many living members hold each (state, name).
         verdicts: how many such verdicts there are, by state.
-        heard: how many times the owner of each task was news to somebody.
+        heard: how many times the owner of each task was news to a member.
         first: when each (state, name) was first held by anybody, in microseconds.
         cost: messages and bytes that were sent, by kind.
         beside: messages of members without a vote to each other.
@@ -113,7 +113,7 @@ class World:
     # What happens to members.
 
     def acquaint(self) -> None:
-        """Everybody knows everybody, as after a long time: joining a large cluster is measured for itself."""
+        """Introduce all members to each other. Joining a large cluster is measured separately."""
         words = [node.gossip.me for node in self.nodes]
         for node in self.nodes:
             draws = SplitMix64(self.draw())
@@ -166,7 +166,7 @@ class World:
         return [node for node in self.nodes if node.alive]
 
     def wrong(self) -> list[tuple[str, str, State]]:
-        """Who holds a living member for anything but alive."""
+        """Return every case in which an observer considers a live member not alive."""
         there = {node.name for node in self.living()}
         return [
             (observer, name, state)

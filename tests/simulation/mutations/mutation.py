@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 OWN = "the rules' own invariant"
-"""Who caught it where the rules stopped the process themselves."""
+"""The detector's name when the rules themselves stopped the process."""
 
 
 class Edit(NamedTuple):

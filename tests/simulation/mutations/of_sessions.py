@@ -1,4 +1,4 @@
-"""Rules of leases and sessions, broken: who counts as living, and who may still act and read."""
+"""Mutations of the lease and session rules: which sessions count as alive, and which may act and read."""
 
 from __future__ import annotations
 

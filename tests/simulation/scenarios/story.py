@@ -77,7 +77,7 @@ class Story(Checker):
     # --- what a story says ------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Before anybody lives: who the clients are."""
+        """Set up the clients, before any process starts."""
 
     def fate(self, message: Message) -> Sequence[int] | None:
         """When the copies of a message arrive, in microseconds from now; None where chance shall decide."""
@@ -111,7 +111,7 @@ class Story(Checker):
         return [car for car in self.world.sidecars if car.name not in names]
 
     def owner(self) -> Hand | None:
-        """Whoever owns the task under the highest fence, as far as it knows."""
+        """Return the replica that believes it owns the task and has the highest fence."""
         hands = [car.hands[TASK] for car in self.world.sidecars if car.alive and TASK in car.hands]
         return max((hand for hand in hands if hand.owner), key=lambda hand: hand.fence, default=None)
 

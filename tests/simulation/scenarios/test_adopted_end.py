@@ -3,7 +3,7 @@
 The hardest order of a minority's end (Ongaro's figure 8): the owner's voter alone has the terminal, and the owner
 dies. A candidate gets its ``claimed`` to its own voter and dies. The next one adopts the end and brings it to a
 majority, one entry a message, but what it writes itself arrives only where the end stood before, and both die.
-Whoever then asks the second candidate's voter must replace that end, so nobody may ever have been shown it.
+A claimant that then asks the second candidate's voter must replace that end, so no client may have seen it.
 """
 
 from __future__ import annotations

@@ -50,9 +50,9 @@ TELLS = Script(
 KINDS = ("repeats", "rechunks", "renames", "diverges", "hangs")
 #: The first cut of the words that makes few events of both scripts.
 FIRST_CUT = 21
-#: So long after an event was told it is durable, and the next one is not yet told.
+#: This long after an event is emitted, it is durable and the next one is not yet emitted.
 DURABLE_MS = 16
-#: Who crashes, how long after it was told.
+#: Which process crashes, and how long after the event.
 BLOWS = (("agent", 0), ("agent", DURABLE_MS), ("sidecar", 0), ("sidecar", DURABLE_MS), ("both", 0))
 
 

@@ -37,12 +37,12 @@ class Pair(Story):
 
 
 class PairCrashes(Pair):
-    """Somebody dies at one of the voter's writes.
+    """A process crashes at one of the voter's writes.
 
     Args:
         seed: of the world.
         at: which write, from 1; 0 for none.
-        who: dies.
+        who: the process that crashes.
     """
 
     def __init__(self, seed: int, at: int = 0, who: str = "") -> None:

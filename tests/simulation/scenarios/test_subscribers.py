@@ -101,7 +101,7 @@ class Subscribers(Story):
         self.hit(f"owner {self.fell(hand.car, 2_500)}")
 
     def told_all(self) -> list[tuple[int, dict[str, Any]]]:
-        """What whoever listened from the beginning was to get."""
+        """Return the events that a subscriber from the start should have received."""
         entries = [entry for entry in self.committed_journal() if entry.kind in SHOWN]
         events = ((entry.seq, self.world.event_of(entry)) for entry in entries)
         return [(seq, event) for seq, event in events if event is not None]

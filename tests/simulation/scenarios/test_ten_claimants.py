@@ -36,7 +36,7 @@ class TenClaimants(Story):
         first: the owner that lives, and then dies.
         died_us: when it died; 0 before.
         took_us: after how long its successor owned the handoff.
-        successors: the hands of its successor: it may claim anew, and nobody else.
+        successors: the hands of its successor: only the successor may claim again.
         asking: sessions that wanted it.
     """
 

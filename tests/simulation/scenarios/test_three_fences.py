@@ -73,7 +73,7 @@ class ThreeFences(Story):
                 self.soon("the owner falls", self._falls, hand)
 
     def _falls(self, hand: Hand) -> None:
-        self.network.apart = {}  # who fell before is back: two of three may claim
+        self.network.apart = {}  # the earlier owner is back: two of three may claim
         how = self.rng.choice(("killed", "paused", "cut off"))
         self.hit(f"owner {how}")
         match how:

@@ -1,8 +1,8 @@
-"""A handoff moves to other voters, and somebody crashes at each step of it.
+"""A handoff moves to other voters, and a process crashes at each step of it.
 
 A first run counts the steps from the first ``voters`` entry until a majority of the new set knows it as committed:
 each append that an owner is about to send, each write of a voter that is durable and not yet answered. Then the
-world is lived again for each of these steps and each of those who may die at it: whoever takes the step, and the
+world is replayed for each of these steps and each process that may crash at it: the one taking the step, and the
 owner. Each time the handoff must arrive where it was to go.
 
 In three more worlds of a seed nobody dies, but the owner lapses behind such an entry: it hears nothing for longer
@@ -41,7 +41,7 @@ class Step(NamedTuple):
 
     Attributes:
         at: which step of the change, from 1; 0 for none.
-        owner: the owner dies at it, else whoever takes it.
+        owner: the owner dies at it, else the process taking the step.
         down_ms: for how long.
     """
 

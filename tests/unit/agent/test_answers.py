@@ -99,7 +99,7 @@ def test_an_error_of_null_is_none() -> None:
     assert (events, end) == ([{"task": {"id": "t"}}], None)
 
 
-def test_case_103_numbers_arrive_exactly() -> None:
+def test_numbers_arrive_exactly() -> None:
     number = 2**70 + 1
     events, _ = parse_events([b'{"result":{"task":{"id":"t","metadata":{"n":%d,"m":9007199254740993}}}}' % number])
     assert events[0]["task"]["metadata"] == {"n": number, "m": 9007199254740993}

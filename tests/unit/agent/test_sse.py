@@ -27,7 +27,7 @@ WANTED = [b'{"n":1}', b'{"n":2,\n"m":3}', b"3"]
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_case_61_a_stream_split_at_every_byte_gives_the_same_events(end: bytes) -> None:
+def test_a_stream_split_at_every_byte_gives_the_same_events(end: bytes) -> None:
     whole = stream(end)
     assert parse(whole) == WANTED
     for at in range(1, len(whole)):
@@ -46,7 +46,7 @@ def test_mixed_line_ends() -> None:
     assert parse(b"data: 1\r\n\ndata: 2\r\rdata: 3\n\r\n") == [b"1", b"2", b"3"]
 
 
-def test_cases_58_59_comments_are_no_events_also_after_an_id() -> None:
+def test_comments_are_no_events_also_after_an_id() -> None:
     assert parse(b": ping\n\n", b"id: 5\ndata: 1\n\n", b": ping\n", b": ping\n\n", b":\n\n\n") == [b"1"]
 
 
@@ -72,14 +72,14 @@ def test_a_byte_order_mark_counts_only_at_the_very_start() -> None:
 
 
 @pytest.mark.parametrize("size", [63_000, 65_537, 513_000, 1_100_000, 10_000_000])
-def test_case_63_single_lines_of_any_size_below_the_limit(size: int) -> None:
+def test_single_lines_of_any_size_below_the_limit_are_parsed(size: int) -> None:
     line = b"x" * size
     whole = b"data: " + line + b"\r\n\r\n"
     chunks = [whole[at : at + 65_536] for at in range(0, len(whole), 65_536)]
     assert parse(*chunks, limit=16 * 2**20) == [line]
 
 
-def test_case_64_an_endless_line_is_bounded_and_events_before_it_are_returned() -> None:
+def test_an_endless_line_is_bounded_and_events_before_it_are_returned() -> None:
     parser = SseParser(10_000)
     assert parser.feed(b"data: 1\n\ndata: ") == [b"1"]
     fed = 0

@@ -15,7 +15,7 @@ from bridge.destination import destination
         "http://x/ y",        "http://[::1/", "http://127.0}0.1/", "http://ümlaut/", "https://x/" + "a" * 4096,
     ],
 )  # fmt: skip
-def test_case_82_what_is_no_plain_address_of_http_is_none(url: str) -> None:
+def test_only_a_plain_http_url_is_a_destination(url: str) -> None:
     assert destination(url) is None
 
 

@@ -96,7 +96,7 @@ def test_a_task_without_receivers_rests_at_once() -> None:
     assert journal.gist.rests
 
 
-def test_case_85_who_is_given_up_is_tried_again_for_the_end_and_then_no_more(journal: Journal) -> None:
+def test_an_abandoned_receiver_is_tried_again_only_for_the_end(journal: Journal) -> None:
     journal.write(EVENT)
     assert journal.say(push.loss("r", "refused", final=False)) is Kind.PUSHED
     journal.write(EVENT)
@@ -136,7 +136,7 @@ def test_what_is_deleted_is_owed_nothing(journal: Journal) -> None:
     assert journal.handoff.push.receivers == {}
 
 
-def test_case_83_there_are_not_more_receivers_than_there_may_be() -> None:
+def test_there_are_not_more_receivers_than_there_may_be() -> None:
     outbox = Outbox()
     for number, id_ in enumerate("abc"):
         change = push.setting(id_, "host", "sealed")

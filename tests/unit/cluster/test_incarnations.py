@@ -47,7 +47,7 @@ async def test_only_a_later_life_follows() -> None:
             lives.met(older)
         assert refused.value.code is Rejection.OLD_COPY
     lives.met(peer(7, "s7"))
-    lives.met(peer(0, "again", ""))  # who has no file has no memory that it could lose
+    lives.met(peer(0, "again", ""))  # a peer without a store has no state to lose
 
 
 async def test_what_was_met_is_kept_whatever_the_store_does(monkeypatch: pytest.MonkeyPatch) -> None:

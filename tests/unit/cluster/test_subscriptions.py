@@ -17,7 +17,7 @@ LOG = chain(genesis("t"), Fence(1, "a"), 1, [Draft(Kind.EVENT, b"{}")] * 5)
 
 
 class Link:
-    """Pushes what it is told to; None breaks it."""
+    """A fake link that pushes the queued items; None breaks the connection."""
 
     def __init__(self) -> None:
         self.asked: list[int] = []
@@ -69,7 +69,7 @@ async def test_it_outlives_its_last_reader_by_a_moment_only(monkeypatch: pytest.
     with follows.watch("t", 0):
         await until_open(link, 1)
     with follows.watch("t", 0):
-        await asyncio.sleep(0.05)  # longer than it lingers: whoever came back in time keeps it
+        await asyncio.sleep(0.05)  # longer than the linger time: a subscriber that returned keeps it open
         assert link.asked == [0]
         assert link.open == 1
     await until_open(link, 0)

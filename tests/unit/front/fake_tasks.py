@@ -34,7 +34,7 @@ def text_artifact(task_id: str, text: str, *, artifact_id: str = "a", append: bo
 
 
 class FakeTask:
-    """One task: its frames, and everybody who waits for more."""
+    """One task: its frames, and the subscribers that wait for more."""
 
     def __init__(self, task_id: str) -> None:
         self.id = task_id

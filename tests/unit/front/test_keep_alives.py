@@ -30,14 +30,14 @@ from tests.unit.front.serving import SEND, STREAM, Json, post, serving
         ),
     ],
 )
-def test_case_58_a_client_may_say_how_often(wishes: str, seconds: int | None) -> None:
+def test_a_client_may_choose_the_keep_alive_interval(wishes: str, seconds: int | None) -> None:
     applied = [] if seconds is None else [(b"preference-applied", b"dhp-keep-alive=%d" % seconds)]
     found = keep_alive(Call({}, Caller(), {"prefer": wishes}), 2.0)
     assert found == (2.0 if seconds is None else seconds or inf, applied)
 
 
 @pytest.mark.parametrize("request_", [SEND, STREAM], ids=["blocking", "stream"])
-async def test_case_58_a_client_without_keep_alives_gets_the_answer_alone(request_: Json) -> None:
+async def test_a_client_without_keep_alives_gets_the_answer_alone(request_: Json) -> None:
     async def slow(task: FakeTask, call: SendCall) -> None:
         await task.begin()
         await asyncio.sleep(0.1)

@@ -35,7 +35,7 @@ class Recorder:
 
 
 def eager_parser(text: str) -> list[dict[str, str]]:
-    """A parser with the flaw of case 59: at a blank line it dispatches what it has once an id was ever seen."""
+    """A flawed parser: once it has seen an id, it dispatches at every blank line (theopenco/llmgateway#2334)."""
     events: list[dict[str, str]] = []
     fields: dict[str, str] = {}
     seen_id = False
@@ -75,7 +75,7 @@ EXPECTED = [
 
 
 async def test_keep_alives_are_no_events_to_any_parser() -> None:
-    """Case 59."""
+    """Some parsers dispatch an empty event for a comment followed by a blank line."""
     raw = await recorded(pulses=3)
     assert raw.count(KEEP_ALIVE) == 9
     assert b"\n\n:" in raw
@@ -85,7 +85,6 @@ async def test_keep_alives_are_no_events_to_any_parser() -> None:
 
 
 async def test_split_at_every_byte_the_events_are_the_same() -> None:
-    """Case 61."""
     raw = await recorded(pulses=1)
     for at in range(1, len(raw)):
 

@@ -80,7 +80,7 @@ def test_a_0_3_configuration_reaches_a_0_3_agent_unchanged(configuration) -> Non
 
 
 def test_a_number_that_0_3_cannot_carry_is_nobodys_crash() -> None:
-    """0.3's data are doubles: a fuzzer's client was told of an internal error."""
+    """Numbers in 0.3 are doubles. Regression: the fuzzer's client got an internal error."""
     part = {"data": {"n": 10**400}}
     told = {"messageId": "m", "role": "user", "kind": "message", "parts": [part | {"kind": "data"}]}
     with pytest.raises(A2AFault, match="too large") as fault:

@@ -18,7 +18,7 @@ PUBLIC = ["1.1.1.1", "93.184.216.34", "2606:4700:4700::1111", "64:ff9b::101:101"
 
 
 @pytest.mark.parametrize("address", REFUSED)
-def test_case_82_what_is_not_public_is_refused_in_every_spelling(address: str) -> None:
+def test_what_is_not_public_is_refused_in_every_spelling(address: str) -> None:
     assert not AllowList().address(address)
 
 

@@ -37,7 +37,7 @@ def said(shelf: MemoryShelf, *, json: bool = False) -> list[str]:
     return out.getvalue().splitlines()
 
 
-def test_case_85_who_waits_and_who_was_given_up_is_listed_with_the_reason() -> None:
+def test_waiting_and_abandoned_receivers_are_listed_with_the_reason() -> None:
     last = len(ENTRIES)
     ids = ("has", "waits", "lost")
     begin = [push.setting(id_, f"{id_}.example", "sealed") for id_ in ids]

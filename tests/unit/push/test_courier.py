@@ -61,7 +61,7 @@ async def test_a_notice_is_posted_with_its_id(push_sender: HttpPushSender, recei
     "host",
     ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]", "2130706433", "0x7f.1", "127.1", "0.0.0.0", "017700000001"],
 )
-async def test_case_82_this_host_is_refused_however_it_is_written(
+async def test_this_host_is_refused_however_it_is_written(
     strict: HttpPushSender, receiver: Receiver, host: str
 ) -> None:
     url = f"http://{host}:{receiver.port}/"
@@ -74,7 +74,7 @@ async def test_case_82_this_host_is_refused_however_it_is_written(
 @pytest.mark.parametrize(
     "url", ["http://169.254.169.254/latest/", "file:///etc/passwd", f"http://{'a' * 64}.example/"]
 )
-async def test_case_82_neither_metadata_nor_files_nor_nonsense(strict: HttpPushSender, url: str) -> None:
+async def test_metadata_file_and_malformed_urls_are_refused(strict: HttpPushSender, url: str) -> None:
     assert await strict.examine(url) != ""
 
 
@@ -88,7 +88,7 @@ async def test_a_name_that_nobody_knows_yet_is_tried_when_there_is_something_to_
     assert not posted.final
 
 
-async def test_case_82_a_name_that_has_come_to_mean_this_host(
+async def test_a_name_that_now_resolves_to_this_host_is_refused(
     strict: HttpPushSender, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     means = ["93.184.216.34"]
@@ -114,7 +114,7 @@ async def test_an_operator_may_name_a_host_whatever_it_means(tmp_path: Path, rec
     await push_sender.close()
 
 
-async def test_case_82_redirects_are_not_followed(push_sender: HttpPushSender, receiver: Receiver) -> None:
+async def test_redirects_are_not_followed(push_sender: HttpPushSender, receiver: Receiver) -> None:
     async with receiving() as inside:
         receiver.status, receiver.location = 307, inside.url
         posted = await push_sender.post(push_sender.seal({"url": receiver.url}), NOTICE)
@@ -152,7 +152,7 @@ async def test_a_secret_of_another_host_is_a_problem_that_says_so(
     assert "secret_key_file" in posted.problem
 
 
-async def test_case_89_a_receiver_of_0_3_is_told_the_task(push_sender: HttpPushSender, receiver: Receiver) -> None:
+async def test_a_receiver_of_0_3_is_told_the_task(push_sender: HttpPushSender, receiver: Receiver) -> None:
     sealed = push_sender.seal({"url": receiver.url, "protocol": "0.3"})
     assert (await push_sender.post(sealed, NOTICE)).problem == ""
     (post,) = receiver.posts

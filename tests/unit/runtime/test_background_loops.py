@@ -79,7 +79,7 @@ async def test_a_loop_goes_on(loop: str, monkeypatch: pytest.MonkeyPatch) -> Non
     running.cancel()
 
 
-async def test_case_21_what_this_session_owns_is_looked_at_again_soon_after_a_look_that_failed(
+async def test_what_this_session_owns_is_looked_at_again_soon_after_a_look_that_failed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An own look comes every 5 s (for ever, here): one that failed must not have been the only one."""

@@ -23,7 +23,7 @@ class Journal:
 
 
 class Owner:
-    """Whoever owns the handoff in this session."""
+    """A fake owner of the handoff in this session."""
 
     over = False
 
@@ -87,7 +87,7 @@ async def test_who_claims_for_mail_and_does_nothing_says_so(working: bool, rests
     assert await mail_of(World(owner, taken_by_another=False)).consume_inbox("t") is more
 
 
-async def test_case_112_a_wish_that_nobody_could_take_in_yet_is_known_to_the_next_owner() -> None:
+async def test_a_cancel_that_no_owner_accepted_reaches_the_next_owner() -> None:
     """It waits at another host, which may be gone by the time that this one may own the handoff."""
     owner = Owner(working=False, rests=True)
     world = World(owner, taken_by_another=True)
@@ -104,7 +104,7 @@ async def test_case_112_a_wish_that_nobody_could_take_in_yet_is_known_to_the_nex
 
 
 async def test_a_wish_to_cancel_what_has_ended_is_forgotten_and_claims_nothing() -> None:
-    """Its owner heard of it from another host. Whoever kept the wish would look for an owner for ever."""
+    """The owner got the cancel from another host. A sidecar that kept it would look for an owner for ever."""
     world = World(Owner(working=False, rests=True), taken_by_another=True)
     inbox_consumer, reasons = mail_of(world), list[str]()
 

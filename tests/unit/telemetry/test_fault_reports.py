@@ -39,4 +39,4 @@ def test_the_end_is_told_once_to_who_heard_of_the_beginning() -> None:
     trouble.wrong("away", 4)
     assert trouble.over(9) == 7
     assert trouble.over(10) is None
-    assert trouble.wrong("away", 11) == 0  # a new one is told, however soon
+    assert trouble.wrong("away", 11) == 0  # a new fault is reported, however soon

@@ -39,7 +39,7 @@ class MemoryVoter:
     Attributes:
         fails: "before": the next write is not made; "after": it is, and its answer is lost.
         lives: moments that this process still lives through; there is one before and one after each write, and
-            whoever does something else may pass others.
+            a test may add others.
     """
 
     def __init__(self, shelf: Shelf) -> None:

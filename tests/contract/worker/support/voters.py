@@ -14,7 +14,7 @@ TTL_MS = 3000
 
 
 class Lapsing(MemoryVoter):
-    """Whoever has not renewed for so long is taken for dead."""
+    """A voter that treats a session as dead once it has not renewed in time."""
 
     heard_at: ClassVar[dict[str, float]] = {}
 
@@ -44,7 +44,7 @@ def careful() -> MemoryVoter:
 
 
 def careless() -> MemoryVoter:
-    """One more process at a store that takes everybody for dead."""
+    """Return another process on a store that treats every session as dead."""
     voter = MemoryVoter(CARELESS)
     voter.die()
     return voter

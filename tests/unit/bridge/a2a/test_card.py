@@ -33,7 +33,6 @@ def urls_in(value: Any) -> list[str]:
 
 
 def test_only_what_is_spoken_is_listed() -> None:
-    """Case 95."""
     agent = card(
         interface("http://h:1/rpc"),
         interface("http://h:1/rest", "HTTP+JSON"),
@@ -76,7 +75,6 @@ def test_a_grpc_address_is_written_as_the_agent_s(public: str, url: str, expecte
 
 
 def test_grpc_is_listed_at_its_own_address_where_it_is_served() -> None:
-    """Case 95."""
     agent = card(interface("http://h:1/rpc"), interface("h:2", "GRPC"), interface("h:2", "GRPC", "0.3"))
     found = rewrite(agent, PUBLIC, "gw:8474")
     both = [interface("gw:8474", "GRPC"), interface("gw:8474", "GRPC", "0.3")]
@@ -106,7 +104,6 @@ def test_grpc_is_listed_at_its_own_address_where_it_is_served() -> None:
     ],
 )
 def test_prefixes_are_neither_doubled_nor_lost(public: str, url: str, expected: str, path: str) -> None:
-    """Case 94."""
     found = rewrite(card(interface(url)), public)
     assert [each["url"] for each in found.card["supportedInterfaces"]] == [expected]
     assert found.rpc_paths == (path,)
@@ -141,7 +138,7 @@ def test_a_card_of_0_3_alone_keeps_its_words_and_is_offered_in_1_0_too() -> None
 
 
 def test_the_first_place_of_a_0_3_card_is_one_that_leads_through_the_sidecar() -> None:
-    """Case 95: a client of 0.3 goes to ``url`` without looking further."""
+    """A client of 0.3 goes to ``url`` without looking further."""
     rest = {"url": "http://h/rest", "transport": "HTTP+JSON"}
     grpc = {"url": "h:2", "preferredTransport": "GRPC"}
     found = rewrite(old_card(**grpc, additionalInterfaces=[rest]), PUBLIC).card
@@ -200,7 +197,6 @@ def test_streams_are_offered_for_agents_that_have_none() -> None:
 
 
 def test_a_signed_card_is_left_alone_where_it_is_right_and_loses_its_signatures_where_not() -> None:
-    """Case 96."""
     signatures = [{"protected": "p", "signature": "s"}]
     right = card(interface(f"{PUBLIC}/rpc"), signatures=signatures)
     found = rewrite(right, PUBLIC)
@@ -243,7 +239,6 @@ def test_ways_round_the_sidecar_are_known(root: str) -> None:
 
 
 def test_where_a_card_is_looked_for() -> None:
-    """Case 97."""
     names = {"/.well-known/agent-card.json", "/.well-known/agent.json"}
     prefixes = ("", "/v3", "/v3/serve", "/v3/serve/x")
     assert card_paths(("/v3/serve/x",)) == {prefix + name for prefix in prefixes for name in names}

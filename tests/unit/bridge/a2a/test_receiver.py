@@ -43,27 +43,27 @@ def test_what_is_kept_is_a_copy_with_an_id() -> None:
         {"token": "a" * 8193},
     ],
 )  # fmt: skip
-def test_case_83_what_would_end_a_header_is_refused(wrong: dict[str, Any]) -> None:
+def test_what_would_end_a_header_is_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(A2AFault) as refused:
         validated_config({"url": URL} | wrong, "task")
     assert refused.value.name == "InvalidParams"
     assert "Evil" not in refused.value.message
 
 
-def test_case_86_token_and_credentials_are_both_sent() -> None:
+def test_token_and_credentials_are_both_sent() -> None:
     both = {"url": URL, "token": "t", "authentication": SECRET}
     assert headers(both) == {"X-A2A-Notification-Token": "t", "Authorization": "Bearer c"}
     assert headers({"url": URL}) == headers({"url": URL, "authentication": {"scheme": "Bearer"}}) == {}
 
 
-def test_case_86_nobody_is_answered_the_secrets() -> None:
+def test_responses_omit_the_secrets() -> None:
     config = {"url": URL, "token": "t", "authentication": SECRET}
     named = {"url": URL, "id": "i", "taskId": "task"}
     assert answer(config, "i", "task") == named | {"authentication": {"scheme": "Bearer"}}
     assert answer({"url": URL}, "i", "task") == named
 
 
-def test_case_87_pages_follow_ids() -> None:
+def test_pages_follow_ids() -> None:
     ids = ["a", "b", "c"]
     assert page(ids, None, None) == (ids, "")
     assert page(ids, 2, None) == (["a", "b"], "b")
@@ -81,7 +81,7 @@ def test_it_is_offered_where_the_card_says_so() -> None:
     assert not_offered().row.jsonrpc == -32003
 
 
-def test_case_89_a_receiver_is_told_what_the_version_of_its_client_knows() -> None:
+def test_a_receiver_is_told_what_the_version_of_its_client_knows() -> None:
     newer, older = (validated_config({"url": "http://a.example/"}, "t", version)[1] for version in ("1.0", "0.3"))
     assert "protocol" not in newer
     assert (wants_tasks(newer), wants_tasks(older)) == (False, True)

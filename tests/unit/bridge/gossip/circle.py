@@ -99,7 +99,7 @@ def settled(*names: str) -> Circle:
 
 
 def alone(*seeds: str, now_ms: int = 0) -> Gossip:
-    """A member that is told by hand what it hears."""
+    """Return a member whose messages the test delivers directly."""
     return Gossip(told("me", 3), seeds, now_ms, 1)
 
 
@@ -109,5 +109,5 @@ def sends(effects: list[Effect]) -> list[Send]:
 
 
 def ping(sender: str, *, seq: int = 1, **news: Any) -> dict[str, Any]:
-    """A ping, from somebody who introduces itself."""
+    """Build a ping in which the sender introduces itself."""
     return build(Message(Kind.PING, sender, "me", Updates(**({"told": (told(sender),)} | news)), seq=seq))

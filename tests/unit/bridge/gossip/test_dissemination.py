@@ -54,7 +54,8 @@ def test_what_does_not_fit_into_one_comparison_follows_at_once() -> None:
     circle.run(100)
     assert circle.kinds().count("offer") > 2
     assert len(circle.members["b"].owners) == 4_000
-    # What it learned by comparing was new only to itself: it passes on no more than what it was told as news.
+    # Records learned by comparing state were new only to this member: it spreads only those that arrived as
+    # rumours.
     news = {name: [send.message for who, send in circle.sent if who == name] for name in "ab"}
     rows = {
         name: {

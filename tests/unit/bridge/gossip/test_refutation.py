@@ -21,11 +21,11 @@ def test_who_is_accused_speaks_anew_and_hears_of_it_with_the_next_message() -> N
         2
     ] == 1
     assert me.slowness == 1
-    # Long refuted: whoever still says so is told, and nothing else happens.
+    # Refuted long ago: the sender of the stale rumour is corrected, and nothing else happens.
     me.tick(1_000, 1)
     (ack,) = sends(me.receive(ping("a", accused=(("me", accused(3, 0, "x")),)), 1_000, 1))
     assert (me.me.incarnation, ack.message["told"][0][2]) == (Incarnation(3, 1), 1)
-    # And the other way round: who is suspected is told so.
+    # Conversely, a suspected member is informed of the suspicion.
     me.receive(ping("b", accused=(("a", accused(1, 0, "b")),)), 1_100, 1)
     (ack,) = sends(me.receive(ping("a", told=()), 1_200, 1))
     assert ack.message["accused"][0] == ["a", 1, 0, "b"]

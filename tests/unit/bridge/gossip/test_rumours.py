@@ -19,7 +19,7 @@ def test_each_news_is_told_so_often_and_the_least_told_first() -> None:
     rumours = waiting("a", "b", "c")
     assert rumours.take(20, 3) == (["C", "B"], 0)
     rumours.add("d", "D", 10)
-    # What was told less goes first, new before old.
+    # The least-sent rumours go first, new before old.
     assert rumours.take(30, 3) == (["D", "A", "C"], 0)
     told = [rumours.take(10, 3)[0] for _ in range(7)]
     assert sorted(record for records in told for record in records) == ["A", "A", "B", "B", "C", "D", "D"]

@@ -38,7 +38,7 @@ def test_a_seed_is_greeted_for_ever_until_it_lives() -> None:
         assert (send.to, send.url, send.message["kind"], send.message["to"]) == ("", "http://s:8473", "sync", "")
         assert send.message["told"][0][0] == "me"
         assert me.due_ms <= (second + 1) * PERIOD
-    # Somebody else is there now: greetings become rare, and do not end.
+    # With another member present, greetings become rare but do not stop.
     greeted = live_among(me, "other", seconds=range(100, 160))
     assert 5 <= greeted.count("") <= 7
     # And where the seed itself is there, it is greeted no more.
@@ -143,7 +143,7 @@ def test_a_scout_pings_answers_and_says_when_it_got_no_answer() -> None:
     (pinged,) = sends(me.receive(build(ask), 600, 1))
     (nack,) = sends(me.refused(pinged.seq, 601, 1))
     assert (nack.to, nack.message["kind"]) == ("asker", "nack")
-    # Of somebody that nobody introduced, nobody knows where it is.
+    # The target was never introduced, so its address is unknown.
     assert sends(me.receive(build(Message(Kind.ASK, "asker", "me", seq=78, target="x", wait_ms=5)), 700, 1)) == []
     for number in range(300):
         me.receive(build(Message(Kind.ASK, "asker", "me", seq=number, target="t", wait_ms=60_000)), 800, 1)

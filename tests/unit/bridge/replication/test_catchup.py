@@ -113,7 +113,7 @@ def test_a_voter_that_was_away_is_brought_up_in_chunks() -> None:
     assert max(sizes(world)) == 2
     world.network.clear()
     world.elapse(owner)
-    assert world.network == []  # everybody has heard everything
+    assert world.network == []  # all messages were delivered
 
 
 def test_a_new_owner_reads_and_ships_in_chunks() -> None:

@@ -118,7 +118,7 @@ def test_a_voter_counts_for_a_handoff_from_the_append_that_it_took_since_its_lea
     assert not own.answered("b", 3_000, 3_010)
     assert own.answered(
         "a", 3_800, 3_810
-    )  # its lease was lost at 3700: it may have granted somebody else this one
+    )  # its lease was lost at 3700: it may have granted this one to another session
     assert own.may_write((ABC,), 3_811)
     assert not own.may_act((ABC,), proven, 3_811)
     assert own.may_act((ABC,), {**proven, "a": 3_800}, 3_811)

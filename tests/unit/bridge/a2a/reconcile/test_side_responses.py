@@ -31,7 +31,7 @@ def test_what_belongs_to_the_run_is_seen_there(name: str) -> None:
 
 
 @pytest.mark.parametrize("state", [COMPLETED, "TASK_STATE_FAILED", "TASK_STATE_INPUT_REQUIRED"])
-def test_case_50_the_end_of_another_task_is_something_said_on_the_way(state: str) -> None:
+def test_the_end_of_another_task_does_not_end_this_one(state: str) -> None:
     aside = SideResponse(run())
     assert aside.at_work == ""
     assert aside.take(status("other-t", WORKING)) == status("T", WORKING, "C")

@@ -34,7 +34,7 @@ def test_statuses_compare_by_state_role_and_content() -> None:
 
 
 def test_a_status_without_words_tells_no_other_story() -> None:
-    """An agent's Task does not show it: who read the first run from one has not told it, and a re-run says it."""
+    """A Task omits such a status: a first run read from a Task lacks it, while a rerun emits it."""
     read, streamed = ["1", "2"], ["", "1", "", "2", ""]
     for first, again in ((read, streamed[:4]), (streamed, read)):
         story = Story()
