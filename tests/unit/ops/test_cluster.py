@@ -171,7 +171,7 @@ def test_what_force_says(
         return ("there", 200, report()) if method == "GET" else ("there", status, said)
 
     for module in ("cluster", "client"):
-        monkeypatch.setattr(f"sidecar.ops.{module}.asked", answer)
+        monkeypatch.setattr(f"sidecar.ops.{module}.control_request", answer)
     out = StringIO()
     code = force(CommandOutput(out, BytesIO(), False, False), load({}, {}), "b", sure=sure)
     assert code == (0 if sure and status == 200 else 1)

@@ -1,0 +1,62 @@
+"""Sidecars of release 0.1.0 and of this checkout form one cluster and take over each other's tasks."""
+
+import subprocess
+
+import pytest
+
+from tests.hosts.support.cluster import cluster, verify
+from tests.integration.support.processes import ROOT, Process
+from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
+
+RELEASE = "5b6cee1"
+
+
+@pytest.fixture
+def release(tmp_path_factory):
+    """A directory with the release's packages."""
+    archive = subprocess.run(
+        ["git", "archive", RELEASE, "sidecar", "bridge"], cwd=ROOT, capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip(f"commit {RELEASE} is not in this checkout's history")
+    directory = tmp_path_factory.mktemp("release")
+    subprocess.run(["tar", "-x"], cwd=directory, input=archive.stdout, check=True)
+    return directory
+
+
+@pytest.mark.parametrize("old", ["a", "bc"], ids=["old to new", "new to old"])
+async def test_a_host_of_the_other_release_finishes_a_killed_hosts_task(stage, release, monkeypatch, old):
+    usual = Process.popen
+
+    def popen(command, **options):
+        if options["env"].get("DHP_SIDECAR_NAME") in tuple(old):
+            return subprocess.Popen(command, **{**options, "cwd": release})
+        return usual(command, **options)
+
+    monkeypatch.setattr(Process, "popen", staticmethod(popen))
+    agents = [stage.agent("long") for _ in range(3)]
+    a, b, c = hosts = cluster(stage, agents)
+    await stage.ready()
+    for host in hosts:
+        is_new = "results_unread" in (await stage.web.get(f"{host.control}/metrics")).text
+        assert is_new == (host.name not in old)
+    sent = stage.send(a, "steps=12 pace=0.01 hold=6")
+    await sent.at_least(5)
+    agents[0].kill()
+    stage.go()
+    await sent.ended()
+    as_if_nothing_had_happened(sent, steps(12), whole(12))
+
+    (stage.directory / "go").unlink()
+    await stage.restart(agents[0])
+    await stage.ready()
+    sent = stage.send(a, "steps=12 pace=0.01 hold=6")
+    await sent.at_least(5)
+    subscriber = stage.subscribe(b, sent.task_id)
+    await subscriber.at_least(1)
+    a.kill()
+    agents[0].kill()
+    stage.go()
+    await subscriber.ended()
+    assert (subscriber.completed, subscriber.text) == (True, whole(12))
+    await verify(stage, [b, c])
