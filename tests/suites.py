@@ -67,7 +67,7 @@ KILLS = (
 
 SUITES = (
     Suite("unit", 150, (*BY_FILE, *COVERAGE), quick=True),
-    Suite("contract", 150, PARALLEL, quick=True),
+    Suite("contract", 150, PER_CORE, quick=True),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
     Suite("architecture", 40),
     Suite("simulation", 60, BY_FILE),

@@ -386,8 +386,8 @@ class RecoveryScanner:
         living = {row.session for row in sessions}
         fit = [row for row in sessions if row.ready and not row.draining and row.group == node.group]
         self._facts.note_agents(ready=node.link.ready or bool(fit))
-        inbox_consumer = set(await node.store.inbox_waiting())
-        mailed = inbox_consumer | self.inbox_consumer.pending_cancels
+        with_inbox = set(await node.store.inbox_waiting())
+        mailed = with_inbox | self.inbox_consumer.pending_cancels
         # A sidecar without an agent need not read journals while another sidecar has one.
         stands_by = not (node.link.ready or node.observes) and any(each.session != node.session for each in fit)
         now = node.clock.monotonic()
@@ -407,9 +407,9 @@ class RecoveryScanner:
             # The sidecar that just gave it up ranks last, even if its session still reports a ready agent.
             standbys = sorted(each.name for each in fit if not (row.released and each.session == row.owner))
             self._job_runner.run(
-                row.task, self._recover(row, standbys, orphaned_ms, inbox_consumer=row.task in mailed)
+                row.task, self._recover(row, standbys, orphaned_ms, has_inbox=row.task in mailed)
             )
-        for task in sorted(inbox_consumer - orphans):
+        for task in sorted(with_inbox - orphans):
             self._job_runner.run(task, self._take_mail_in(task))
         self._orphans.keep(orphans)
 
@@ -434,12 +434,12 @@ class RecoveryScanner:
         return owner.journal.fence.n if owner else 0
 
     async def _recover(
-        self, row: HandoffRow, standbys: list[str], orphaned_ms: int, *, inbox_consumer: bool
+        self, row: HandoffRow, standbys: list[str], orphaned_ms: int, *, has_inbox: bool
     ) -> None:
         """Takes over an orphan if it is this sidecar's turn, and then processes its inbox."""
-        if not (inbox_consumer and await self.inbox_consumer.cancels(row.task)):
+        if not (has_inbox and await self.inbox_consumer.cancels(row.task)):
             await self._take(row, standbys, orphaned_ms)
-        if inbox_consumer:
+        if has_inbox:
             await self._take_mail_in(row.task)
 
     async def _take_mail_in(self, task: str) -> None:

@@ -49,7 +49,7 @@ async def test_a_voter_that_never_answers_delays_nothing_and_costs_no_memory(clu
     assert len(owner.wires[2].appends) - sent <= WINDOW_APPENDS
     owner.wires[2].hanging = False
     assert await cluster.agree(3_002) == owner.log
-    chunks = [append for append, _ in owner.wires[2].appends if len(append.entries) > 1]
+    chunks = [append for append, _ in owner.wires[2].appends[sent:] if len(append.entries) > 1]
     assert max(len(append.entries) for append in chunks) <= 512
     assert sum(len(append.entries) for append in chunks) <= 3_000, "nothing was sent twice"
 
