@@ -24,7 +24,7 @@ REQUEST_DIGITS: Final = 16
 class Objection(StrEnum):
     """The reason why an answer is rejected."""
 
-    OTHER_REQUEST = "it waits for the answer to another request"
+    OTHER_REQUEST = "the task waits for the answer to another request"
     OWN_REQUEST = "who asks cannot answer"
     EXPIRED = "the request has expired"
 

@@ -45,7 +45,7 @@ class ExemptRuns(NamedTuple):
     phase: Phase = Phase.LOST
 
     def after(self, kind: Kind, body: dict[str, Any], *, running: bool) -> ExemptRuns:
-        """Returns the tally after one more entry.
+        """Returns the count of exempt runs after one more entry.
 
         Args:
             kind: the entry's kind.
@@ -65,7 +65,7 @@ class ExemptRuns(NamedTuple):
         return self
 
     def went_on(self) -> ExemptRuns:
-        """Returns the tally once the run that was sought has produced output."""
+        """Returns the count of exempt runs once an interrupted run is found again and produces output."""
         return self._to(Phase.LIVE)
 
     def _bound(self, body: dict[str, Any]) -> ExemptRuns:

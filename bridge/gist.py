@@ -27,7 +27,7 @@ TELLING: Final[frozenset[Kind]] = frozenset(
     {kind for state, moves in TRANSITIONS.items() for kind, to in moves.items() if to is not state}
     | {Kind.CANCEL, *_DUE, *_RELEASED, *PUSHES}
 )
-"""Entry kinds that can change a gist. Stream events are not among them and cause no update."""
+"""Entry kinds that can change a ``HandoffSummary``. Stream events are not among them and cause no update."""
 
 
 def at_work(state: State, *, due: bool, cancel: bool) -> State:
@@ -62,7 +62,7 @@ class HandoffSummary(NamedTuple):
 
     @property
     def word(self) -> State:
-        """The state as the sweep sees it; see ``at_work``."""
+        """The handoff's state for the orphan scan, in which a waiting handoff with new work counts as claimed."""
         return at_work(self.state, due=self.due, cancel=self.cancel)
 
     @property
@@ -72,7 +72,7 @@ class HandoffSummary(NamedTuple):
 
 
 def folded(gist: HandoffSummary, kinds: Iterable[Kind]) -> HandoffSummary:
-    """Returns the gist after more entries; kinds outside ``TELLING`` may be omitted.
+    """Returns the summary after more entries; kinds outside ``TELLING`` may be omitted.
 
     An illegal transition leaves the state unchanged: a voter stores whatever the owner sends, and the error
     surfaces when the journal is folded.

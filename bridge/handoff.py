@@ -136,7 +136,7 @@ class Handoff:
             tip = check_link(self.tip, entry)
         state = TRANSITIONS[self.state].get(kind)
         if state is None:
-            raise IllegalTransition(f"entry {entry.seq}: {kind} in state {self.state}")
+            raise IllegalTransition(f"entry {entry.seq}: {kind} in state {self.state} is not allowed")
         if entry.fence != self.fence or kind == Kind.CLAIMED:
             self._check_fence(entry)
         change = _CHANGES.get(kind)
@@ -163,7 +163,9 @@ class Handoff:
             if not first and entry.fence.n <= self.fence.n:
                 raise IllegalTransition(f"entry {entry.seq}: a claim needs a fence above {self.fence.n}")
         elif entry.kind != Kind.DISPATCHED:
-            raise IllegalTransition(f"entry {entry.seq}: {entry.kind} under a fence that has not claimed")
+            raise IllegalTransition(
+                f"entry {entry.seq}: {entry.kind} under a fence that has not claimed the handoff"
+            )
 
 
 def runs_begun(kind: Kind, body: Body) -> int:
@@ -194,7 +196,7 @@ def _text(entry: Entry, body: Body, name: str) -> str:
 def _dispatched(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff_id = _text(entry, body, "handoff")
     if _text(entry, body, "task") != handoff.task_id:
-        raise BrokenChain(entry.seq, "it dispatches another task")
+        raise BrokenChain(entry.seq, "the dispatched entry names a different task than this journal")
     handoff.handoff_id, handoff.dispatched, handoff.fence = handoff_id, body, entry.fence
     handoff.exempt += 2 * len(entry.body or b"")
 

@@ -172,7 +172,7 @@ def check_link(tip: Tip, entry: Entry) -> Tip:
     if entry.prev != tip.hash:
         raise BrokenChain(entry.seq, "its prev hash does not match the previous entry")
     if entry.fence < tip.fence:
-        raise BrokenChain(entry.seq, f"fence {entry.fence.n} after fence {tip.fence.n}")
+        raise BrokenChain(entry.seq, f"fence {entry.fence.n} after fence {tip.fence.n}: fences must not decrease")
     if entry.body is not None and sha256(entry.body).hexdigest() != entry.body_hash:
         raise BrokenChain(entry.seq, "the body does not match its hash")
     digest = entry_hash(entry.seq, entry.fence, entry.kind, entry.at, entry.body_hash, entry.prev)

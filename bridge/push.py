@@ -86,7 +86,7 @@ class Outbox:
 
     @property
     def owed(self) -> list[Receiver]:
-        """The receivers with pending events. Once the task ends, those given up are retried unless ``final``."""
+        """The receivers with pending events. Once the task ends, abandoned ones are retried unless ``final``."""
         return [
             each
             for each in self.receivers.values()

@@ -157,7 +157,7 @@ class Work:
 
     @property
     def over(self) -> str:
-        """The name of the exhausted cap, ``max_attempts`` if no further attempt may begin, or ""."""
+        """The name of the exhausted budget cap, ``max_attempts`` if no further attempt may begin, or ""."""
         spent = exhausted(self.budget, self.used)
         return spent or ("max_attempts" if self.handoff.charged >= self.budget.attempts else "")
 

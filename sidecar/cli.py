@@ -219,27 +219,31 @@ def build() -> Parser:
     listing.add_argument(
         "--untold", action="store_true", help="list webhooks with undelivered events, and the reason"
     )
-    showing = _reading(commands, "show", "show one task's journal as a timeline")
-    showing.epilog = "docs/glossary.md explains the terms (fence, claimed, bound, orphaned, ...)"
-    showing.add_argument("task", metavar="TASK", help="a task id, or a unique prefix of one")
-    showing.add_argument(
+    show_parser = _reading(commands, "show", "show one task's journal as a timeline")
+    show_parser.epilog = "docs/glossary.md explains the terms (fence, claimed, bound, orphaned, ...)"
+    show_parser.add_argument("task", metavar="TASK", help="a task id, or a unique prefix of one")
+    show_parser.add_argument(
         "--all", action="store_true", help="print one line per entry, without grouping repeated output"
     )
-    checking = _reading(commands, "verify", "check hashes, transitions and stored views; changes nothing")
-    checking.add_argument("task", metavar="TASK", nargs="?", help="one task (default: every task of the store)")
-    checking.add_argument("--file", metavar="F", help="check an export instead of the store; - is standard input")
+    verify_parser = _reading(commands, "verify", "check hashes, transitions and stored views; changes nothing")
+    verify_parser.add_argument(
+        "task", metavar="TASK", nargs="?", help="one task (default: every task of the store)"
+    )
+    verify_parser.add_argument(
+        "--file", metavar="F", help="check an export instead of the store; - is standard input"
+    )
     for name, text in {
         "export": "write one task's journal to standard output as JSON Lines",
         "evidence": "print one task's history as a JSON document",
         "replay": "rebuild the events that a task's clients received from its journal, as JSON Lines",
     }.items():
-        writing = _reading(commands, name, text, json=False)
-        writing.add_argument("task", metavar="TASK", help="a task id, or a unique prefix of one")
+        export_parser = _reading(commands, name, text, json=False)
+        export_parser.add_argument("task", metavar="TASK", help="a task id, or a unique prefix of one")
     add_orders(commands, OPTIONS, READING, ASKING)
-    purging = _reading(commands, "purge", "delete workers' finished handoffs")
-    purging.description, purging.epilog = PURGE, PURGE_MORE
-    purging.formatter_class = argparse.RawDescriptionHelpFormatter
-    purging.add_argument(
+    purge_parser = _reading(commands, "purge", "delete workers' finished handoffs")
+    purge_parser.description, purge_parser.epilog = PURGE, PURGE_MORE
+    purge_parser.formatter_class = argparse.RawDescriptionHelpFormatter
+    purge_parser.add_argument(
         "--older-than",
         metavar="DAYS",
         type=duration,
@@ -315,10 +319,10 @@ def _suggest(unknown: str) -> str:
         "--json", "--limit", "--state", "--all", "--idle", "--untold", "--file", "--lost", "--yes", "--older-than",
         "--send", "--wait", "--help",
     )  # fmt: skip
-    spelt = {
+    by_spelling = {
         candidate.lstrip("-").replace(".", "-").replace("_", "-"): candidate for candidate in (*names, *extra)
     }
-    best = spelt[nearest(name.lstrip("-").replace(".", "-").replace("_", "-"), spelt)]
+    best = by_spelling[nearest(name.lstrip("-").replace(".", "-").replace("_", "-"), by_spelling)]
     row = names.get(best)
     if row is not None and not row.flag:
         return f"the nearest is {row.name}, which has no flag: set {row.env} or the key in the file"

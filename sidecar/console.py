@@ -15,14 +15,14 @@ from sidecar.errors import ConfigError, SidecarError, StoreError
 
 EXIT_USAGE, EXIT_STORE, EXIT_NOT_FOUND, EXIT_INTERRUPTED, EXIT_PIPE = 2, 3, 4, 130, 141
 REASON_MAX = 2000
-"""Characters."""
+"""The maximum length, in characters, of the reason that an operator gives for an order."""
 
 
 class Parser(argparse.ArgumentParser):
     """An argument parser that raises ``ConfigError`` for usage errors."""
 
     def error(self, message: str) -> NoReturn:
-        """Raises instead of exiting, so that all usage errors are reported in one place."""
+        """Raises ``ConfigError`` instead of exiting, so that all usage errors are reported in one place."""
         raise ConfigError(message, f"see {self.prog} --help")
 
 
@@ -116,10 +116,10 @@ def reason(text: str) -> str:
 def moment(text: str) -> str:
     """Validates an ISO 8601 timestamp with a time zone."""
     try:
-        known = datetime.fromisoformat(text).utcoffset() is not None
+        has_zone = datetime.fromisoformat(text).utcoffset() is not None
     except ValueError:
-        known = False
-    if not known:
+        has_zone = False
+    if not has_zone:
         raise argparse.ArgumentTypeError(
             f"{text!r} is not a timestamp with a time zone, such as 2030-01-31T12:00:00Z"
         )

@@ -96,7 +96,7 @@ class StoreUnavailable(StoreError):
 
 
 class StoreReadOnly(StoreError):
-    """The file or its file system cannot be written."""
+    """The store's file or its file system cannot be written."""
 
     code = "store_read_only"
     retryable = True
@@ -110,7 +110,7 @@ class StoreFull(StoreError):
 
 
 class StoreCorrupt(StoreError):
-    """The file is not a database, or is damaged."""
+    """The store's file is not a database, or is damaged."""
 
     code = "store_corrupt"
 
@@ -190,7 +190,7 @@ class ApprovalDenied(WorkError):
 
 
 class ResultRejected(WorkError):
-    """The result does not satisfy the contract. This uses up an attempt.
+    """A worker's result does not satisfy the handoff's contract. The rejection uses up an attempt.
 
     Args:
         message: the violation.

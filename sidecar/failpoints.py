@@ -109,27 +109,27 @@ def arm(env: Mapping[str, str]) -> None:
         ConfigError: an unknown point, an invalid action, or ``DHP_FAILPOINTS_OK=1`` is missing.
     """
     global ARMED  # noqa: PLW0603 - a module-level set keeps disarmed failpoints cheap
-    said = [part.strip() for part in env.get(VARIABLE, "").split(",") if part.strip()]
-    if not said:
+    specs = [part.strip() for part in env.get(VARIABLE, "").split(",") if part.strip()]
+    if not specs:
         return
     if env.get(CONSENT) != "1":
         raise ConfigError(f"{VARIABLE} makes this process kill itself", f"unset it; tests also set {CONSENT}=1")
-    for part in said:
+    for part in specs:
         name, _, action = part.partition("=")
         if name not in POINTS:
             raise ConfigError(f"{name} is not a known failpoint", f"the nearest is {nearest(name, POINTS)}")
         _acts[name] = _action(name, action)
     ARMED = frozenset(_acts)
-    log.critical("failpoints are armed in this process: %s", ", ".join(said))
+    log.critical("failpoints are armed in this process: %s", ", ".join(specs))
 
 
 def _action(name: str, action: str) -> Callable[[], None]:
     for pattern, make in _ACTIONS.items():
-        read = re.fullmatch(pattern, action)
-        if read is not None:
-            return make(name, read[1])
+        found = re.fullmatch(pattern, action)
+        if found is not None:
+            return make(name, found[1])
     raise ConfigError(
-        f"{name}={action} is not a valid failpoint action", "sidecar.failpoints documents the actions"
+        f"{name}={action} is not a valid failpoint action", "see the docstring of sidecar.failpoints"
     )
 
 

@@ -18,13 +18,13 @@ from typing import Final
 
 
 ANSWER_BYTES_CEILING: Final = 512 << 20
-"""No option raises a bound above this: an answer may become one journal entry, and SQLite stores at most 1 GB."""
+"""The cap on both size limits: a response may become one journal entry, and SQLite stores at most 1 GB."""
 
 SLOWEST_BYTES_PER_S: Final = 4 << 20
 """Timeouts for storing or replicating journal entries grow with their size at this rate."""
 
 QUEUE_CHARGE_MAX: Final = 8 << 20
-"""One entry counts for at most this much in a bounded queue, so it cannot shut out renewals and other tasks."""
+"""The most bytes that one entry counts for in a bounded queue, so it cannot block renewals and other tasks."""
 
 _HEAD_BYTES: Final = 64 << 10
 # Members that only a Task has, in any version and binding. Quotes inside JSON strings are escaped: no match.
@@ -38,7 +38,7 @@ def answer_bytes_max(task_bytes_max: int, request_bytes_max: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class SizeLimits:
-    """The two bounds, in bytes.
+    """The size limits, in bytes, for an agent's streamed events and for its whole responses.
 
     Attributes:
         event: of a streamed event that is not a Task.
@@ -50,17 +50,17 @@ class SizeLimits:
 
     @property
     def least(self) -> int:
-        """The size up to which anything is accepted."""
+        """The smaller of the two limits: any event or response up to this size is accepted."""
         return min(self.event, self.task)
 
     @property
     def event_excess(self) -> str:
-        """Describes an event above its bound."""
+        """The error text for an event that exceeds the event size limit."""
         return f"an event larger than {self.event} bytes (agent.event_bytes_max)"
 
     @property
     def task_excess(self) -> str:
-        """Describes a Task above its bound."""
+        """The error text for a response that exceeds the Task size limit."""
         origin = "journal.task_bytes_max + 2 x front.request_bytes_max, at most 512MiB"
         return f"a response larger than {self.task} bytes ({origin})"
 
@@ -107,7 +107,7 @@ def extend_deadlines(size: int) -> None:
 
 
 class AdaptiveTimeouts:
-    """Timeouts that double, per key, after each call that runs into one.
+    """Timeouts, one per key, that double each time a call with that key times out.
 
     Args:
         first_s: the timeout of a key that has not timed out yet.
@@ -118,7 +118,7 @@ class AdaptiveTimeouts:
         self._longer: dict[str, float] = {}
 
     def seconds(self, key: str) -> float:
-        """Returns the timeout of the next call."""
+        """Returns the timeout, in seconds, of the next call with this key."""
         return self._longer.get(key, self._first_s)
 
     @asynccontextmanager

@@ -72,7 +72,7 @@ LARGE_BYTES = 1 << 20
 """Blocks of this size or more are allocated with mmap, and return to the system as soon as they are freed."""
 
 TRIM_EVERY_S = 10.0
-"""Free pages between used blocks stay with the process until trimmed: 4 MB in five minutes of mixed requests."""
+"""The interval between calls of ``trim``. Without them, free pages pile up: 4 MB in five minutes of mixed load."""
 
 TRIM_SHARE = 0.002
 """The largest share of the process's time that trimming may take."""
@@ -158,11 +158,11 @@ class Sidecar:
             FrontSettings.of(config, signatures, follows_host=follows_host),
             self.metrics,
         )
-        told = "transactions that this process has committed; each is one fsync"
-        self.metrics.watch("store_commits", told, lambda: store.commits)
+        description = "transactions that this process has committed; each is one fsync"
+        self.metrics.watch("store_commits", description, lambda: store.commits)
         self.idle = IdleTaskMonitor(self.node, self.ownership)
-        of_cluster = cluster.report.gauges() if cluster is not None else ()
-        for gauge in (*self.link.gauges(), *self.idle.gauges(), *of_cluster):
+        cluster_gauges = cluster.report.gauges() if cluster is not None else ()
+        for gauge in (*self.link.gauges(), *self.idle.gauges(), *cluster_gauges):
             self.metrics.watch(*gauge)
         self._background = BackgroundTasks()
         store.on_change(self._store_changed)
@@ -272,30 +272,33 @@ async def serve(config: Config) -> int:
     servers = [(server(sidecar.front), listener)]
     if control is not None:
         secret = config.cluster_secret.encode()
-        asked = ClusterEndpointDeps(cluster.report.made, cluster.change, secret) if cluster else None
+        cluster_deps = ClusterEndpointDeps(cluster.report.made, cluster.change, secret) if cluster else None
         orders = sidecar.orders()
         servers.append(
-            (server(control_app(sidecar, metrics, TaskEndpointDeps(orders.carry_out, secret), asked)), control)
+            (
+                server(control_app(sidecar, metrics, TaskEndpointDeps(orders.carry_out, secret), cluster_deps)),
+                control,
+            )
         )
     loop = asyncio.get_running_loop()
-    stop, at_once = asyncio.Event(), asyncio.Event()
+    stop, stop_now = asyncio.Event(), asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, _told, stop, at_once)
-    supervisor, brought = sidecar.supervisor, sidecar.supervisor.inbox_consumer.brought
+        loop.add_signal_handler(number, _told, stop, stop_now)
+    supervisor, on_forwarded = sidecar.supervisor, sidecar.supervisor.inbox_consumer.brought
     work = [
         loop.create_task(each)
         for each in (
             sidecar.link.run_forever(), sidecar.lease_renewer.run_forever(), supervisor.run_forever(),
             Retention(sidecar.node).run_forever(), sidecar.idle.run_forever(), trim_forever(),
             sidecar.store_watch.run_forever(), sidecar.hang_watch.run_forever(), sidecar.front.grpc.run_forever(),
-            *((cluster.run(brought, supervisor.learn, supervisor.move),) if cluster else ()),
+            *((cluster.run(on_forwarded, supervisor.learn, supervisor.move),) if cluster else ()),
             *(each.serve([socket]) for each, socket in servers),
         )
     ]  # fmt: skip
-    whom = f"group {config.group}" if config.group else "the store's only group"
+    group_label = f"group {config.group}" if config.group else "the store's only group"
     log.info(
         "sidecar %s serves %s for %s", config.name, config.public_url,
-        f"the agent at {sidecar.link.endpoint}" if config.agent.url else f"{whom}, as a gateway",
+        f"the agent at {sidecar.link.endpoint}" if config.agent.url else f"{group_label}, as a gateway",
         extra={"session": session.session, "port": port, "group": config.group or "auto-detected",
                "control_port": control.getsockname()[1] if control else "off"},
     )  # fmt: skip
@@ -308,8 +311,8 @@ async def serve(config: Config) -> int:
         else:
             log.critical("a component of the sidecar failed; shutting down", exc_info=fault)
     if not failed:
-        await run_until_set(at_once, sidecar.drain())
-    await _close(sidecar, [each for each, _ in servers], work, at_once=at_once.is_set())
+        await run_until_set(stop_now, sidecar.drain())
+    await _close(sidecar, [each for each, _ in servers], work, at_once=stop_now.is_set())
     log.info("sidecar %s stopped", config.name, extra={"session": session.session})
     return 1 if failed else 0
 

@@ -136,7 +136,7 @@ class TaskReader(Protocol):
         ...
 
     async def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
-        """Returns the same as ``entries``, for subscribers that read again when notified. It may use a cache."""
+        """Like ``entries``, but may use a cache. Meant for subscribers that read again when notified."""
         ...
 
     async def view(self, task: str) -> TaskView | None:
@@ -176,7 +176,7 @@ class Inbox(Protocol):
     """Durable queues, one per task, of requests for the task's owner."""
 
     async def inbox_put(self, task: str, kind: str, body: bytes) -> int:
-        """Adds an item. Returns its journal position if the owner has already consumed it, otherwise 0."""
+        """Queues an item. Returns its journal position if the owner has already consumed the item, else 0."""
         ...
 
     async def inbox_take(self, task: str) -> list[InboxRow]:
@@ -231,11 +231,11 @@ class ChangeFeed(Protocol):
     """Notifications of other processes' writes. They are hints: a listener reads the store to learn the facts."""
 
     def on_change(self, listener: OnChange) -> None:
-        """Adds a listener."""
+        """Adds a listener that is called when another process may have written to the store."""
         ...
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
-        """Returns a context in which listeners reliably hear of a task's entries after a position."""
+        """Returns a context in which listeners are reliably notified of a task's entries after a position."""
         ...
 
 
@@ -243,7 +243,7 @@ class KeyValue(Protocol):
     """Small durable values, such as agent cards."""
 
     async def keep(self, name: str, value: str) -> None:
-        """Stores or replaces a value. It is durable when this returns."""
+        """Stores or replaces a value, and returns once the write is durable."""
         ...
 
     async def kept(self, name: str) -> str | None:
@@ -288,12 +288,12 @@ class Maintenance(Protocol):
         ...
 
     async def close(self) -> None:
-        """Commits queued writes and closes the store. Closing it again does nothing."""
+        """Commits queued writes and closes the store. A second call does nothing."""
         ...
 
 
 class Placement(Protocol):
-    """Which voters hold a handoff, and whether they can be reached.
+    """Tells the runtime which voters store a handoff, and whether they can be reached.
 
     A store that is the only voter of its handoffs inherits ``store.placement.SingleVoterPlacement``.
     """
@@ -352,7 +352,7 @@ class Store(TaskReader, Inbox, ChangeFeed, KeyValue, Maintenance, Placement, Pro
 
     @property
     def voter(self) -> Voter:
-        """Claims and appends to journals."""
+        """The voter through which the sidecar claims journals and appends to them."""
         ...
 
     @property
@@ -428,7 +428,7 @@ class StoreMonitor(Protocol):
 
     @property
     def location(self) -> str:
-        """Where the store is, for display. It contains no credentials."""
+        """The store's location for display, without credentials."""
         ...
 
     def first(self) -> bool:
@@ -456,23 +456,23 @@ class StoreInspector(Protocol):
     """Read-only access for commands. Opening it never creates, migrates or locks a store."""
 
     async def entries(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
-        """See ``TaskReader.entries``."""
+        """Returns up to ``limit`` committed entries after a position, in order, like ``TaskReader.entries``."""
         ...
 
     async def view(self, task: str) -> TaskView | None:
-        """See ``TaskReader.view``."""
+        """Returns a task's view, or None if the task is unknown, purged or erased."""
         ...
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
-        """See ``TaskReader.handoff_row``."""
+        """Returns a handoff's summary, or None if the store does not know the handoff."""
         ...
 
     async def open_handoffs(self) -> list[HandoffRow]:
-        """See ``TaskReader.open_handoffs``."""
+        """Returns all handoffs that have entries but no committed terminal entry."""
         ...
 
     async def list_tasks(self, query: ListQuery, caller: Caller) -> ViewPage:
-        """See ``TaskReader.list_tasks``."""
+        """Returns one page of a caller's tasks, newest status first, like ``TaskReader.list_tasks``."""
         ...
 
     async def task_ids(self, after: str = "", limit: int = 1000, *, told: bool = False) -> list[str]:
@@ -492,7 +492,7 @@ class StoreInspector(Protocol):
         ...
 
     async def close(self) -> None:
-        """Closes the connections."""
+        """Closes the inspector's database connections."""
         ...
 
 
@@ -590,7 +590,7 @@ class Probe(StrEnum):
 
 
 class EndKind(StrEnum):
-    """How a request to the agent ended."""
+    """The ways in which a request to the agent can end."""
 
     CLEAN = "clean"  # the HTTP response ended normally
     BROKEN = "broken"  # the connection broke in the middle
@@ -604,7 +604,7 @@ class EndKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RunEnd:
-    """How a request to the agent ended.
+    """The outcome of one request to the agent: how it ended, and any error.
 
     Attributes:
         kind: see ``EndKind``.
@@ -742,7 +742,7 @@ class ClusterKeyValue(Protocol):
     """A durable store of small values (``store.sqlite.operations``)."""
 
     async def keep(self, name: str, value: str) -> None:
-        """Stores a value. It is durable when this returns."""
+        """Stores a value, and returns once the write is durable."""
         ...
 
     async def kept(self, name: str) -> str | None:

@@ -162,7 +162,7 @@ class TaskOrder(NamedTuple):
 
 
 UNKEPT = -1
-"""The position of an event that is not journalled."""
+"""The placeholder journal position of an event that is not journalled."""
 
 
 class Frame(NamedTuple):
@@ -317,7 +317,7 @@ class IdleTask(NamedTuple):
 
 
 class RenewalResult(StrEnum):
-    """The result of a renewal. If the outcome is unknown, the renewal raises instead."""
+    """The result of a lease renewal. If the outcome is unknown, the renewal raises instead."""
 
     RENEWED = "renewed"
     FENCED = "fenced"  # a newer session of this name exists, or this one was released
@@ -340,7 +340,7 @@ class Session:
 
 @dataclass(frozen=True, slots=True)
 class SessionRow:
-    """The known state of a session.
+    """The state of a sidecar's session, as read from the store.
 
     Attributes:
         session, name, boot: see ``Session``.

@@ -19,7 +19,7 @@ QUERY = "dhp-query"
 """The pseudo-header that carries a request's query, so that it is encrypted and stored with the headers."""
 
 BUSY = frozenset({429, 503})
-"""Statuses with which an agent asks for the same request again later."""
+"""HTTP statuses with which an agent asks the caller to retry later."""
 
 RETRY_AFTER_MAX_S = 60.0
 COOKIES_MAX = 50

@@ -21,7 +21,7 @@ _LOOPBACK_HOST = re.compile(f"({'|'.join(map(re.escape, _LOOPBACK))})(:[0-9]{{1,
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _DEPTH_MAX = 64
 _CARD_DEPTH_MAX = 3
-"""Deep enough to find cards in results and listings, too shallow to reach the parts of a message."""
+"""How deep to search JSON for cards: enough for results and listings, too shallow to reach a message's parts."""
 _CARD_MEMBERS = ("capabilities", "skills", "supportedInterfaces", "defaultInputModes", "preferredTransport")
 _CARD_PATH = re.compile(r"(?i)(([/_-]|agent|extended)card(\.json)?|/agent\.json)/?\Z")
 

@@ -40,7 +40,7 @@ class Artifact:
         self.retitle(chunk, last=last)
 
     def append(self, chunk: Json, *, last: bool) -> None:
-        """Appends a chunk."""
+        """Appends a chunk to the artifact."""
         parts = chunk.get("parts")
         if parts:
             self.content.extend(parts)
@@ -76,7 +76,7 @@ def extended_head(head: Json, chunk: Json) -> Json:
 
 
 def same_head(one: Json, other: Json) -> bool:
-    """Whether two heads are equivalent.
+    """Whether two artifacts have equivalent heads (all members except id and parts).
 
     Null and empty members count as absent. Metadata of the durability extension describes a run and is ignored.
     """

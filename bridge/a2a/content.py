@@ -83,7 +83,7 @@ class Content:
         self._taken = 0
 
     def extend(self, parts: Iterable[Json]) -> None:
-        """Append parts."""
+        """Appends parts to the content."""
         self.parts.extend(parts)
 
     def runs(self) -> Sequence[PartRun]:

@@ -33,7 +33,7 @@ Json = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class CutArtifact:
-    """One of the run's artifacts at the cut.
+    """One of a run's artifacts, as it was at the last committed checkpoint (the cut).
 
     Attributes:
         public: the public id.
@@ -54,7 +54,7 @@ class CutArtifact:
     take: int | ContentPosition
 
     def parts(self) -> list[Json]:
-        """Returns the run's content at the cut."""
+        """Returns the artifact's parts as the run had produced them at the checkpoint."""
         if isinstance(self.take, ContentPosition):
             return self.source.before(self.take)
         return self.source.parts[: self.take]

@@ -70,7 +70,7 @@ OperationKind = Literal["send", "read", "cancel", "push", "card"]
 
 
 class Operation(NamedTuple):
-    """One of the eleven operations (§3.1).
+    """One of the eleven A2A operations (§3.1).
 
     Attributes:
         name: the JSON-RPC method, which is also the gRPC method.

@@ -47,7 +47,7 @@ SPENT = ("usd", "tokens", "steps")
 
 @dataclass(frozen=True, slots=True)
 class Marks:
-    """The marks on one event from an agent.
+    """The durability extension's metadata (marks) on one agent event: checkpoint, effects and spending.
 
     Attributes:
         checkpoint: the run's state; None if the event carries none.
@@ -175,14 +175,14 @@ def _read(found: Json, *, bare: bool) -> Marks:
     for each in raw if isinstance(raw, list) else [] if raw is None else [raw]:
         effect = _effect(each)
         if effect is None:
-            problems.append(f"{EFFECT}: not {{step, phase, key?, result?}}")
+            problems.append(f"{EFFECT}: not an object of the form {{step, phase, key?, result?}}")
         else:
             effects.append(effect)
     spend = None
     if found.get(SPEND) is not None:
         spend = _spend(found[SPEND])
         if spend is None:
-            problems.append(f"{SPEND}: not {{usd?, tokens?, steps?}} of numbers from 0")
+            problems.append(f"{SPEND}: not an object {{usd?, tokens?, steps?}} of non-negative numbers")
     return Marks(found.get(CHECKPOINT), tuple(effects), spend, bare, tuple(problems))
 
 

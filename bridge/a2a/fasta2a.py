@@ -25,7 +25,7 @@ _OPAQUE = frozenset({"data", "metadata"})
 
 
 def is_send(method: str, params: Json) -> bool:
-    """Whether this is a send in the dialect: unlike in 0.3, neither the message nor its parts have a ``kind``."""
+    """Whether a request is a fasta2a send: unlike in 0.3, neither the message nor its parts have a ``kind``."""
     message = params.get("message")
     if method not in SENDS or not isinstance(message, dict) or not isinstance(message.get("parts"), list):
         return False
@@ -35,7 +35,7 @@ def is_send(method: str, params: Json) -> bool:
 
 
 def to_request(params: Json) -> Json:
-    """Return a request's parameters as those of 1.0. Validation is left to the caller."""
+    """Converts a fasta2a request's parameters to A2A 1.0. Validation is left to the caller."""
     params = dict(params)
     message, configuration = params.get("message"), params.get("configuration")
     if isinstance(message, dict) and isinstance(role := message.get("role"), str):
@@ -48,7 +48,7 @@ def to_request(params: Json) -> Json:
 
 
 def from_result(value: Any) -> Any:
-    """Return a result or an event of 1.0 with the dialect's enum values. Data parts and metadata are untouched."""
+    """Converts an A2A 1.0 result or event to fasta2a's enum values. Data parts and metadata are untouched."""
     if isinstance(value, list):
         return [from_result(each) for each in value]
     if not isinstance(value, dict):

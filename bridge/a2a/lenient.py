@@ -37,11 +37,11 @@ from bridge.jsontext import write
 Json = dict[str, Any]
 
 FINAL = "final"
-"""Stays on a status update that calls itself the last one although its state does not end the turn."""
+"""The key kept on a status update that the agent flags as final although its state does not end the turn."""
 
 
 class Layout(Enum):
-    """The layout that the agent's interface promises. It only settles what the JSON itself leaves ambiguous.
+    """The JSON layout that the agent's interface declares, used only where the JSON itself is ambiguous.
 
     Unknown members are kept for 1.0, where a newer client may understand them. They are dropped for 0.3, where
     they would make a strict 1.0 client reject the event.
@@ -164,7 +164,7 @@ def _bare_kind(value: Json) -> str | None:
 
 
 def _word(name: Any) -> str:
-    """Returns a name without case and separators."""
+    """Normalises a name for comparison by removing case and separators."""
     return _NOT_LETTERS.sub("", name.lower()) if type(name) is str else ""
 
 
@@ -235,7 +235,7 @@ def _state(state: Any, layout: Layout) -> str:
 
 
 def _rename(value: Json, name: str, *others: str) -> None:
-    """Fills a missing member from the first of its other names."""
+    """Fills a missing member from the first of its alternative names that is present."""
     for other in others:
         if name not in value and value.get(other) is not None:
             value[name] = value.pop(other)
@@ -341,7 +341,7 @@ def _prepare_artifact(artifact: Json, _: Layout) -> None:
 
 
 def _parts(part: Any, layout: Layout) -> list[Json]:
-    """Returns the 1.0 parts in one part of an agent: several if it has more than one content."""
+    """Converts one part from an agent to A2A 1.0 parts: several if it has more than one kind of content."""
     if type(part) is not dict:
         return [{"text" if type(part) is str else "data": part}]
     if len(part) == 1 and type(part.get("text")) is str:

@@ -24,7 +24,7 @@ ASKED_AGAIN_TEXT = (
 
 
 class Notices:
-    """The notices of one task, as its current run adds to them.
+    """Collects a task's notices, which warn clients that the agent has lost earlier turns or answers.
 
     Args:
         metadata: of the Task so far.

@@ -78,7 +78,7 @@ class Replay:
 
 @dataclass(frozen=True, slots=True)
 class Suspend:
-    """The run waits for its client.
+    """An outcome that suspends the run until its client replies.
 
     Attributes:
         state: the task state in which it waits.
@@ -91,7 +91,7 @@ class Suspend:
 
 @dataclass(frozen=True, slots=True)
 class Finish:
-    """The task ends.
+    """An outcome that ends the task.
 
     Attributes:
         kind: the kind of the terminal entry.

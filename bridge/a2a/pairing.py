@@ -18,9 +18,9 @@ from bridge.a2a.shown import ShownArtifact
 Json = dict[str, Any]
 
 REPEAT_MIN = 16
-"""Characters that must agree before content counts as evidence: short openings agree by chance."""
+"""The number of characters that must match to pair artifacts by content; shorter prefixes match by chance."""
 CANDIDATES_MAX = 32
-"""Bounds the work per artifact, because some agents send every token as an artifact of its own."""
+"""The most pairing candidates per artifact. Some agents send every token as a separate artifact."""
 _LABEL_MAX = 256
 
 _TOKEN = re.compile(r"[^\W_]+")
@@ -46,7 +46,7 @@ class Label(NamedTuple):
 
     @classmethod
     def of(cls, text: str) -> Label:
-        """Analyse an id or a name."""
+        """Splits an artifact's id or name into a ``Label``."""
         words, generated = set(), False
         for token in _TOKEN.findall(text[:_LABEL_MAX]):
             numbered = _NUMBERED_WORD.fullmatch(token)
@@ -58,13 +58,13 @@ class Label(NamedTuple):
         return cls(text, frozenset(words), generated)
 
     def varies_with(self, other: Label) -> bool:
-        """Whether both look generated. Random letters can pass for a word, but they keep their length."""
+        """Whether both labels look generated. At equal length one suffices: random letters can resemble a word."""
         if len(self.text) == len(other.text):
             return self.generated or other.generated
         return self.generated and other.generated
 
     def resembles(self, other: Label) -> bool:
-        """Whether both could come from one template, such as ``report-<uuid>``."""
+        """Whether both labels could come from one template, such as ``report-<uuid>``."""
         return self.varies_with(other) and (self.words <= other.words or other.words <= self.words)
 
 
@@ -84,7 +84,7 @@ class _Candidate(NamedTuple):
 
 
 class ArtifactMatcher:
-    """The shown artifacts that the current run has not made yet.
+    """Pairs a re-run's artifacts with the artifacts that clients have seen and the run has not produced yet.
 
     Args:
         shown: all shown artifacts by public id, in the order in which they appeared.
@@ -107,7 +107,7 @@ class ArtifactMatcher:
                     self._by_agent.setdefault(agent, []).append(public)
 
     def claim(self, chunk: Json) -> str | None:
-        """Pair the first chunk of an artifact with a shown artifact, which is then no longer free.
+        """Pairs the first chunk of an artifact with a shown artifact, which cannot be paired again.
 
         Returns:
             The public id of that artifact, or None if the chunk begins a new one.
@@ -121,13 +121,13 @@ class ArtifactMatcher:
         return None if stable and agent.resembles(stable) else self._take(self._guess(agent, chunk))
 
     def claim_by_id(self, agent: str) -> str | None:
-        """Like ``claim``, but only an artifact that had this id in an earlier run."""
+        """Like ``claim``, but pairs only with a shown artifact that had the same id in an earlier run."""
         return self._take(
             next((each for each in (agent, *self._by_agent.get(agent, ())) if each in self._free), None)
         )
 
     def note_stable(self, agent: str) -> None:
-        """Note that an earlier run's id came back: a new id of the same form then means a new artifact."""
+        """Records that the agent reused an earlier run's id, so a new id of the same form means a new artifact."""
         label = Label.of(agent)
         self._returned[label.words] = label
 
@@ -156,7 +156,7 @@ class ArtifactMatcher:
 
 
 def _repeats(shown: ShownArtifact, parts: list[Json]) -> bool:
-    """Whether the parts and the shown content agree as far as both go, and that is far enough to tell."""
+    """Whether the parts match the shown content over their common length, and that length rules out chance."""
     if weight(parts) < REPEAT_MIN:
         return False
     match = ContentMatcher(shown.content)

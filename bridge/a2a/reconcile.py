@@ -34,7 +34,7 @@ Json = dict[str, Any]
 
 
 class RunReconciler:
-    """One run of the agent, from the cut (or from the start) to its end.
+    """Reconciles one run of the agent, from its checkpoint or the start, with the output that clients have seen.
 
     All durable state is in the journal: a restarted sidecar rebuilds this with
     ``RunReconciler(ShownOutput.fold(entries), …)``.
@@ -76,7 +76,7 @@ class RunReconciler:
 
     @property
     def unused_answers(self) -> int:
-        """How many answers to earlier runs this run has not been given."""
+        """The number of client answers from earlier runs that have not been replayed to this run."""
         return self._told.unused_answers
 
     def owes(self, task: Json) -> Json | None:

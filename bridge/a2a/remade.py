@@ -38,7 +38,7 @@ class RerunArtifact(Artifact):
 
     @classmethod
     def at_cut(cls, cut: CutArtifact, known: ShownArtifact) -> RerunArtifact:
-        """Restores the artifact as the run had it at the cut."""
+        """Restores the artifact as the run had it at the last committed checkpoint."""
         parts = cut.parts()
         made = cls(cut.public, cut.agent, {**cut.head, "parts": parts}, last=cut.closed, count=cut.count)
         made.catch_up(known, parts)
@@ -76,12 +76,12 @@ class RerunArtifact(Artifact):
 
     @property
     def complete(self) -> bool:
-        """Whether it has reproduced all of the shown content."""
+        """Whether the re-run has reproduced all of the artifact's content that clients have seen."""
         return self.match is not None and self.match.complete
 
     @property
     def presses(self) -> bool:
-        """Whether it must replace the shown artifact now: it has diverged, and is longer or finished."""
+        """Whether this artifact must replace the shown one now: it has diverged, and is longer or finished."""
         if self.match is None or not self.match.diverged:
             return False
         return self.closed or self.match.longer_by > 0

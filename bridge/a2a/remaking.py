@@ -22,7 +22,7 @@ Json = dict[str, Any]
 
 
 class ArtifactReconciler:
-    """The artifacts of the current run, compared with the shown artifacts.
+    """Compares the current run's artifacts with the artifacts that clients have seen.
 
     Args:
         shown: advanced by every outcome that is returned.
@@ -177,7 +177,7 @@ class ArtifactReconciler:
         }
 
     def items(self) -> list[Json]:
-        """Returns the artifact items of a step's position."""
+        """Returns the artifacts' part of the output position that a checkpoint records."""
         return [made.item(self._shown.artifacts[made.public]) for made in self._ordered()]
 
     def _ordered(self) -> list[RerunArtifact]:

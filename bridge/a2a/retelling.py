@@ -18,7 +18,7 @@ Json = dict[str, Any]
 
 
 class StatusReconciler:
-    """A run's position among the shown statuses.
+    """Tracks how far a run has got through the statuses that clients have already seen.
 
     Args:
         shown: advanced by every outcome that is returned.
@@ -66,7 +66,7 @@ class StatusReconciler:
 
     @property
     def unused_answers(self) -> int:
-        """How many answers to earlier runs this run has not been given."""
+        """The number of client answers from earlier runs that have not been replayed to this run."""
         asked = () if self._fresh else enumerate(self._shown.questions)
         return sum(number not in self._used and bool(question.answer) for number, question in asked)
 

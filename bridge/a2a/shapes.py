@@ -22,13 +22,13 @@ Shape = dict[str, Any]
 
 
 class One(NamedTuple):
-    """A member that is an object of a shape."""
+    """The type of a member that holds one object of the given shape."""
 
     shape: Shape
 
 
 class Many(NamedTuple):
-    """A member that is a list of objects of a shape."""
+    """The type of a member that holds a list of objects of the given shape."""
 
     shape: Shape
 

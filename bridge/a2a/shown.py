@@ -54,7 +54,7 @@ class Question:
 
 
 class ShownOutput:
-    """The shown output of one task.
+    """The output of one task that clients have been shown.
 
     Attributes:
         begun: clients have been shown a task.
@@ -199,7 +199,7 @@ class ShownOutput:
             del self.statuses[status:]
 
     def step(self, state: Any, receipts: list[Any], position: Json) -> None:
-        """Records a committed checkpoint as the new cut."""
+        """Records a committed checkpoint as the point from which the next run starts (the cut)."""
         self.cut = read_cut(self, state, receipts, position)
         self.unasked = []
 

@@ -23,7 +23,7 @@ WELL_KNOWN_OLD = "/.well-known/agent.json"
 
 @dataclass(frozen=True, slots=True)
 class CardSource:
-    """Where a card came from.
+    """The origin of an agent card: its location and its access rules.
 
     Attributes:
         path: at which the agent serves it, without the query.

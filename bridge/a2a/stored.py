@@ -47,7 +47,7 @@ def unstreamed(stored: Sequence[Json], streamed: Collection[Artifact]) -> list[J
 
 
 def take_status_message(end: Json, stored: Json, *, has_result: bool) -> None:
-    """Gives the status that ends a turn the stored status's message, if the client has nothing else to go by.
+    """Copies the stored status message into the status that ends a turn, if the client would get no other content.
 
     That is a question without its text, or an ending without any result. Other stored messages, such as "Task
     completed successfully", stay out of the stream, where a client could take them for the answer.

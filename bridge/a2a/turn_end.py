@@ -29,7 +29,7 @@ INTERIM = "interim"
 """Marks a Message event that does not end the turn."""
 
 BRIEF_WAIT_S = 0.05
-"""For a question, or a Message without a task: their streams often stay open, and the client is waiting."""
+"""The wait for more events after a question or task-less Message: such streams often stay open as clients wait."""
 
 WAIT_S = 1.0
 NO_RESULT_WAIT_S = 3.0
@@ -60,7 +60,7 @@ class TurnEnd:
 
     @property
     def holds(self) -> bool:
-        """Whether an event is held back."""
+        """Whether the filter is holding back an event that may end the turn."""
         return self._held is not None
 
     @property

@@ -17,7 +17,7 @@ _DIGEST_BYTES = 6  # fits a JSON number exactly; two differences cancel with pro
 
 
 class Buckets:
-    """The digests of one table.
+    """The digests of one gossip table, one per bucket of records.
 
     Args:
         count: number of buckets; must be the same at every member of a cluster.

@@ -50,7 +50,7 @@ class Pool:
         self._places: dict[str, int] = {}
 
     def add(self, name: str) -> None:
-        """Adds a name."""
+        """Adds a name to the pool."""
         if name not in self._places:
             self._places[name] = len(self._names)
             self._names.append(name)
@@ -82,7 +82,7 @@ class Pool:
         return len(self._names)
 
     def names(self) -> list[str]:
-        """Returns all names."""
+        """Returns all names in the pool."""
         return list(self._names)
 
 

@@ -11,7 +11,7 @@ from bridge.gossip.roster import StateChange
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send a message; it may be lost.
+    """An instruction to send a gossip message. Delivery is not guaranteed.
 
     Attributes:
         to: name of the recipient; "" for a seed.
@@ -28,7 +28,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class PersistLife:
-    """Persist this life number, which is newer than the stored one; the next start must use a higher one."""
+    """An instruction to persist this member's new life number (restart counter); the next start must exceed it."""
 
     life: int
 

@@ -168,7 +168,7 @@ def _numbers(count: int, what: str) -> Callable[[object, Kind], tuple[int, ...]]
     def read(value: object, kind: Kind) -> tuple[int, ...]:
         numbers = checked.listed(value, what, 1 if kind is Kind.SYNC else count)
         if (kind is Kind.SYNC and not numbers) or (kind is Kind.DIGESTS and len(numbers) not in (0, count)):
-            raise MalformedGossip(f"{what} has {len(numbers)} numbers")
+            raise MalformedGossip(f"{what} has {len(numbers)} numbers, the wrong count for a {kind} message")
         most = count - 1 if kind is Kind.OFFER else checked.WHOLE_MAX
         return tuple(checked.whole(each, what, most) for each in numbers)
 

@@ -36,7 +36,7 @@ class MessageBuilder:
 
     @property
     def next_seq(self) -> int:
-        """Number of the next ping."""
+        """The sequence number of the next ping."""
         return self._seq + 1
 
     def ping(self, target: str) -> int:

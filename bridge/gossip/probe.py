@@ -85,7 +85,7 @@ class Prober:
 
     @property
     def unheard(self) -> int:
-        """The number of silent scouts, or 1 if there were no scouts; a sign that this member itself is slow."""
+        """How many indirect probers (scouts) did not reply, or 1 if none was asked; hints at local delay."""
         return len(self.scouts) - len(self._nacked) if self.scouts else 1
 
     def begin(self, target: str, seq: int, late_ms: int, over_ms: int) -> None:
@@ -103,7 +103,7 @@ class Prober:
         self._late_ms, self._over_ms = late_ms, over_ms
 
     def ask(self, scouts: Sequence[str]) -> None:
-        """Records which scouts were asked."""
+        """Records which members (scouts) were asked to ping the target."""
         self.scouts = tuple(scouts)
 
     def give_up(self) -> None:

@@ -158,7 +158,7 @@ class MemberTable:
         return news, moved + also
 
     def hear_accused(self, name: str, accused: Accusation, now_ms: int) -> tuple[bool, list[StateChange]]:
-        """Merges an accusation and returns as ``hear_told`` does. Accusations of unknown members are ignored."""
+        """Merges an accusation unless its member is unknown. The return value is as for ``hear_told``."""
         known = self._members.get(name)
         if known is None:
             return False, []

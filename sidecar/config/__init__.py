@@ -390,13 +390,13 @@ def load(flags: Mapping[str, str], env: Mapping[str, str]) -> Config:
     Raises:
         ConfigError: an unknown name, an invalid value, or an unreadable file.
     """
-    said = {**from_env(OPTIONS, env), **from_flags(OPTIONS, flags)}
-    path = str(said.get("config", ""))
+    overrides = {**from_env(OPTIONS, env), **from_flags(OPTIONS, flags)}
+    path = str(overrides.get("config", ""))
     content = read_toml(Path(path)) if path else {}
     found: dict[str, Any] = {"store.url": default_store(env)}
     if env.get("NO_COLOR"):
         found["log.colour"] = "never"
-    values = {**found, **from_file(OPTIONS, content, path), **said}
+    values = {**found, **from_file(OPTIONS, content, path), **overrides}
     return _checked(build(Config, values))
 
 
@@ -447,7 +447,8 @@ def validate_for_run(config: Config) -> Config:
     for url in (config.agent.url, config.agent.endpoint):
         if urlsplit(url).netloc == f"{config.host}:{config.port}":
             raise ConfigError(
-                f"{url.partition('?')[0]} is this sidecar's own address", "give the agent another port"
+                f"the agent URL {url.partition('?')[0]} is this sidecar's own address",
+                "give the agent another port",
             )
     config = replace(config, name=config.name or persistent_name(config.store_path, config.port))
     return _ready_for_peers(config) if config.peer_urls else config
@@ -487,7 +488,10 @@ def _ready_for_peers(config: Config) -> Config:
         )
     host = config.peer_host or ("127.0.0.1" if local else "0.0.0.0")  # noqa: S104 - authenticated
     if not secret and not is_loopback(host):
-        raise ConfigError(f"peer_host {host} is reachable from other machines and there is no cluster secret")
+        raise ConfigError(
+            f"peer_host {host} is reachable from other machines and there is no cluster secret",
+            "set --cluster-secret-file, or listen for peers on 127.0.0.1",
+        )
     return replace(config, cluster_secret=secret, peer_host=host)
 
 
@@ -506,8 +510,8 @@ def persistent_name(store: Path, port: int) -> str:
         return fresh
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        kept = path.read_text(encoding="utf-8").strip() if path.exists() else ""
-        if not kept:
+        stored = path.read_text(encoding="utf-8").strip() if path.exists() else ""
+        if not stored:
             path.touch(mode=0o600)
             path.write_text(fresh, encoding="utf-8")
     except OSError as error:
@@ -519,7 +523,7 @@ def persistent_name(store: Path, port: int) -> str:
         raise ConfigError(
             f"{path} does not contain a valid sidecar name: {error}", "delete it, or give --name"
         ) from error
-    return kept or fresh
+    return stored or fresh
 
 
 def _checked(config: Config) -> Config:

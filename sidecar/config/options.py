@@ -74,7 +74,7 @@ class Option:
 
     @property
     def env(self) -> str:
-        """Its environment variable: ``a.b_c`` is ``DHP_SIDECAR_A__B_C``."""
+        """The option's environment variable: ``a.b_c`` is ``DHP_SIDECAR_A__B_C``."""
         return env_name(self.alias or self.name)
 
     @property
@@ -150,7 +150,7 @@ def env_name(name: str) -> str:
 
 
 def nearest(name: str, known: Iterable[str]) -> str:
-    """Returns the known name that is most similar to this one."""
+    """Returns the known name that is most similar to ``name``."""
     return max(known, key=lambda candidate: SequenceMatcher(None, name.lower(), candidate.lower()).ratio())
 
 
@@ -277,8 +277,8 @@ def _number(row: Option, value: object) -> int | float:
 
 def _url(value: str) -> str:
     parts = urlsplit(value)
-    wrong = parts.username or parts.password or parts.query or parts.fragment or " " in value
-    if parts.scheme not in ("http", "https") or not parts.hostname or wrong:
+    has_extras = parts.username or parts.password or parts.query or parts.fragment or " " in value
+    if parts.scheme not in ("http", "https") or not parts.hostname or has_extras:
         raise ValueError
     _ = parts.port  # raises ValueError if the port is invalid
     return value.rstrip("/")

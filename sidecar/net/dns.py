@@ -51,23 +51,23 @@ class FallbackResolver(AbstractResolver):
         Raises:
             OSError: the lookup failed and no recent result is cached.
         """
-        asked = (host, port, int(family))
-        known = self._lately(asked)
-        asking = self._asking.get(asked) or self._ask(asked, family)
-        if known is None:
-            await asyncio.wait((asking,))
-            if asking.cancelled():
+        key = (host, port, int(family))
+        cached = self._lately(key)
+        lookup = self._asking.get(key) or self._ask(key, family)
+        if cached is None:
+            await asyncio.wait((lookup,))
+            if lookup.cancelled():
                 raise OSError("the DNS resolver is closed")
-            return asking.result()
-        done, _ = await asyncio.wait((asking,), timeout=self._patience_s)
-        if not done or asking.cancelled() or asking.exception() is not None:
-            return known
-        return asking.result()
+            return lookup.result()
+        done, _ = await asyncio.wait((lookup,), timeout=self._patience_s)
+        if not done or lookup.cancelled() or lookup.exception() is not None:
+            return cached
+        return lookup.result()
 
     async def close(self) -> None:
         """Cancels pending lookups and closes the underlying resolver."""
-        for asking in self._asking.values():
-            asking.cancel()
+        for lookup in self._asking.values():
+            lookup.cancel()
         await self._asks.close()
 
     def _lately(self, asked: Asked) -> list[ResolveResult] | None:
@@ -75,9 +75,9 @@ class FallbackResolver(AbstractResolver):
         return answer.found if answer is not None and time.monotonic() - answer.at < KEPT_S else None
 
     def _ask(self, asked: Asked, family: socket.AddressFamily) -> asyncio.Task[list[ResolveResult]]:
-        asking = self._asking[asked] = asyncio.ensure_future(self._asks.resolve(asked[0], asked[1], family))
-        asking.add_done_callback(lambda done: self._answered(asked, done))
-        return asking
+        lookup = self._asking[asked] = asyncio.ensure_future(self._asks.resolve(asked[0], asked[1], family))
+        lookup.add_done_callback(lambda done: self._answered(asked, done))
+        return lookup
 
     def _answered(self, asked: Asked, done: asyncio.Future[Any]) -> None:
         self._asking.pop(asked, None)

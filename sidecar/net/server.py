@@ -111,7 +111,7 @@ class BoundedHttp(HttpToolsProtocol):
         self._feed(head + rest)
 
     def on_message_begin(self) -> None:
-        """Notes that a request head has begun."""
+        """Records that the first bytes of a request head have arrived."""
         self._head_begun = True
         super().on_message_begin()
 
@@ -291,7 +291,7 @@ class Server(uvicorn.Server):
 
     @contextmanager
     def capture_signals(self) -> Generator[None, None, None]:
-        """Leave signal handlers as they are."""
+        """Installs no signal handlers, unlike uvicorn's default: the sidecar handles signals itself."""
         yield
 
 

@@ -44,7 +44,7 @@ def log_fields() -> Mapping[str, str | int]:
 
 AGAIN_S = 60.0
 CHANGES_S = 5.0
-"""The shortest interval between two lines, however often the problem changes."""
+"""The minimum interval between two log lines about one problem, however often its description changes."""
 
 
 class LogThrottle:
@@ -84,6 +84,6 @@ class LogThrottle:
         Returns:
             Its duration if it was logged, so that the caller logs the recovery; else None.
         """
-        since, told = self._since, self._told_at is not None
+        since, was_logged = self._since, self._told_at is not None
         self._since = self._told_at = None
-        return now - since if since is not None and told else None
+        return now - since if since is not None and was_logged else None

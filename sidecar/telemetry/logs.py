@@ -116,7 +116,7 @@ class TextLines(logging.Formatter):
         self._colour = colour
 
     def format(self, record: logging.LogRecord) -> str:
-        """Returns the record as text."""
+        """Returns the log record as one line of text, followed by any traceback."""
         fields = "  ".join(f"{key}={_short(key, value)}" for key, value in fields_of(record).items())
         level = f"{record.levelname.lower():<7}"
         clock = f"{_when(record).astimezone():%H:%M:%S.%f}"[:-3]
@@ -141,8 +141,8 @@ def redact(text: str) -> str:
     """Returns the text with anything that looks like a credential redacted."""
     if _SUSPECT.search(text) is None:
         return text
-    for pattern, instead in _SECRET_TEXT:
-        text = pattern.sub(instead, text)
+    for pattern, replacement in _SECRET_TEXT:
+        text = pattern.sub(replacement, text)
     return text
 
 
