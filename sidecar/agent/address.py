@@ -175,16 +175,16 @@ def read_card(card: Any, ways: Sequence[tuple[str, str]] = ASKED) -> CardView:
     if not isinstance(card, dict):
         raise UnusableCard("the agent card is not a JSON object")
     offered = interfaces(card)
-    for way in ways:
+    for dialect in ways:
         for interface in offered:
-            if (interface.binding.upper(), interface.version) == way:
+            if (interface.binding.upper(), interface.version) == dialect:
                 try:
                     view = _view(card, interface)
                 except ValueError as fault:
                     raise UnusableCard(f"the agent card has an invalid address: {fault}") from fault
                 check_servable(card)
                 return view
-    wanted = ", ".join(" ".join(way) for way in ways)
+    wanted = ", ".join(" ".join(dialect) for dialect in ways)
     found = ", ".join(f"{each.binding} {each.version}" for each in offered) or "none"
     raise UnusableCard(f"the agent card offers no interface that the sidecar can call ({wanted}), only: {found}")
 
@@ -239,7 +239,7 @@ class PrefixMapping(NamedTuple):
     own: str = ""
 
     def apply(self, target: str) -> str:
-        """A path and query as the agent knows it. A path that is not below the public prefix stays as it is."""
+        """Maps a public path and query to the agent's own. A path outside the public prefix is unchanged."""
         path, mark, query = target.partition("?")
         if not is_below(path, self.public) or (len(self.own) > len(self.public) and is_below(path, self.own)):
             return target
@@ -247,7 +247,7 @@ class PrefixMapping(NamedTuple):
 
     @classmethod
     def between(cls, public: str, own: str) -> PrefixMapping:
-        """The shift that turns one path into the other: both without their common last segments."""
+        """Returns the mapping from a public path to the agent's own, ignoring their common last segments."""
         ours, theirs = (each.partition("?")[0].rstrip("/").split("/") for each in (public, own))
         while len(ours) > 1 and len(theirs) > 1 and ours[-1] == theirs[-1]:
             del ours[-1], theirs[-1]
@@ -255,7 +255,7 @@ class PrefixMapping(NamedTuple):
 
 
 class Redirects:
-    """The redirects of one agent.
+    """Follows and caches one agent's HTTP redirects.
 
     Args:
         origin: where requests go.
@@ -273,13 +273,13 @@ class Redirects:
         self._moved: dict[str, str] = {}
 
     def reset(self, urls: Iterable[str]) -> None:
-        """Forget what was learned, and take the hosts of a new card's URLs as other names of the agent."""
+        """Clears the cached redirects, and treats the hosts in a new card's URLs as aliases of the agent."""
         self._hosts = {_host(each) for each in (self._origin, self._public_url, *urls)}
         self.forget()
         self.shift = PrefixMapping()
 
     def local(self, target: str, location: str) -> str | None:
-        """The path and query at the agent that a ``Location`` means; None if it names another server.
+        """Resolves a ``Location`` to a path and query at the agent; None if it names another server.
 
         Args:
             target: path and query of the request that was redirected. Its query is kept if the location has none.
@@ -312,11 +312,11 @@ class Redirects:
         return found if verb == "GET" or status in _REPEAT_REQUEST or slash else None
 
     def moved(self, path: str) -> str:
-        """Where requests for an endpoint's path were last redirected to; the path itself if never."""
+        """Returns the cached redirect target of an endpoint's path, or the path itself if there is none."""
         return self._moved.get(path, path)
 
     def remember(self, path: str, below: str, status: int, target: str) -> None:
-        """Skip a redirect from now on if it is permanent, or only adds or removes the trailing slash.
+        """Caches a redirect if it is permanent, or only adds or removes the trailing slash.
 
         Args:
             path: of the endpoint.

@@ -16,7 +16,7 @@ Noticed = Callable[[RunEnd], None]
 
 
 class Binding(Protocol):
-    """One interface of an agent.
+    """A client for one of the agent's interfaces: JSON-RPC, HTTP+JSON or gRPC.
 
     Failures of the agent or the network are returned as a ``RunEnd``, never raised. An agent's error is an
     ``RPC_FAILURE`` whose ``error`` has the A2A code (``bridge.a2a.faults.ERRORS``), on every binding. A request

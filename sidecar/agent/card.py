@@ -53,7 +53,7 @@ class FoundCard:
 
 @dataclass(frozen=True, slots=True)
 class _Miss:
-    """Why a path gave no card."""
+    """The reason why fetching a path returned no agent card."""
 
     status: int
     problem: str
@@ -86,15 +86,15 @@ class CardSearch:
         try:
             value = Path(file).read_text(encoding="utf-8-sig").strip()
         except (OSError, ValueError) as error:
-            why = error.strerror if isinstance(error, OSError) else "it is not text"
-            raise AgentRefuses(f"cannot read {file}: {why}", "check --agent-authorization-file") from None
+            reason = error.strerror if isinstance(error, OSError) else "it is not text"
+            raise AgentRefuses(f"cannot read {file}: {reason}", "check --agent-authorization-file") from None
         if not value or not printable(value):
             hint = "--agent-authorization-file needs one line, such as 'Bearer …'"
             raise AgentRefuses(f"{file} is empty or has several lines", hint)
         return value
 
     async def find(self) -> FoundCard:
-        """Fetch the card.
+        """Fetches the agent's card, trying each possible path.
 
         Raises:
             TimeoutError: the agent accepted a connection and did not answer in time.
@@ -139,16 +139,16 @@ class CardSearch:
                 hint = "the agent does not accept the credentials in --agent-authorization-file; replace them"
                 raise AgentRefuses(refusal.problem, hint)
             raise AgentRefuses(refusal.problem, _GIVE_CREDENTIALS)
-        telling = next((each for each in misses if each.status != 404), misses[0])
-        raise AgentError(f"no agent card found: {telling.problem}", _GIVE_URL)
+        main_miss = next((each for each in misses if each.status != 404), misses[0])
+        raise AgentError(f"no agent card found: {main_miss.problem}", _GIVE_URL)
 
     def _is_ours(self, found: FoundCard) -> bool:
-        """Whether a card or one of its endpoints is below the configured prefix; else it may be a neighbour's."""
+        """Whether a card or one of its endpoints is below the configured prefix, and so is not another agent's."""
         paths = (urlsplit(each.url).path for each in interfaces(normalise(found.card, self._address.origin)))
         return any(is_below(path, self._address.prefix) for path in (found.source.path, *paths))
 
     async def _with_privacy(self, found: FoundCard) -> FoundCard:
-        """A card is private too if the agent refuses it without the configured query, which is then a key."""
+        """Marks a card as private if the agent refuses to serve it without the configured query (an API key)."""
         if found.source.private or not self._address.query:
             return found
         bare = await self._get(found.source.path, "", "")
@@ -156,7 +156,7 @@ class CardSearch:
         return replace(found, source=replace(found.source, private=private))
 
     async def _try(self, path: str, known: FoundCard | None = None) -> FoundCard | _Miss:
-        """Fetch one path. A card that was private stays so: asking anonymously each time would fill logs."""
+        """Fetches the card from one path. A private card is not retried anonymously, which would fill logs."""
         query, private = self._address.query, known is not None and known.source.private
         authorization = ""
         with suppress(AgentRefuses):  # reported only if the card turns out to need it
@@ -177,12 +177,12 @@ class CardSearch:
             headers["If-None-Match"] = known.etag
         origin, target = self._address.card_origin, f"{path}?{query}" if query else path
         for _ in range(HOPS_MAX + 1):
-            ours = origin == self._address.card_origin
-            sent = {**headers, "Authorization": authorization} if authorization and ours else headers
+            same_origin = origin == self._address.card_origin
+            sent = {**headers, "Authorization": authorization} if authorization and same_origin else headers
             try:
                 response, body = await self._request(origin + target, sent)
             except (AgentError, TimeoutError):
-                if ours:
+                if same_origin:
                     raise
                 return _Miss(302, f"{path} redirects to {origin}, which does not answer")
             location = response.headers.get("Location", "")
@@ -195,7 +195,7 @@ class CardSearch:
         return _Miss(302, f"{path} redirects more than {HOPS_MAX} times")
 
     def _hop(self, origin: str, target: str, location: str) -> tuple[str, str] | None:
-        """Origin and target of a redirect; None if it is no HTTP address or leads back to the same place."""
+        """Returns a redirect's origin and target; None if it is not an HTTP address or points to itself."""
         own = self._address.card_origin
         if origin == own and (local := self._wire.redirects.local(target, location)) is not None:
             return None if local == target else (own, local)
@@ -208,15 +208,17 @@ class CardSearch:
         return f"{parts.scheme}://{parts.netloc}", (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
 
     async def _request(self, url: str, headers: dict[str, str]) -> tuple[aiohttp.ClientResponse, bytes]:
-        """One GET, with a body that is cut off just above the limit."""
+        """Sends one GET for the card, and reads the body up to just above the size limit."""
         limit_s = self._wire.settings.card_timeout_s
         # With TLS a slow agent is slow to connect too, and must not be taken for an unreachable one.
-        patience = aiohttp.ClientTimeout(sock_connect=limit_s * _TO_CONNECT if url.startswith("http:") else None)
+        connect_timeout = aiohttp.ClientTimeout(
+            sock_connect=limit_s * _TO_CONNECT if url.startswith("http:") else None
+        )
         body = bytearray()
         async with asyncio.timeout(limit_s):
             try:
                 async with self._wire.session.get(
-                    URL(url, encoded=True), headers=headers, allow_redirects=False, timeout=patience
+                    URL(url, encoded=True), headers=headers, allow_redirects=False, timeout=connect_timeout
                 ) as response:
                     wanted = response.status == 200 and response.content_type != "text/event-stream"
                     while wanted and len(body) <= CARD_BYTES_MAX and (chunk := await response.content.readany()):
@@ -225,8 +227,8 @@ class CardSearch:
                 raise AgentTimeout(f"no connection to the agent in time: {without_queries(str(fault))}") from None
             except FAULTS as fault:
                 end = run_end_for_error(fault)
-                what = "" if end.kind is EndKind.REFUSED else "the agent's card cannot be read: "
-                raise AgentUnavailable(what + without_queries(end.detail)) from None
+                prefix = "" if end.kind is EndKind.REFUSED else "the agent's card cannot be read: "
+                raise AgentUnavailable(prefix + without_queries(end.detail)) from None
         return response, bytes(body)
 
     def _read(
@@ -258,7 +260,7 @@ def _is_passing(miss: _Miss) -> bool:
 
 
 def _hides_a_card(miss: _Miss) -> bool:
-    """Whether the path may have a card that could not be read just now."""
+    """Returns whether a failed path may still have a card that is temporarily unreadable."""
     return miss.status in REFUSALS or _is_passing(miss)
 
 

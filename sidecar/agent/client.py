@@ -28,7 +28,7 @@ from sidecar.ports import EndKind, Gauge, RunEnd
 from sidecar.responses import AgentResponse
 
 Refusal = Callable[[int, Any], RunEnd | None]
-"""See ``WireFormat.refusal``."""
+"""Decodes the A2A error, if any, from a failed response's status and body (``WireFormat.refusal``)."""
 
 _NOT_ALLOWED = 405
 _FAILURE_BYTES = 1024
@@ -99,7 +99,7 @@ class AgentSettings:
 
     @property
     def sizes(self) -> SizeLimits:
-        """The bounds of events and of whole Tasks."""
+        """The size limits for single events and for whole Tasks."""
         return SizeLimits(self.event_bytes_max, self.answer_bytes_max)
 
 
@@ -217,7 +217,7 @@ class AgentHttpClient:
 
 
 def gauges(wires: Collection[AgentHttpClient]) -> list[Gauge]:
-    """Returns connection gauges for these wires, including wires added to the collection later."""
+    """Returns connection gauges for a collection of HTTP clients, including clients added to it later."""
 
     def pools() -> list[Pool]:
         return [wire.pool for wire in wires if wire.pool is not None]
@@ -314,9 +314,9 @@ def _session(connector: aiohttp.TCPConnector, settings: AgentSettings) -> aiohtt
 def _socket(address: Any) -> socket.socket:
     """Creates a socket whose TCP keep-alives detect a dead host within seconds, even on a silent stream."""
     family, kind, protocol, _, _ = address
-    made = socket.socket(family, kind, protocol)
-    made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock = socket.socket(family, kind, protocol)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (("TCP_KEEPIDLE", 2), ("TCP_KEEPINTVL", 1), ("TCP_KEEPCNT", 2)):
         if hasattr(socket, option):
-            made.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
-    return made
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+    return sock

@@ -77,7 +77,7 @@ class ProbeResult:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """The probes at one path prefix, the best first; among equals, in the order in which they were given."""
+    """The probe results for one path prefix, best first; ties keep their original order."""
 
     findings: tuple[ProbeResult, ...]
     shift: PrefixMapping
@@ -102,7 +102,7 @@ class Survey:
 async def survey(
     wire: AgentHttpClient, views: Sequence[CardView], shifts: Sequence[PrefixMapping], headers: Mapping[str, str]
 ) -> Survey:
-    """Probe every view under each shift in turn, until an endpoint answers or the agent refuses to."""
+    """Probes every interface under each prefix mapping, until an endpoint answers or the agent refuses."""
     results: list[Survey] = []
     for shift in shifts[:_SHIFTS_MAX]:
         shifted = (replace(view, path=shift.apply(view.path)) for view in views)
@@ -116,20 +116,27 @@ async def survey(
 async def undeclared(
     wire: AgentHttpClient, card: Json, binding: str, headers: Mapping[str, str]
 ) -> list[Interface]:
-    """The versions of a binding that a card does not offer, and that answer at the address which it does."""
+    """Returns the versions of a binding that the card omits but the agent answers at the card's address."""
     try:
         view = read_card(card)
     except UnusableCard:
         return []
     listed = {(each.binding, each.version) for each in interfaces(card)}
-    missing = [way for way in ASKED if way[0] == binding and way not in listed and view.interface.binding != GRPC]
-    views = (replace(view, interface=view.interface._replace(binding=way[0], version=way[1])) for way in missing)
+    missing = [
+        dialect
+        for dialect in ASKED
+        if dialect[0] == binding and dialect not in listed and view.interface.binding != GRPC
+    ]
+    views = (
+        replace(view, interface=view.interface._replace(binding=dialect[0], version=dialect[1]))
+        for dialect in missing
+    )
     findings = await asyncio.gather(*(probe(wire, each, headers) for each in views))
     return [each.view.interface for each in findings if each.grade >= ProbeGrade.LIKELY]
 
 
 def candidate_prefixes(path: str, base: str, prefix: str, public_prefix: str) -> list[PrefixMapping]:
-    """Where an endpoint may be that the card places at ``path``, the likeliest first.
+    """Returns the prefix mappings to try for an endpoint that the card lists at ``path``, likeliest first.
 
     The alternatives all lie below the place where the card was found. Other paths may belong to other agents.
 
@@ -154,7 +161,7 @@ def candidate_prefixes(path: str, base: str, prefix: str, public_prefix: str) ->
 
 
 async def probe(wire: AgentHttpClient, view: CardView, headers: Mapping[str, str]) -> ProbeResult:
-    """Ask one interface for a task that does not exist."""
+    """Probes one interface by requesting a task that does not exist."""
     task = str(uuid.uuid4())
     params = {"id": task, "tenant": view.tenant} if view.tenant else {"id": task}
     binding = HttpBinding(wire, view, await wire_format_for(view.interface))
@@ -207,7 +214,7 @@ _URLS_MAX = 3
 
 
 class Endpoint:
-    """How the agent of one card is called.
+    """The binding, version and path used to call the agent, chosen from its card and corrected by probes.
 
     Args:
         wire: connections to the agent; its settings hold the operator's overrides.
@@ -238,7 +245,9 @@ class Endpoint:
         self._speaks: tuple[tuple[str, str], ...] = ()
         settings = wire.settings
         self._ways = [
-            way for way in ASKED if settings.binding in ("", way[0]) and settings.version in ("", way[1])
+            dialect
+            for dialect in ASKED
+            if settings.binding in ("", dialect[0]) and settings.version in ("", dialect[1])
         ]
         self.view = self._first_view()
         self._views = {self.view}
@@ -249,7 +258,7 @@ class Endpoint:
 
     @property
     def doubtful(self) -> bool:
-        """Whether to probe before the first request."""
+        """Whether the chosen interface must be probed before the first request."""
         interface, public = self.view.interface, self._wire.redirects.public_prefix
         if interface.binding == GRPC or (len(self._ways) == 1 and self._wire.settings.endpoint):
             return False
@@ -259,7 +268,7 @@ class Endpoint:
         )
 
     def update(self, found: FoundCard) -> bool:
-        """Take a card that was read again, and keep what probes found. False if its interfaces have changed.
+        """Applies a reread card, keeping the probe results. Returns False if its interfaces have changed.
 
         Raises:
             UnusableCard: the new card cannot be served.
@@ -277,16 +286,16 @@ class Endpoint:
         return True
 
     def current(self, view: CardView) -> CardView:
-        """The view to use in place of one that a run started with: the corrected one, if it is of this card."""
+        """Returns the corrected view if ``view`` came from the current card, or else ``view`` itself."""
         return self.view if view in self._views else view
 
     def doubt(self) -> None:
-        """Check the interface again at the next request, unless it was probed a moment ago."""
+        """Schedules a probe of the interface for the next request, unless it was probed recently."""
         if not self._survey_is_fresh():
             self.proven = False
 
     def restarted(self) -> None:
-        """The agent was away and may be another program now."""
+        """Notes that the agent was unreachable and may have been replaced by a different program."""
         self.proven, self._surveyed_at = False, 0.0
         self._wire.redirects.forget()
 
@@ -313,7 +322,7 @@ class Endpoint:
     async def alternatives(
         self, rejected: CardView, headers: Mapping[str, str], *, by_code: bool
     ) -> list[CardView]:
-        """Other interfaces for a request that this one rejected as unknown; none if the interface is right.
+        """Returns the interfaces to try after the chosen one rejected a request; none if it is correct.
 
         Args:
             rejected: the interface.
@@ -321,21 +330,23 @@ class Endpoint:
             by_code: the rejection was a JSON-RPC error such as -32601. A bare HTTP status may be the agent's
                 verdict on the message, and counts only if the interface does not answer a probe either.
         """
-        right = ProbeGrade.YES if by_code else ProbeGrade.UNKNOWN
+        required_grade = ProbeGrade.YES if by_code else ProbeGrade.UNKNOWN
         if rejected == self.view and not self._survey_is_fresh():
             grade = (await probe(self._wire, rejected, headers)).grade
-            if grade >= right:
+            if grade >= required_grade:
                 self.proven = self.proven or grade >= ProbeGrade.LIKELY
                 return []
         result = await self.examine(headers, keep=not by_code)
-        if not result.conclusive or any(each.view == rejected and each.grade >= right for each in result.findings):
+        if not result.conclusive or any(
+            each.view == rejected and each.grade >= required_grade for each in result.findings
+        ):
             return []
         if result.best.grade > ProbeGrade.JSON_RPC or self.proven:
             return [self.view] if self.view != rejected else []
         return [view for view in result.working if view != rejected]
 
     def confirm(self, view: CardView) -> None:
-        """A request by this interface succeeded."""
+        """Records that a request over this interface succeeded."""
         if view == self.view:
             self.proven = True
         elif self.survey is not None and view in self.survey.working and not self.proven:
@@ -373,8 +384,8 @@ class Endpoint:
         if not any((each.binding, each.version) in self._ways for each in offered) and len(self._ways) < len(
             ASKED
         ):
-            fitting = sorted(offered, key=lambda each: (each.binding != settings.binding, each.binding == GRPC))
-            named = fitting[0] if fitting else Interface(self._wire.address.origin, *self._ways[0])
+            ranked = sorted(offered, key=lambda each: (each.binding != settings.binding, each.binding == GRPC))
+            named = ranked[0] if ranked else Interface(self._wire.address.origin, *self._ways[0])
             binding, version = max(self._ways, key=lambda way: (way[0] == named.binding, way[1] == named.version))
             forced = named._replace(binding=binding, version=version)
             self._discovered[forced] = True
@@ -386,11 +397,15 @@ class Endpoint:
 
     def _candidates(self) -> list[CardView]:
         """Each permitted HTTP binding and version at the card's addresses; the one in use comes first."""
-        ways = [way for way in self._ways if way[0] != GRPC]
+        ways = [dialect for dialect in self._ways if dialect[0] != GRPC]
         declared = [each for each in interfaces(self.declared) if (each.binding, each.version) in ASKED]
         used = self.view.interface
         places = list({each.url: each for each in (used, *declared) if each.binding != GRPC}.values())
-        others = [each._replace(binding=way[0], version=way[1]) for each in places[:_URLS_MAX] for way in ways]
+        others = [
+            each._replace(binding=dialect[0], version=dialect[1])
+            for each in places[:_URLS_MAX]
+            for dialect in ways
+        ]
         others.sort(key=lambda each: (each != used, each not in declared, each.version != used.version))
         return [
             replace(self.view, interface=each, path=self._path(each), tenant=each.tenant)
@@ -442,8 +457,8 @@ class Endpoint:
         card = self._offered()
         listed = {(each.binding, each.version) for each in interfaces(card) if each.binding != GRPC}
         # Recorded only if the card lists something that the agent does not answer in.
-        speaks = self._speaks if listed - set(self._speaks) else ()
-        return attach(card, replace(self.found.source, speaks=speaks))
+        spoken = self._speaks if listed - set(self._speaks) else ()
+        return attach(card, replace(self.found.source, speaks=spoken))
 
 
 def _way(view: CardView) -> tuple[str, str]:

@@ -1,4 +1,4 @@
-"""Repeats a request by another binding, version or path if the card's own turns out to be wrong.
+"""Retries a request with another binding, version or path if the interface in the card is wrong.
 
 A request is repeated only after an answer which shows that the agent did not recognise it (method not found,
 version not supported, 404 and the like), so no message runs twice. If no other interface does better, the caller
@@ -60,7 +60,7 @@ class FallbackBinding:
         self._wire, self.endpoint, self.view, self._binding = wire, endpoint, view, binding
 
     async def ask(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
-        """See ``Binding``."""
+        """Sends a unary request, trying other interfaces if the first does not recognise it."""
         first = await self._binding.ask(operation, params, headers)
         if not isinstance(first, RunEnd):
             self.endpoint.confirm(self.view)
@@ -75,26 +75,26 @@ class FallbackBinding:
         return first
 
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> AgentRun:
-        """See ``Binding``."""
+        """Starts a streaming request that falls back to other interfaces if the first does not recognise it."""
         first = self._binding.stream(operation, params, headers, noticed)
         return _FallbackRun(self, first, (operation, params, headers, noticed))
 
     async def reached(self) -> bool:
-        """See ``Binding``."""
+        """Returns whether the wrapped binding accepts connections."""
         return await self._binding.reached()
 
     async def close(self) -> None:
-        """See ``Binding``. The link closes the wrapped binding."""
+        """Does nothing: the agent link closes the wrapped binding."""
 
     async def alternatives(self, operation: str, end: RunEnd | None, headers: Mapping[str, str]) -> list[CardView]:
-        """The interfaces to try after the first one ended like this."""
+        """Returns the interfaces to try, given how the request over the first interface ended."""
         if end is None or operation not in _TELLING or not is_unrecognised(end, self.view.interface.binding):
             return []
         by_code = code_of(end) in _UNKNOWN_CODES
         return await self.endpoint.alternatives(self.view, headers, by_code=by_code)
 
     async def binding_of(self, view: CardView) -> Binding:
-        """The binding of an alternative."""
+        """Returns the binding for an alternative interface."""
         return HttpBinding(self._wire, view, await wire_format_for(view.interface))
 
 
@@ -111,7 +111,7 @@ class _FallbackRun:
         return getattr(self._run, name)
 
     async def batches(self) -> AsyncIterator[list[Json]]:
-        """See ``AgentRun``."""
+        """Yields event batches from the first interface that recognises the request."""
         fallback, first, view = self._fallback, self._run, self._fallback.view
         operation, _, headers, _ = self._request
         others: list[CardView] | None = None
@@ -139,6 +139,6 @@ class _FallbackRun:
             self.end = self.end or self._run.end
 
     async def close(self) -> None:
-        """See ``AgentRun``."""
+        """Ends the current request and releases its connection."""
         self.end = self.end or RunEnd(EndKind.CLOSED)
         await self._run.close()

@@ -69,7 +69,7 @@ class GroupLink:
 
     async def run_forever(self) -> None:
         """Keeps ``card`` and ``reason`` current until cancelled."""
-        told = None
+        last_logged = None
         while True:
             try:
                 view = await self._look()
@@ -77,25 +77,25 @@ class GroupLink:
                 await asyncio.sleep(LOOK_S)
                 continue
             # Keep the same card object until it changes: fronts compare by identity before rewriting it.
-            news = view.url != self._url or view.card != self.card
+            changed = view.url != self._url or view.card != self.card
             if view.card is not None and view.card != self.card:
                 self.card = view.card
             self._url = view.url
             self.reason = (
                 "" if view.url else view.problem or "no sidecar of the group has a reachable agent at the moment"
             )
-            if self.reason != told:
-                told = self.reason
-                if told:
-                    log.warning("%s; new messages wait for an agent or are refused", told)
+            if self.reason != last_logged:
+                last_logged = self.reason
+                if last_logged:
+                    log.warning("%s; new messages wait for an agent or are refused", last_logged)
                 else:
                     log.info("a sidecar of the group has an agent: %s", view.url)
-            if news:
+            if changed:
                 self._on_change()
             await asyncio.sleep(LOOK_S if self.card is not None and view.url else LOOK_MISSING_S)
 
     async def start(self, params: Json, headers: Mapping[str, str], unary: Json | None = None) -> AgentRun:  # noqa: ARG002
-        """Returns a REFUSED run."""
+        """Returns a run that has ended as REFUSED, since a gateway has no agent."""
         return EndedRun(RunEnd(EndKind.REFUSED, _ABSENT))
 
     async def subscribe(
@@ -105,7 +105,7 @@ class GroupLink:
         *,
         tenant: str = "",  # noqa: ARG002
     ) -> AgentRun:
-        """Returns a REFUSED run."""
+        """Returns a run that has ended as REFUSED, since a gateway has no agent."""
         return EndedRun(RunEnd(EndKind.REFUSED, _ABSENT))
 
     async def get(
@@ -115,7 +115,7 @@ class GroupLink:
         *,
         tenant: str = "",  # noqa: ARG002
     ) -> Json | None:
-        """Raises AgentUnavailable."""
+        """Raises AgentUnavailable, since a gateway has no agent."""
         raise AgentUnavailable(_ABSENT)
 
     async def cancel(
@@ -126,7 +126,7 @@ class GroupLink:
         tenant: str = "",  # noqa: ARG002
         metadata: Json | None = None,  # noqa: ARG002
     ) -> Json | None:
-        """Raises AgentUnavailable."""
+        """Raises AgentUnavailable, since a gateway has no agent."""
         raise AgentUnavailable(_ABSENT)
 
     async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:  # noqa: ARG002
@@ -134,7 +134,7 @@ class GroupLink:
         return None
 
     async def receivers(self, agent_task: str, headers: Mapping[str, str], *, tenant: str = "") -> dict[str, Json]:  # noqa: ARG002
-        """Raises AgentUnavailable."""
+        """Raises AgentUnavailable, since a gateway has no agent."""
         raise AgentUnavailable(_ABSENT)
 
     async def delete_receiver(
@@ -145,11 +145,11 @@ class GroupLink:
         *,
         tenant: str = "",  # noqa: ARG002
     ) -> None:
-        """Raises AgentUnavailable."""
+        """Raises AgentUnavailable, since a gateway has no agent."""
         raise AgentUnavailable(_ABSENT)
 
     async def probe(self) -> Probe:
-        """Returns ``Probe.REFUSED``."""
+        """Returns ``Probe.REFUSED``, since a gateway has no agent."""
         return Probe.REFUSED
 
     def hung(self) -> None:

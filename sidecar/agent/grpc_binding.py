@@ -84,7 +84,7 @@ class GrpcBinding:
         self._stub: Any = a2a_pb2_grpc.A2AServiceStub(self._channel)  # type: ignore[no-untyped-call]
 
     async def ask(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
-        """See ``Binding``."""
+        """Makes a unary gRPC call and returns its result as JSON, or a ``RunEnd`` if it failed."""
         call = await self._begin(operation, params, headers)
         if isinstance(call, RunEnd):
             return call
@@ -96,11 +96,11 @@ class GrpcBinding:
         return task_or_message(answer, Layout.V10) if about_task and not isinstance(answer, RunEnd) else answer
 
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> GrpcRun:
-        """See ``Binding``."""
+        """Starts a server-streaming gRPC call."""
         return GrpcRun(partial(self._begin, operation, params, headers), self._wire.settings.sizes, noticed)
 
     async def reached(self) -> bool:
-        """See ``Binding``. Once there is a connection, a failed call may have reached the agent."""
+        """Returns whether the channel connects. Once it has, a failed call may have reached the agent."""
         state = self._channel.get_state(try_to_connect=True)
         with suppress(TimeoutError):
             async with asyncio.timeout(self._wire.settings.connect_timeout_s):
@@ -112,7 +112,7 @@ class GrpcBinding:
         return state is ChannelConnectivity.READY
 
     async def close(self) -> None:
-        """See ``Binding``."""
+        """Closes the gRPC channel."""
         await self._channel.close()
 
     async def _begin(self, operation: str, params: Json, headers: Mapping[str, str]) -> Any:
@@ -121,8 +121,8 @@ class GrpcBinding:
         try:
             request = json_format.ParseDict(params, kind(), ignore_unknown_fields=True)
         except _MISFITS as error:
-            told = f"The agent supports only gRPC, which cannot carry this request: {error}"
-            return RunEnd(EndKind.RPC_FAILURE, told, error=error_object("InvalidParams", told))
+            message = f"The agent supports only gRPC, which cannot carry this request: {error}"
+            return RunEnd(EndKind.RPC_FAILURE, message, error=error_object("InvalidParams", message))
         if not await self.reached():
             return RunEnd(EndKind.REFUSED, f"no connection to {self._target}")
         metadata = [
@@ -156,10 +156,10 @@ class GrpcRun(Run):
         super().__init__(self._opened(opening), noticed)
 
     async def _opened(self, opening: Callable[[], Awaitable[Any]]) -> RunEnd | None:
-        begun = await opening()
-        if isinstance(begun, RunEnd):
-            return begun
-        self._call = begun
+        opened = await opening()
+        if isinstance(opened, RunEnd):
+            return opened
+        self._call = opened
         return None
 
     async def _receive(self) -> AsyncGenerator[list[Json]]:

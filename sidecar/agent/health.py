@@ -170,19 +170,19 @@ class AgentMonitor:
     def _corrected(self) -> None:
         """Applies a probe's correction of the card or of the chosen interface."""
         if self.chosen is not None:
-            news, self._view = self.chosen.card != self.card, self.chosen.view
+            changed, self._view = self.chosen.card != self.card, self.chosen.view
             self.card = self.chosen.card
-            if news and self.ready and self._on_ready is not None:
+            if changed and self.ready and self._on_ready is not None:
                 self._on_ready()
 
     def _gain(self, chosen: Endpoint) -> None:
         self.chosen, self.fault, card, view = chosen, None, chosen.card, chosen.view
-        news = not self.ready or card != self.card
+        changed = not self.ready or card != self.card
         if not self.ready:
             log.info("the agent at %s answers%s", self.endpoint, " again" if self._view is not None else "")
         self._told, self._unreached = "", False
         self.card, self._view, self.ready, self.reason = card, view, True, ""
-        if news and self._on_ready is not None:
+        if changed and self._on_ready is not None:
             self._on_ready()
 
     def _lose(self, reason: str, kind: str = "silent") -> None:

@@ -23,7 +23,7 @@ from sidecar.responses import AgentResponse, TaskHeaders
 
 
 class HttpBinding:
-    """JSON-RPC or HTTP+JSON.
+    """Calls the agent over JSON-RPC or HTTP+JSON.
 
     Args:
         wire: the connections to the agent; this binding does not own them.
@@ -35,7 +35,7 @@ class HttpBinding:
         self._wire, self._view, self._wire_format = wire, view, wire_format
 
     async def ask(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
-        """See ``Binding``."""
+        """Sends a unary HTTP request and returns its result, or a ``RunEnd`` if it failed."""
         try:
             response = await self._send(operation, params, headers)
         except FAULTS as fault:
@@ -55,7 +55,7 @@ class HttpBinding:
             response.close()  # a fully read answer has already released its connection
 
     def stream(self, operation: str, params: Json, headers: Mapping[str, str], noticed: Noticed) -> StreamRun:
-        """See ``Binding``."""
+        """Starts an HTTP request whose response is a stream of events."""
         opening = self._send(operation, params, headers)
         return StreamRun(opening, self._wire_format, self._wire.settings.sizes, noticed)
 
@@ -64,7 +64,7 @@ class HttpBinding:
         return True
 
     async def close(self) -> None:
-        """See ``Binding``."""
+        """Does nothing: the shared HTTP client owns the connections."""
 
     async def _send(self, operation: str, params: Json, headers: Mapping[str, str]) -> aiohttp.ClientResponse:
         """Sends a request and returns when the response headers arrive. Raises ``FAULTS``."""

@@ -116,7 +116,7 @@ class StreamOrSend:
         self.end: RunEnd | None = None
 
     async def batches(self) -> AsyncIterator[list[Json]]:
-        """See ``AgentRun``."""
+        """Yields the stream's event batches, or those of the replacement run if the agent does not stream."""
         try:
             async for batch in self._batches():
                 yield batch
@@ -156,7 +156,7 @@ class StreamOrSend:
         self.end = RunEnd(EndKind.BROKEN, end.detail) if refused else self._run.end
 
     async def close(self) -> None:
-        """See ``AgentRun``."""
+        """Ends the current request and releases its connection."""
         self._closed = True
         self.end = self.end or self._run.end or RunEnd(EndKind.CLOSED)
         await self._run.close()
@@ -347,8 +347,8 @@ class HttpAgentLink(AgentMonitor):
                 answer.status, f"The agent refuses the credentials: {answer.detail}", answer.challenge
             )
         if error is not None:
-            told = RpcError(error.get("code", -32603), str(error.get("message", "")), error.get("data"))
-            raise told.with_response(answer.response)
+            rpc_error = RpcError(error.get("code", -32603), str(error.get("message", "")), error.get("data"))
+            raise rpc_error.with_response(answer.response)
         raise AgentError(f"{CARD}: {answer.kind}: {answer.detail}").with_response(answer.response)
 
     async def probe(self, timeout: float | None = None) -> Probe:  # noqa: ASYNC109
@@ -381,7 +381,7 @@ class HttpAgentLink(AgentMonitor):
         return await forward(self._wire, method, self._wire.redirects.shift.apply(path), headers, body)
 
     def gauges(self) -> list[Gauge]:
-        """See ``client.gauges``."""
+        """Returns the gauges of busy and idle HTTP connections to the agent."""
         return gauges([self._wire])
 
     async def close(self) -> None:

@@ -157,7 +157,7 @@ class ClientLeft(Exception):
 
 
 class ProxiedAgent(Protocol):
-    """The part of the agent link that the gate uses."""
+    """The part of the agent link that ``AgentGate`` uses."""
 
     card: Json | None
 
@@ -199,7 +199,7 @@ class AgentGate:
 
     @property
     def source(self) -> CardSource:
-        """Where that card was found, and whether it needed credentials."""
+        """Where the agent's card was found, and whether fetching it needed credentials."""
         return self._current()[1]
 
     def _current(self) -> tuple[Json | None, CardSource]:
@@ -214,7 +214,7 @@ class AgentGate:
         return (binding, V10) in offered
 
     async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """See ``AgentSide``."""
+        """Probes the agent for versions of a binding that its card does not declare."""
         await self._link.verify(binding, headers)
 
     async def extended(self, headers: Mapping[str, str], tenant: str) -> Json | None:

@@ -104,5 +104,7 @@ def _problem(event: Json) -> str:
 def _while_polled(end: RunEnd) -> RunEnd:
     """Turns REFUSED into BROKEN, because the agent has already received the run's request."""
     if end.kind is EndKind.REFUSED:
-        return RunEnd(EndKind.BROKEN, f"refused while polled: {end.detail}")
+        return RunEnd(
+            EndKind.BROKEN, f"the agent refused a connection while its task was being polled: {end.detail}"
+        )
     return end

@@ -87,7 +87,7 @@ def decode(payload: bytes) -> Any:
 
 
 def _strict_json(payload: bytes) -> str:
-    """Rewrites what Python's own JSON parser accepts: NaN becomes null, and a broken character becomes U+FFFD."""
+    """Converts lenient JSON to strict JSON: NaN becomes null, and an invalid character becomes U+FFFD."""
     value = json.loads(payload.decode("utf-8-sig", "replace"), strict=False, parse_constant=lambda _: None)
     return json.dumps(value, ensure_ascii=False).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 

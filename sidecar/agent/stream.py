@@ -164,15 +164,17 @@ class StreamRun(Run):
         if (problem := encoding_problem(response)) is not None:
             self._ended = problem
             return
-        heard = False
+        got_event = False
         async with aclosing(self._stream(response.content)) as streamed:
             async for batch in streamed:
-                heard = True
+                got_event = True
                 yield batch
-        if heard or self._ended.kind not in (EndKind.CLEAN, EndKind.BROKEN):
+        if got_event or self._ended.kind not in (EndKind.CLEAN, EndKind.BROKEN):
             return
         if self._first_frame:
-            self._ended = RunEnd(EndKind.MALFORMED, f"not a StreamResponse: {self._first_frame}")
+            self._ended = RunEnd(
+                EndKind.MALFORMED, f"the agent's first frame is not a StreamResponse: {self._first_frame}"
+            )
         else:
             self._ended = replace(
                 self._ended, detail=self._ended.detail or "the agent's stream had no event", empty=True

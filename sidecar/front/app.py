@@ -78,7 +78,7 @@ class Front:
         elif scope["type"] == "lifespan":
             await self._lifespan(receive, send)
         else:
-            await send({"type": "websocket.close", "code": 1011, "reason": "not served here"})
+            await send({"type": "websocket.close", "code": 1011, "reason": "WebSocket is not served here"})
 
     async def _http(self, scope: Scope, receive: Receive, send: Send) -> None:
         places = self._desk.places
@@ -101,8 +101,10 @@ class Front:
         elif is_preflight(scope) and header(scope, b"origin") is not None and places.knows(path):
             await self._origins.preflight(places.at_agent(scope), send)
         elif places.disguised(scope):
-            told = "some servers would treat this path as an A2A endpoint: write it exactly as in the agent's card"
-            await problem(send, 400, "Ambiguous path", told)
+            detail = (
+                "some servers would treat this path as an A2A endpoint: write it exactly as in the agent's card"
+            )
+            await problem(send, 400, "Ambiguous path", detail)
         else:
             call = method == "POST" and places.bypass.fullmatch(path) is not None
             await self._reverse_proxy.forward(places, scope, receive, send, call=call)

@@ -161,12 +161,12 @@ class ResponseHeaders:
         self.relayed: HeaderPairs = ()
 
     def add(self, *headers: tuple[bytes, bytes]) -> ResponseHeaders:
-        """Add headers of the sidecar's own; returns this object."""
+        """Adds the sidecar's own headers and returns ``self``."""
         self._own += headers
         return self
 
     def relay(self, headers: HeaderPairs) -> None:
-        """Set the agent's headers; those of a re-run replace the lost run's."""
+        """Sets the agent's response headers. A rerun's headers replace those of the lost run."""
         self.relayed = headers
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
@@ -174,7 +174,7 @@ class ResponseHeaders:
 
 
 def encode_headers(headers: HeaderPairs) -> Headers:
-    """An agent's headers as ASGI takes them. A2A 0.3 and 1.0 confirm extensions under different names."""
+    """Encodes an agent's headers for ASGI. A2A 0.3 and 1.0 confirm extensions under different names."""
     found = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
     names = {name for name, _ in found}
     for given, missing in ((b"a2a-extensions", b"x-a2a-extensions"), (b"x-a2a-extensions", b"a2a-extensions")):
@@ -184,7 +184,7 @@ def encode_headers(headers: HeaderPairs) -> Headers:
 
 
 def merge_headers(own: Headers, more: Iterable[tuple[bytes, bytes]]) -> Headers:
-    """Both sets of headers. Where both have a name, lists are joined, and otherwise ``more`` wins."""
+    """Merges two header sets. For a name in both, lists are joined, and otherwise ``more`` wins."""
     added = list(more)
     if not added:
         return own
@@ -202,7 +202,7 @@ def merge_headers(own: Headers, more: Iterable[tuple[bytes, bytes]]) -> Headers:
 
 
 def metadata_of(headers: HeaderPairs) -> HeaderPairs:
-    """Those of an agent's headers that gRPC can carry, ``Retry-After`` first."""
+    """Returns the agent's headers that gRPC metadata can carry, ``Retry-After`` first."""
     kept, room = [], METADATA_BYTES_MAX
     for name, value in sorted(headers, key=lambda pair: pair[0] != "retry-after"):
         size = len(name) + len(value) + 32  # as HTTP/2 counts it

@@ -47,14 +47,14 @@ _NOT_RELAYED = frozenset({"content-length", "date", "server", "etag", "last-modi
 
 
 class ServedCard(NamedTuple):
-    """A card as JSON text, with its entity tag."""
+    """An agent card as JSON text, with its entity tag."""
 
     text: bytes
     etag: bytes
 
     @classmethod
     def of(cls, text: bytes) -> ServedCard:
-        """Wraps a text with an entity tag made from its hash."""
+        """Builds a ``ServedCard`` from JSON text, using the text's hash as the entity tag."""
         return cls(text, b'"%b"' % sha256(text).hexdigest()[:32].encode())
 
     async def send(self, scope: Scope, send: Send, headers: Headers) -> None:
@@ -201,10 +201,10 @@ class CardCache:
             tenants = {each.tenant for each in interfaces(card)} <= {
                 each.tenant for each in interfaces(self._card)
             }
-            ours = tenants and not self._agent.source.names_another(query)
+            is_own_card = tenants and not self._agent.source.names_another(query)
         else:  # a card without a usable address of its own
-            ours = at_own_path and not query and card.get("name") == self._card.get("name")
-        if not ours:
+            is_own_card = at_own_path and not query and card.get("name") == self._card.get("name")
+        if not is_own_card:
             if at_own_path and query and len(self._neighbours) < NEIGHBOURS_KEPT:
                 self._neighbours[digest(query)] = None
             return readdresser.neighbour(card)
@@ -349,18 +349,20 @@ async def _ask(
         "method": method,
         "headers": [pair for pair in scope["headers"] if pair[0] != b"accept-encoding"],
     }
-    asking = asyncio.ensure_future(ask())
-    leaving = asyncio.ensure_future(wait_for_disconnect(receive))
+    request_task = asyncio.ensure_future(ask())
+    disconnect = asyncio.ensure_future(wait_for_disconnect(receive))
     try:
-        await asyncio.wait((asking, leaving), timeout=EXTENDED_WITHIN_S, return_when=asyncio.FIRST_COMPLETED)
-        if asking.done():
-            asking.result()
+        await asyncio.wait(
+            (request_task, disconnect), timeout=EXTENDED_WITHIN_S, return_when=asyncio.FIRST_COMPLETED
+        )
+        if request_task.done():
+            request_task.result()
             return _understood(AgentResponse(status, tuple(headers), bytes(answer)))
-        if leaving.done():
+        if disconnect.done():
             raise ClientGone
         raise AgentTimeout(f"the agent's extended card is not complete after {EXTENDED_WITHIN_S:g} s")
     finally:
-        await end(asking, leaving)
+        await end(request_task, disconnect)
 
 
 def _understood(answer: AgentResponse) -> tuple[AgentResponse, Any]:
@@ -374,13 +376,13 @@ def _understood(answer: AgentResponse) -> tuple[AgentResponse, Any]:
         value = jsontext.parse(body)
     except MalformedJson:
         value = None
-    said = body[:REFUSAL_BYTES_MAX].decode(errors="replace")
+    text = body[:REFUSAL_BYTES_MAX].decode(errors="replace")
     if answer.status in REFUSALS:
         challenge = answer.header("www-authenticate")
-        error = refusal_object(answer.status, f"The agent refuses the credentials: {said}", challenge)
+        error = refusal_object(answer.status, f"The agent refuses the credentials: {text}", challenge)
     elif answer.status < 400 or answer.status in _NO_ANSWER or (isinstance(value, dict) and "error" in value):
         return answer, value
     else:
-        error = http_failure_object(answer.status, said, answer.header("retry-after"))
-    told = RpcError(error["code"], error["message"], error["data"])
-    raise told.with_response(answer.without_body() if answer.status in REFUSALS and value is None else answer)
+        error = http_failure_object(answer.status, text, answer.header("retry-after"))
+    rpc_error = RpcError(error["code"], error["message"], error["data"])
+    raise rpc_error.with_response(answer.without_body() if answer.status in REFUSALS and value is None else answer)

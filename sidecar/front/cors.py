@@ -56,8 +56,8 @@ class CorsCache:
         """Answers a preflight as the agent does, using its last answer if the agent is down."""
         # Forward only the CORS headers. Others could announce a body, and the agent would wait for it.
         asked = [each for each in scope["headers"] if each[0] in (b"origin", _METHOD, _HEADERS)]
-        said = await self._ask({**scope, "headers": asked}, (scope["path"], *map(str, asked)))
-        if said.status in _AWAY:
+        response = await self._ask({**scope, "headers": asked}, (scope["path"], *map(str, asked)))
+        if response.status in _AWAY:
             await problem(
                 send,
                 503,
@@ -65,11 +65,11 @@ class CorsCache:
                 "only the agent can answer a CORS preflight request",
                 [RETRY],
             )
-        elif said.status == HTTPStatus.NO_CONTENT:  # a 204 has no Content-Length
-            await send({"type": "http.response.start", "status": said.status, "headers": said.headers})
+        elif response.status == HTTPStatus.NO_CONTENT:  # a 204 has no Content-Length
+            await send({"type": "http.response.start", "status": response.status, "headers": response.headers})
             await send({"type": "http.response.body", "body": b""})
         else:
-            await respond(send, said.status, b"", said.headers)
+            await respond(send, response.status, b"", response.headers)
 
     async def telling(self, scope: Scope, send: Send, place: str, *, card: bool = False) -> Send:
         """Wraps ``send`` so that the response carries the agent's CORS headers for the request's origin.
@@ -81,20 +81,20 @@ class CorsCache:
             card: the request is for the card.
         """
         origin = (b"origin", (header(scope, b"origin") or "").encode("latin-1"))
-        asking = {**scope, "method": "OPTIONS", "headers": [origin]}
+        options_scope = {**scope, "method": "OPTIONS", "headers": [origin]}
         if card:
-            probes = [{**asking, "method": "GET", "path": place, "raw_path": place.encode()}]
+            probes = [{**options_scope, "method": "GET", "path": place, "raw_path": place.encode()}]
         else:
             # OPTIONS has no side effects. Middleware adds CORS headers to any response, but per-route rules show
             # only in a preflight.
-            probes = [asking, {**asking, "headers": [origin, (_METHOD, scope["method"].encode())]}]
+            probes = [options_scope, {**options_scope, "headers": [origin, (_METHOD, scope["method"].encode())]}]
         headers: Headers = []
         for number, probe in enumerate(probes):
-            said = await self._ask(probe, (str(origin), place, probe["method"], str(number)))
-            permits = any(name.lower() == _ORIGIN for name, _ in said.headers)
-            if not number or (permits and said.status < HTTPStatus.MULTIPLE_CHOICES):
-                headers = [each for each in said.headers if card or each[0].lower() not in _OF_PREFLIGHTS]
-            if permits or said.status in _AWAY:
+            response = await self._ask(probe, (str(origin), place, probe["method"], str(number)))
+            permits = any(name.lower() == _ORIGIN for name, _ in response.headers)
+            if not number or (permits and response.status < HTTPStatus.MULTIPLE_CHOICES):
+                headers = [each for each in response.headers if card or each[0].lower() not in _OF_PREFLIGHTS]
+            if permits or response.status in _AWAY:
                 break
 
         async def answer(message: Message) -> None:
@@ -108,14 +108,14 @@ class CorsCache:
         known, now = self._said.get(key), self._clock()
         if known is not None and now < known.until:
             return known
-        said = _CorsResponse(504, [], now + KEPT_S)
+        response = _CorsResponse(504, [], now + KEPT_S)
         if now < self._asks_from:
-            return known or said
+            return known or response
 
         async def hear(message: Message) -> None:
             if message["type"] == "http.response.start":
-                said.status = message["status"]
-                said.headers = [
+                response.status = message["status"]
+                response.headers = [
                     each for each in message["headers"] if each[0].lower() == b"vary" or _allows([each])
                 ]
 
@@ -123,16 +123,16 @@ class CorsCache:
             async with asyncio.timeout(ASKED_S):
                 await self._agent.forward(scope, _nothing, hear)
         except AgentError:
-            said.status = 504
+            response.status = 504
         except TimeoutError:
-            said.status, self._asks_from = 504, self._clock() + HANGS_S
-        if said.status in _AWAY:
-            return known or said
+            response.status, self._asks_from = 504, self._clock() + HANGS_S
+        if response.status in _AWAY:
+            return known or response
         self._said.pop(key, None)
-        self._said[key] = said
+        self._said[key] = response
         if len(self._said) > ORIGINS_MAX:
             del self._said[next(iter(self._said))]
-        return said
+        return response
 
 
 def is_preflight(scope: Scope) -> bool:

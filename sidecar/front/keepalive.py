@@ -55,22 +55,22 @@ class ResponseTracker:
             work.close()
             return Outcome.DRAINED
         working = asyncio.ensure_future(work)
-        leaving = asyncio.ensure_future(wait_for_disconnect(receive))
+        disconnect = asyncio.ensure_future(wait_for_disconnect(receive))
         self._open.add(working)
         try:
             while True:
                 wait_s = await pulse()
-                await asyncio.wait((working, leaving), timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait((working, disconnect), timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
                 if working.cancelled() and self._draining:
                     return Outcome.DRAINED
                 if working.done():
                     working.result()
                     return Outcome.DONE
-                if leaving.done():
+                if disconnect.done():
                     return Outcome.CLIENT_LEFT
         finally:
             self._open.discard(working)
-            await end(working, leaving)
+            await end(working, disconnect)
 
 
 async def until_disconnect(
@@ -97,13 +97,13 @@ async def until_disconnect(
 
     if not has_body(scope):
         read.set()
-    answering, leaving = asyncio.ensure_future(answer(body)), asyncio.ensure_future(leaves())
+    answering, disconnect = asyncio.ensure_future(answer(body)), asyncio.ensure_future(leaves())
     try:
-        await asyncio.wait((answering, leaving), return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait((answering, disconnect), return_when=asyncio.FIRST_COMPLETED)
         if answering.done():
             answering.result()
     finally:
-        await end(answering, leaving)
+        await end(answering, disconnect)
 
 
 async def wait_for_disconnect(receive: Receive) -> None:

@@ -42,18 +42,18 @@ from sidecar.records import AcceptedMessage, Caller, Frame, Json, ListQuery, Sen
 
 
 def token_of(cursor: tuple[int, str]) -> str:
-    """Encodes the cursor ``(status_at, task_id)`` as a token."""
+    """Encodes the cursor ``(status_at, task_id)`` as a page token."""
     at, task_id = cursor
     return urlsafe_b64encode(f"{at} {task_id}".encode()).decode().rstrip("=")
 
 
 def token_of_id(id_: str) -> str:
-    """Encodes the position after an id as a token."""
+    """Encodes the position after an id as a page token."""
     return urlsafe_b64encode(id_.encode()).decode().rstrip("=")
 
 
 def id_of(token: str) -> str:
-    """Decodes the id in a token.
+    """Decodes the id in a page token.
 
     Raises:
         A2AFault: InvalidParams, if the token is malformed.
@@ -68,7 +68,7 @@ def id_of(token: str) -> str:
 
 
 def cursor_of(token: str) -> tuple[int, str]:
-    """Decodes the cursor in a token.
+    """Decodes the cursor in a page token.
 
     Raises:
         A2AFault: InvalidParams, if the token is malformed.
@@ -255,7 +255,7 @@ class Operations:
         return self._tasks.unjournalled
 
     async def whose(self, operation: Operation, params: Json) -> Operations:
-        """Returns the operations that handle a request: these, or unjournalled ones if it bypasses the journal.
+        """Returns the ``Operations`` for a request: ``self``, or the unjournalled variant in bypass mode.
 
         Raises:
             StoreError: the journals cannot be read either.

@@ -52,7 +52,7 @@ _OF_THE_BODY = frozenset(
 
 
 class ReverseProxy:
-    """The way through to the agent.
+    """Forwards HTTP requests to the agent and relays its responses.
 
     Args:
         agent: takes the requests.
@@ -65,7 +65,7 @@ class ReverseProxy:
     async def forward(
         self, places: A2APaths, scope: Scope, receive: Receive, send: Send, *, call: bool = False
     ) -> None:
-        """Pass a request through until it is answered or its client leaves.
+        """Proxies a request until the agent has answered or the client disconnects.
 
         Args:
             places: the paths of A2A.
@@ -90,8 +90,8 @@ class ReverseProxy:
         at_source = {**asked, "path": found, "raw_path": found.encode()}
         tries: list[Scope] = [at_source]
         if scope["query_string"] and asked["path"] != found:
-            beside = asked["path"].rstrip("/").rpartition("/")[0] == found.rpartition("/")[0]
-            tries = [asked, at_source] if beside else [asked]
+            same_directory = asked["path"].rstrip("/").rpartition("/")[0] == found.rpartition("/")[0]
+            tries = [asked, at_source] if same_directory else [asked]
         stands_in = self._desk.stands_in(scope)
 
         async def answer(body: Receive) -> None:
@@ -110,7 +110,7 @@ class ReverseProxy:
 
 
 class _Exchange:
-    """One request that is passed through, and its response.
+    """One proxied request and its response.
 
     Attributes:
         begun: the client has been sent the response's head.
@@ -199,7 +199,7 @@ class _Exchange:
                 await self._release(more=True)
 
     async def _release(self, *, more: bool) -> None:
-        """Send what was held back, unchanged."""
+        """Sends the buffered part of the response to the client unchanged."""
         head, self._head = self._head, None
         if head is not None:
             self.begun = True
@@ -208,7 +208,7 @@ class _Exchange:
                 await self._send({"type": "http.response.body", "body": bytes(self._held), "more_body": more})
 
     async def _cards(self, headers: Headers) -> bool:
-        """Answer with the held body's cards rewritten; False if it has none that change."""
+        """Sends the buffered body with its agent cards rewritten. Returns False if no card changes."""
         text = _decoded(headers, self._held)
         if text is None or not (self._for_card or addresses.may_hold_card(text)):
             return False
@@ -240,7 +240,7 @@ class _Exchange:
 
 
 def replay_body(body: bytes, receive: Receive) -> Receive:
-    """A request's body once more, and then whatever else the client does."""
+    """Returns an ASGI ``receive`` that replays an already read body, then delegates to ``receive``."""
     left = [body]
 
     async def once_more() -> Message:
@@ -256,7 +256,7 @@ def _value(headers: Headers, name: bytes) -> bytes:
 
 
 def _decoded(headers: Headers, body: bytearray) -> bytes | None:
-    """As much of a body as has arrived, uncompressed; None if it cannot be read."""
+    """Decompresses the part of a body that has arrived. Returns None if it cannot be decoded."""
     encoding = _value(headers, b"content-encoding").lower()
     if encoding in (b"", b"identity"):
         return bytes(body)

@@ -73,10 +73,12 @@ def headers_for_agent(scope: Scope) -> dict[str, str]:
     headers = end_to_end(scope)
     headers.pop(QUERY, None)
     if query := scope.get("query_string"):
-        ours = _VERSION if scope["method"] == "POST" else _PARAMETERS
+        a2a_names = _VERSION if scope["method"] == "POST" else _PARAMETERS
         pairs = (quote(each, safe=_URL_CHARACTERS) for each in query.split(b"&") if each)
         kept = [
-            each for each in pairs if unquote_plus(each.partition("=")[0]).lower().replace("_", "") not in ours
+            each
+            for each in pairs
+            if unquote_plus(each.partition("=")[0]).lower().replace("_", "") not in a2a_names
         ]
         if kept:
             headers[QUERY] = "&".join(kept)
@@ -106,8 +108,8 @@ def keep_alive(call: Call, usual_s: float) -> tuple[float, Headers]:
         call: the client's request.
         usual_s: the default interval.
     """
-    wishes = call.headers.get("prefer")
-    found = _KEEP_ALIVE.search(wishes) if wishes else None
+    preferences = call.headers.get("prefer")
+    found = _KEEP_ALIVE.search(preferences) if preferences else None
     if found is None:
         return usual_s, []
     seconds = min(int(found[1]), KEEP_ALIVE_MAX_S)

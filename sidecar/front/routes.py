@@ -100,8 +100,8 @@ class A2APaths:
         self.rest_paths: tuple[str, ...] = _with_earlier(
             rewritten.rest_paths, earlier.rest_paths if earlier else ()
         )
-        spelled = (each._replace(url=path) for each in rewritten.dropped for path in _paths_of(each))
-        dropped = dict.fromkeys((*spelled, *(earlier.dropped if earlier else ())))
+        variants = (each._replace(url=path) for each in rewritten.dropped for path in _paths_of(each))
+        dropped = dict.fromkeys((*variants, *(earlier.dropped if earlier else ())))
         self.dropped: tuple[Interface, ...] = tuple(islice(dropped, EARLIER_MAX))
         self.usable = bool(rewritten.card["supportedInterfaces"])
         self.legacy: frozenset[str] = rewritten.legacy | (earlier.legacy if earlier else frozenset())
@@ -188,7 +188,7 @@ class A2APaths:
         )
 
     def disguised(self, scope: Scope) -> bool:
-        """Returns whether a request that is not A2A here would be A2A on a server that normalizes its path."""
+        """Returns whether a non-A2A request would become an A2A request on a server that normalizes paths."""
         raw = (scope.get("raw_path") or b"").decode("latin-1")
         method, cards = scope["method"], () if scope["path"] in self.card else self.card
         return any(
@@ -198,12 +198,12 @@ class A2APaths:
 
     def at_agent(self, scope: Scope) -> Scope:
         """Returns the request with the sidecar's own prefix removed from its path."""
-        ours, path = self.own_prefix, scope["path"]
-        if not ours or not path.startswith(ours + "/"):
+        prefix, path = self.own_prefix, scope["path"]
+        if not prefix or not path.startswith(prefix + "/"):
             return scope
         raw = scope.get("raw_path") or b""
-        below = raw[len(ours) :] if raw.startswith(ours.encode()) else quote(path[len(ours) :]).encode()
-        return {**scope, "path": path[len(ours) :], "raw_path": below}
+        below = raw[len(prefix) :] if raw.startswith(prefix.encode()) else quote(path[len(prefix) :]).encode()
+        return {**scope, "path": path[len(prefix) :], "raw_path": below}
 
 
 def _with_earlier(paths: Iterable[str], earlier: Iterable[str]) -> tuple[str, ...]:

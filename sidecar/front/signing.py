@@ -69,11 +69,11 @@ class SignaturePolicy:
     def tell(self, rewritten: RewrittenCard) -> None:
         """Logs a warning if a signed card is served without a valid signature."""
         if rewritten.signature_stripped and self.sign is None:
-            told = "with signatures that no longer verify" if self.leave else "without signatures"
+            description = "with signatures that no longer verify" if self.leave else "without signatures"
             log.warning(
                 "the agent's card is signed; its URLs had to change, so clients get it %s. To re-sign it, give "
                 "--front-card-key-file",
-                told,
+                description,
             )
 
 
@@ -131,8 +131,8 @@ class CardSigner:
                 contents.append(_base64(payload(card)))
             except ValueError as fault:  # includes protobuf's and pydantic's errors
                 log.warning("the agent's card cannot be signed because clients could not parse it: %s", fault)
-        made = (self._sign(f"{self._protected}.{each}".encode()) for each in dict.fromkeys(contents))
-        return [{"protected": self._protected, "signature": _base64(each)} for each in made]
+        signatures = (self._sign(f"{self._protected}.{each}".encode()) for each in dict.fromkeys(contents))
+        return [{"protected": self._protected, "signature": _base64(each)} for each in signatures]
 
 
 def _read(file: Path) -> PrivateKeyTypes:

@@ -25,7 +25,7 @@ _HEADERS: Headers = [
 
 
 class EventStream:
-    """One SSE response.
+    """Writes one response as server-sent events.
 
     Args:
         send: the request's ASGI send.

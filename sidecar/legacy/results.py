@@ -24,7 +24,7 @@ _HOLDERS = frozenset({*STREAM_KINDS, "status", "artifact", "artifacts", "history
 
 
 class _Row(NamedTuple):
-    """The conversion of one kind of answer.
+    """The A2A 0.3 conversion for one kind of result.
 
     Attributes:
         newer: its message class in 1.0.
@@ -131,8 +131,8 @@ def _older(row: _Row, value: bytes) -> Any:
     try:
         return row.older(ParseDict(_with_content(parse(value)), row.newer(), ignore_unknown_fields=True))
     except (Error, ValueError, TypeError, OverflowError) as fault:
-        told = f"The request used A2A 0.3, which cannot carry the agent's result: {fault}"
-        raise A2AFault("InvalidAgentResponse", told) from fault
+        message = f"The request used A2A 0.3, which cannot carry the agent's result: {fault}"
+        raise A2AFault("InvalidAgentResponse", message) from fault
 
 
 def _with_content(value: Any) -> Any:

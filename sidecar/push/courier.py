@@ -54,7 +54,7 @@ class HttpPushSender:
         self._all = asyncio.Semaphore(AT_ONCE)
 
     async def examine(self, url: str) -> str:
-        """See ``ports.PushSender``. A name that does not resolve now is accepted, and checked on connecting."""
+        """Returns why a webhook URL is refused, or "". A name that does not resolve is checked on connecting."""
         parts = destination(url)
         if parts is None or parts.hostname is None:
             return "the URL is not a valid push destination"
@@ -63,8 +63,8 @@ class HttpPushSender:
         try:
             async with asyncio.timeout(LOOKUP_S):
                 port = parts.port or (443 if parts.scheme == "https" else 80)
-                looking = asyncio.get_running_loop().getaddrinfo(parts.hostname, port, type=socket.SOCK_STREAM)
-                found = {str(each[4][0]) for each in await looking}
+                lookup = asyncio.get_running_loop().getaddrinfo(parts.hostname, port, type=socket.SOCK_STREAM)
+                found = {str(each[4][0]) for each in await lookup}
         except UnicodeError:
             return f"{parts.hostname} is not a valid host name"
         except (OSError, TimeoutError):
@@ -73,13 +73,13 @@ class HttpPushSender:
         return f"{parts.hostname} resolves to {refused[0]}, which is not public" if refused else ""
 
     async def post(self, sealed: str, notice: Notification) -> DeliveryResult:
-        """See ``ports.PushSender``."""
+        """Posts a notification to the webhook in the encrypted configuration, and returns the outcome."""
         try:
             config = self.unseal(sealed)
         except SidecarError as error:
             return DeliveryResult(str(error))
         try:
-            told = await _older(await notice.task()) if wants_tasks(config) else notice.event
+            payload = await _older(await notice.task()) if wants_tasks(config) else notice.event
         except ValueError as fault:
             return DeliveryResult(f"the task cannot be converted to A2A 0.3: {fault}")
         host = urlsplit(config["url"]).netloc.lower()
@@ -89,7 +89,7 @@ class HttpPushSender:
         async with turn, self._all:
             try:
                 async with asyncio.timeout(self._timeout_s):
-                    return await self._post(config, notice, told)
+                    return await self._post(config, notice, payload)
             except TimeoutError:
                 return DeliveryResult(f"no answer within {self._timeout_s:g} s")
             except _FAULTS as fault:
@@ -103,9 +103,11 @@ class HttpPushSender:
 
     async def _post(self, config: Json, notice: Notification, told: bytes) -> DeliveryResult:
         named = urlsplit(config["url"]).hostname in self._allowed.hosts
-        said = {"Content-Type": "application/json", EVENT_ID: notice.id, **headers(config)}
+        request_headers = {"Content-Type": "application/json", EVENT_ID: notice.id, **headers(config)}
         url = URL(config["url"], encoded=True)
-        response = await self._session(named=named).post(url, data=told, headers=said, allow_redirects=False)
+        response = await self._session(named=named).post(
+            url, data=told, headers=request_headers, allow_redirects=False
+        )
         with suppress(*_FAULTS):  # the body is read only so that the connection can be reused
             await response.content.read(ANSWER_BYTES)
         response.release()
@@ -129,9 +131,9 @@ class HttpPushSender:
         return session
 
     def _socket(self, address: Any) -> socket.socket:
-        family, kind, protocol, _, destined = address
-        if not self._allowed.address(str(destined[0])):
-            raise OSError(errno.EACCES, f"{destined[0]} is not public; add it to push.allow to permit it")
+        family, kind, protocol, _, sockaddr = address
+        if not self._allowed.address(str(sockaddr[0])):
+            raise OSError(errno.EACCES, f"{sockaddr[0]} is not public; add it to push.allow to permit it")
         return socket.socket(family, kind, protocol)
 
 

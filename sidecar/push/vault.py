@@ -45,11 +45,11 @@ class Vault:
         self._keys: MultiFernet | None = None
 
     def seal(self, config: Json) -> str:
-        """See ``ports.PushSender``."""
+        """Encrypts a JSON object and returns the ciphertext as text."""
         return self._opened().encrypt(write(config)).decode()
 
     def unseal(self, sealed: str) -> Json:
-        """See ``ports.PushSender``."""
+        """Decrypts the output of ``seal``. Raises an error if it was encrypted with another key."""
         from cryptography.fernet import InvalidToken  # noqa: PLC0415 - loaded lazily, to save 8 MB
 
         try:

@@ -90,7 +90,7 @@ class OrderExecutor:
 
     async def _word(self, order: TaskOrder, handoff: Handoff) -> Json:
         """Validates an order and returns the message for the owner."""
-        word: Json = {"action": order.action, "by": order.by, "fence": handoff.fence.n}
+        command: Json = {"action": order.action, "by": order.by, "fence": handoff.fence.n}
         state, task = handoff.state, order.task
         if state in FINAL:
             raise OrderRefused(
@@ -100,19 +100,22 @@ class OrderExecutor:
             if handoff.review is None:
                 raise OrderRefused("no_review", f"task {task} is not in review (state: {state})", _REVIEWS)
             try:
-                return {**word, "resolution": resolution(handoff.review, order.by, order.done, {*order.not_done})}
+                return {
+                    **command,
+                    "resolution": resolution(handoff.review, order.by, order.done, {*order.not_done}),
+                }
             except Unsettled as error:
                 hint = "for each effect under review, give --done STEP=RESULT or --not-done STEP"
                 raise OrderRefused("unsettled", f"task {task}: {error}", hint) from error
         if order.action in ("cancel", "fail"):
-            return {**word, "force": order.force, "why": order.why}
+            return {**command, "force": order.force, "why": order.why}
         if state not in _HELD:
             raise OrderRefused("not_owned", f"cannot release task {task}: it has no owner (state: {state})")
-        return {**word, "action": "release", "to": await self._taker(order, handoff) if order.to else ""}
+        return {**command, "action": "release", "to": await self._taker(order, handoff) if order.to else ""}
 
     async def _taker(self, order: TaskOrder, handoff: Handoff) -> str:
-        living = [each for each in await self._node.living() if each.group == self._node.group]
-        fit = sorted({each.name for each in living if each.ready and not each.draining} - {handoff.owner})
+        live_sessions = [each for each in await self._node.living() if each.group == self._node.group]
+        fit = sorted({each.name for each in live_sessions if each.ready and not each.draining} - {handoff.owner})
         if order.to not in fit:
             text = f"sidecar {order.to} cannot take over task {order.task}"
             raise OrderRefused("no_such_host", text, f"eligible sidecars: {', '.join(fit) or 'none'}")
@@ -122,9 +125,9 @@ class OrderExecutor:
         task = order.task
         if handoff.terminal not in (Kind.FAILED, Kind.EXPIRED):
             raise OrderRefused("no_dead_letter", f"task {task} has not failed (state: {handoff.state})", _LETTERS)
-        if (said := settled_by(entries)) is not None:
-            what = f"retried as {said['retried']}" if "retried" in said else "discarded"
-            raise OrderRefused("settled", f"task {task} was {what} by {said['by']}", _LETTERS)
+        if (resolution := settled_by(entries)) is not None:
+            outcome = f"retried as {resolution['retried']}" if "retried" in resolution else "discarded"
+            raise OrderRefused("settled", f"task {task} was {outcome} by {resolution['by']}", _LETTERS)
         found: Json = {"by": order.by}
         if order.action == "retry":
             found["retried"] = await self._retry(handoff, entries)
@@ -134,7 +137,7 @@ class OrderExecutor:
     async def _retry(self, handoff: Handoff, entries: Sequence[Entry]) -> str:
         """Sends the first message again as a new task in the same context, and returns that task's id."""
         caller, context, _ = task_identity(handoff, entries)
-        said, params = handoff.dispatched, handoff.dispatched["intent"]["inputs"]
+        dispatched, params = handoff.dispatched, handoff.dispatched["intent"]["inputs"]
         message = params.get("message")
         if not message:
             raise OrderRefused("no_message", f"the message that began task {handoff.task_id} is not known")
@@ -142,8 +145,11 @@ class OrderExecutor:
         again = {**message, "messageId": str(uuid4()), "referenceTaskIds": references}
         if context:
             again["contextId"] = context
-        protocol, said_of_client = said.get("protocol") or "1.0", StoredHeaders(self._node, handoff).headers()
-        extensions = tuple(said.get("extensions") or ())
+        protocol, said_of_client = (
+            dispatched.get("protocol") or "1.0",
+            StoredHeaders(self._node, handoff).headers(),
+        )
+        extensions = tuple(dispatched.get("extensions") or ())
         sent = await self._tasks.send(
             SendCall({**params, "message": again}, caller, extensions, said_of_client, protocol=protocol)
         )

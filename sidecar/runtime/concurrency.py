@@ -109,11 +109,11 @@ class ClientWrites:
             working.add_done_callback(lambda _: self._working.pop(what))
         else:
             work.close()
-        telling = asyncio.ensure_future(self.outage.wait())
+        outage_wait = asyncio.ensure_future(self.outage.wait())
         try:
-            await asyncio.wait((working, telling), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((working, outage_wait), return_when=asyncio.FIRST_COMPLETED)
         finally:
-            telling.cancel()
+            outage_wait.cancel()
         if not working.done():
             text = "The journal cannot be written, the outcome is unknown"
             raise StoreUnavailable(text, "repeat the same request later")

@@ -37,24 +37,24 @@ class Retention:
         """Purges periodically until cancelled."""
         while True:
             try:
-                gone = await self.look() if self._kept_ms else 0
+                deleted = await self.look() if self._kept_ms else 0
             except StoreError as error:
                 log.warning("could not delete finished tasks from the store; will retry: %s", error)
             else:
-                if gone:
-                    log.info("deleted %d finished tasks whose retention period had passed", gone)
+                if deleted:
+                    log.info("deleted %d finished tasks whose retention period had passed", deleted)
             await asyncio.sleep(min(PURGE_INTERVAL_S, max(1.0, self._kept_ms / 10_000)))
 
     async def look(self) -> int:
         """Deletes the finished tasks that are old enough, and returns their number."""
-        node, gone = self._node, 0
+        node, deleted = self._node, 0
         while tasks := await node.store.over(node.clock.wall_ms() - self._kept_ms, PURGE_BATCH):
             done = [task for task in tasks if await node.store.purge(task)]
-            gone += len(done)
+            deleted += len(done)
             node.observer.count("purged", len(done))
             if len(done) < len(tasks):
                 break  # the others still have webhook events to deliver: retry in a later pass
-        return gone
+        return deleted
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -83,8 +83,10 @@ class IdleTaskMonitor:
 
     def gauges(self) -> list[Gauge]:
         """Returns the ``tasks_idle`` gauge."""
-        told = "tasks in this sidecar's store that have waited for their client longer than front.idle_limit_s"
-        return [Gauge("tasks_idle", told, lambda: self._count)]
+        description = (
+            "tasks in this sidecar's store that have waited for their client longer than front.idle_limit_s"
+        )
+        return [Gauge("tasks_idle", description, lambda: self._count)]
 
     async def run_forever(self) -> None:
         """Checks periodically until cancelled."""
@@ -104,10 +106,10 @@ class IdleTaskMonitor:
         before_ms = node.clock.wall_ms() - int(self._limit_s * 1000)
         self._count, found = await node.store.idling(before_ms, IDLE_BATCH)
         while found:
-            living = {row.name for row in await node.living()}
-            mine = {each.task for each in found if self._tells(each.task, living)}
+            live_names = {row.name for row in await node.living()}
+            to_report = {each.task for each in found if self._tells(each.task, live_names)}
             for each in await node.store.report_idle(found):
-                if each.task in mine:
+                if each.task in to_report:
                     self._tell(each.task, each.context_id, (node.clock.wall_ms() - each.since) // 1000)
             _, found = await node.store.idling(before_ms, IDLE_BATCH)
 
@@ -118,11 +120,11 @@ class IdleTaskMonitor:
 
     def _tell(self, task: str, context: str, seconds: int) -> None:
         owner = self._ownership.owners.get(task)
-        told = (
+        template = (
             "task %s: idle, its client has not answered for %d s; it keeps waiting; see dhp-sidecar tasks --idle"
         )
         log.warning(
-            told,
+            template,
             task,
             seconds,
             extra={"task": task, "fence": owner.journal.fence.n if owner else 0, "context": context},

@@ -101,8 +101,8 @@ class OwnedJournal:
     def claimed(self, reason: str, *, bound: bool) -> None:
         """Records and logs that this session has just claimed the handoff."""
         self.claim, self.bound_ahead = reason, bound
-        told = "task %s: claimed under fence %d (%s)"
-        log.info(told, self.task_id, self.fence.n, reason, extra=self._extra())
+        template = "task %s: claimed under fence %d (%s)"
+        log.info(template, self.task_id, self.fence.n, reason, extra=self._extra())
 
     def write(
         self,
@@ -198,7 +198,12 @@ class OwnedJournal:
         if isinstance(error, StoreError):
             self._begin_outage(error)
         elif error is not None:
-            log.error("task %s: an append failed", self.task_id, exc_info=error, extra=self._extra())
+            log.error(
+                "task %s: an append failed unexpectedly; abandoning its journal",
+                self.task_id,
+                exc_info=error,
+                extra=self._extra(),
+            )
             self.abandon()
         elif isinstance(answer := future.result(), Appended):
             self._commit(batch)
@@ -236,7 +241,12 @@ class OwnedJournal:
 
     def _begin_outage(self, error: StoreError) -> None:
         if self._offering is None and not self.lost.is_set():
-            log.error("task %s: %s; its events are held back", self.task_id, error, extra=self._extra())
+            log.error(
+                "task %s: %s; its events are held back until the store accepts writes",
+                self.task_id,
+                error,
+                extra=self._extra(),
+            )
             self._observer.count("store_outages")
             self._offering = asyncio.get_running_loop().create_task(self._offer_again())
 

@@ -55,7 +55,7 @@ class LeaseRenewer:
 
     @property
     def superseded(self) -> bool:
-        """A newer sidecar of this name has started."""
+        """Whether a newer sidecar with the same name has started."""
         return self._node.superseded
 
     @property
@@ -84,7 +84,7 @@ class LeaseRenewer:
                 await self._renew()
         except Exception as error:
             self._failed(error)
-            log.exception("renewing the session failed and will be tried again")
+            log.exception("renewing this sidecar's session lease failed; will retry")
         with suppress(TimeoutError):
             async with asyncio.timeout(pause):
                 await self._due.wait()
@@ -97,11 +97,11 @@ class LeaseRenewer:
 
     def _ticked(self, due: float, pause: float) -> None:
         self._expect(pause)
-        still = self._node.clock.monotonic() - due
-        if still > STILL_S:
+        stalled_s = self._node.clock.monotonic() - due
+        if stalled_s > STILL_S:
             log.warning(
                 ("this process stood still for %.1f s: it was stopped, or its machine slept or was "
-                "overloaded; other sidecars may have taken over its tasks"), still,
+                "overloaded; other sidecars may have taken over its tasks"), stalled_s,
             )  # fmt: skip
 
     async def _renew(self) -> None:
@@ -210,7 +210,7 @@ async def drain(
                 while responses():  # noqa: ASYNC110 - they end by themselves
                     await asyncio.sleep(LOOK_S)
     if responses():
-        log.warning("the drain has ended: cutting off %d open responses", responses())
+        log.warning("the drain has ended: cutting off %d open responses to clients", responses())
 
 
 async def _goes_on(node: Node, ownership: OwnerRegistry, responses: Callable[[], int]) -> bool:
@@ -234,6 +234,6 @@ async def run_until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) -
     await asyncio.wait((working, waiting), return_when=asyncio.FIRST_COMPLETED)
     for each in (working, waiting):
         each.cancel()
-    said, _ = await asyncio.gather(working, waiting, return_exceptions=True)
-    if isinstance(said, Exception):
-        log.error("draining failed; shutting down anyway", exc_info=said)
+    outcome, _ = await asyncio.gather(working, waiting, return_exceptions=True)
+    if isinstance(outcome, Exception):
+        log.error("draining failed; shutting down anyway", exc_info=outcome)

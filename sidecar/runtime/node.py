@@ -67,7 +67,7 @@ READ_BYTES = 1 << 20
 
 
 class Binding(NamedTuple):
-    """The agent's side of a task.
+    """A task's identity at the agent that ran it.
 
     Attributes:
         endpoint: the agent's address, "" if no run ever started.

@@ -97,30 +97,30 @@ def dead_letter_message(count: int, lost: Sequence[str]) -> str:
         count: the number of runs started.
         lost: the result of ``loss_reasons``.
     """
-    how = Counter(_HOW.get(each, "the run was lost") for each in lost)
-    if len(how) == 1:
-        why = f"{next(iter(how))} in {'it' if count == 1 else 'each of them'}"
+    causes = Counter(_HOW.get(each, "the run was lost") for each in lost)
+    if len(causes) == 1:
+        summary = f"{next(iter(causes))} in {'it' if count == 1 else 'each of them'}"
     else:
-        why = ", ".join(f"{words} in {times} of them" for words, times in how.items())
-    return f"Given up after {format_runs(count)}{': ' if why else ''}{why}. The full journal is kept."
+        summary = ", ".join(f"{cause} in {times} of them" for cause, times in causes.items())
+    return f"Given up after {format_runs(count)}{': ' if summary else ''}{summary}. The full journal is kept."
 
 
 def log_task_end(handoff: Handoff, entries: Iterable[Entry]) -> None:
     """Logs how the task ended, if its terminal entry is among ``entries``."""
     for entry in entries:
         if entry.kind is handoff.terminal:
-            level, words = _end(handoff, entry)
-            about = {"task": handoff.task_id, "fence": entry.fence.n}
-            log.log(level, "task %s: %s", handoff.task_id, words, extra=about)
+            level, text = _end(handoff, entry)
+            extra = {"task": handoff.task_id, "fence": entry.fence.n}
+            log.log(level, "task %s: %s", handoff.task_id, text, extra=extra)
 
 
 def _end(handoff: Handoff, entry: Entry) -> tuple[int, str]:
     kind, body, after = entry.kind, entry.body or b"{}", f"after {format_runs(handoff.attempts)}"
     if kind is Kind.EXPIRED or (kind is Kind.REPLY and body.startswith(_ERROR)):
-        said = parse_stored(body).get("error") or {}
+        error = parse_stored(body).get("error") or {}
         message = (handoff.dispatched.get("key") or {}).get("messageId")
-        what = "refused" if kind is Kind.EXPIRED else f"answered with error {said.get('code')} {after}"
-        return logging.WARNING, f"message {message} was {what}: {str(said.get('message'))[:200]}"
+        outcome = "refused" if kind is Kind.EXPIRED else f"answered with error {error.get('code')} {after}"
+        return logging.WARNING, f"message {message} was {outcome}: {str(error.get('message'))[:200]}"
     if kind is Kind.REPLY:
         return logging.INFO, f"answered with a message {after}"
     if kind in (Kind.FAILED, Kind.REJECTED):

@@ -63,7 +63,7 @@ class RuntimeTaskService:
         return self._bypass.open
 
     async def passes(self, task_id: str | None) -> bool:
-        """See ``Bypass.passes``."""
+        """Returns whether a request for this task (None: a new task) bypasses the journal."""
         return await self._bypass.passes(task_id)
 
     async def send(self, call: SendCall) -> AcceptedMessage:
@@ -129,7 +129,11 @@ class RuntimeTaskService:
         """Cancels the task and returns its final Task."""
         view = await self._reading.visible(task_id, caller)
         if view.task_state in TERMINAL_STATES:
-            raise A2AFault("TaskNotCancelable", f"Task {task_id} is {view.task_state}", {"taskId": task_id})
+            raise A2AFault(
+                "TaskNotCancelable",
+                f"Task {task_id} is {view.task_state} and cannot be canceled",
+                {"taskId": task_id},
+            )
         await self._in_reach(task_id)
         body = {
             "by": caller.principal,
@@ -140,7 +144,9 @@ class RuntimeTaskService:
             await self._ended_elsewhere(task_id, caller)
         _, task, state = await self._reading.snapshot(task_id, caller)
         if state != CANCELED:
-            raise A2AFault("TaskNotCancelable", f"Task {task_id} is {state}", {"taskId": task_id})
+            raise A2AFault(
+                "TaskNotCancelable", f"Task {task_id} is {state} and cannot be canceled", {"taskId": task_id}
+            )
         return task
 
     async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:

@@ -34,7 +34,7 @@ _UNKNOWN_OUTCOME: Json = {"code": -32603, "message": "The task ended without an 
 
 
 class StreamItem(NamedTuple):
-    """One entry as a follower sees it.
+    """One journal entry in the form that a task's subscribers read.
 
     Attributes:
         seq: the journal position.
@@ -70,7 +70,7 @@ def event_text(body: bytes) -> bytes | None:
 
 
 def behind(notes: Sequence[StreamItem], message_id: str) -> tuple[Sequence[StreamItem], int]:
-    """Returns the notes after a later message and its position; if it is absent, only terminal notes and 0."""
+    """Returns the items after a message and its position; if it is absent, only terminal items and 0."""
     for index, note in enumerate(notes):
         if note.input == message_id:
             return notes[index + 1 :], note.seq
@@ -78,7 +78,7 @@ def behind(notes: Sequence[StreamItem], message_id: str) -> tuple[Sequence[Strea
 
 
 def stream_items(entries: Iterable[Entry]) -> list[StreamItem]:
-    """Returns the notes for these entries, in order."""
+    """Converts journal entries to stream items, in order."""
     notes: list[StreamItem] = []
     for entry in entries:
         kind, body = entry.kind, entry.body or b"{}"
@@ -93,18 +93,20 @@ def stream_items(entries: Iterable[Entry]) -> list[StreamItem]:
             notes.append(StreamItem(entry.seq, event_text(body), ends=True, fence=entry.fence.n))
         elif kind in (Kind.REPLY, Kind.EXPIRED):
             event = None if body.startswith(_ERROR_FIRST) else event_text(body)
-            said = {} if event else parse(body)
-            elsewhere = said.get("elsewhere")
-            error = None if event or elsewhere or said.get("streamed") else said.get("error") or _UNKNOWN_OUTCOME
+            fields = {} if event else parse(body)
+            elsewhere = fields.get("elsewhere")
+            error = (
+                None if event or elsewhere or fields.get("streamed") else fields.get("error") or _UNKNOWN_OUTCOME
+            )
             notes.append(StreamItem(entry.seq, event, True, error=error, elsewhere=elsewhere, fence=entry.fence.n))
         elif kind is Kind.ANSWERED:
-            said = parse(body)
-            error, response = said.get("error") or None, said.get("response")
-            if said.get("paused"):
+            fields = parse(body)
+            error, response = fields.get("error") or None, fields.get("response")
+            if fields.get("paused"):
                 notes.append(StreamItem(entry.seq, None, pauses=True))
             elif error or response:
                 notes.append(
-                    StreamItem(entry.seq, None, error=error, answers=said.get("input", 0), response=response)
+                    StreamItem(entry.seq, None, error=error, answers=fields.get("input", 0), response=response)
                 )
     return notes
 
@@ -146,7 +148,7 @@ class TaskChannel:
         self._changed: asyncio.Future[None] | None = None
 
     def publish(self, notes: Sequence[StreamItem], head: int) -> None:
-        """Adds committed notes and wakes the followers."""
+        """Buffers committed stream items and wakes the task's followers."""
         for note in notes:
             self.notes.append(note)
             self._size += len(note.event or b"") + 64
@@ -166,7 +168,7 @@ class TaskChannel:
         self.wake()
 
     def since(self, after: int) -> list[StreamItem] | None:
-        """Returns the notes after a position, or None if the buffer does not reach back that far."""
+        """Returns the stream items after a position, or None if the buffer does not reach back that far."""
         if not self.live or after < self.base:
             return None
         if after >= self.head:
@@ -293,8 +295,8 @@ class StreamHub:
                     notes = stream_items(entries)
                     head = entries[-1].seq if entries else cursor
                 if since:
-                    notes, stands = behind(notes, since)
-                    since, after = ("", stands) if stands else (since, after)
+                    notes, input_seq = behind(notes, since)
+                    since, after = ("", input_seq) if input_seq else (since, after)
                 frames, over, error = _frames(notes, after, past_questions=past_questions)
                 if not past_questions and (response := self._response(notes, after)):  # not to subscribers
                     yield response
@@ -316,8 +318,8 @@ class StreamHub:
                     with self._watch(task_id, cursor):
                         await channel.changed(seen)
         if elsewhere is not None:
-            onward = self.tail(elsewhere["task"], elsewhere["after"], past_questions=past_questions)
-            async with aclosing(onward) as batches:
+            redirected = self.tail(elsewhere["task"], elsewhere["after"], past_questions=past_questions)
+            async with aclosing(redirected) as batches:
                 async for frames in batches:
                     yield frames
 
@@ -329,8 +331,8 @@ class StreamHub:
         return []
 
     def _error(self, error: Json) -> RpcError:
-        told = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
-        return told.with_response(self._unseal(error["http"]) if "http" in error else None)
+        rpc_error = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
+        return rpc_error.with_response(self._unseal(error["http"]) if "http" in error else None)
 
 
 def _frame(note: StreamItem, event: bytes) -> Frame:

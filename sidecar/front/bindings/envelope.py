@@ -62,8 +62,8 @@ def parse(body: bytes | bytearray) -> Request:
     except MalformedJson as error:
         raise NotARequest(A2AFault("JsonParse", f"Invalid JSON payload: {error}")) from error
     if type(value) is not dict:
-        told = "Batch requests are not supported" if value and isinstance(value, list) else "not an object"
-        raise NotARequest(A2AFault("InvalidRequest", told if told[0] == "B" else f"Invalid request: {told}"))
+        reason = "Batch requests are not supported" if value and isinstance(value, list) else "not an object"
+        raise NotARequest(A2AFault("InvalidRequest", reason if reason[0] == "B" else f"Invalid request: {reason}"))
     id_text = _id_text(value.get("id"))
     if id_text is None:
         raise NotARequest(_invalid("id must be a string, integer, or null"))

@@ -17,7 +17,7 @@ from sidecar.ports import Observer
 
 
 class Fasta2aRpc:
-    """Answers requests in the dialect, for agents that do not offer A2A 0.3.
+    """Answers requests in fasta2a's JSON-RPC dialect, for agents that do not offer A2A 0.3.
 
     Args:
         operations: says which tasks are journalled.
@@ -35,7 +35,7 @@ class Fasta2aRpc:
     async def answered(
         self, request: envelope.Request, size: int, scope: Scope, receive: Receive, send: Send
     ) -> bool:
-        """Answer a request of ``size`` bytes if it is in the dialect, and return whether it was.
+        """Answers a request of ``size`` bytes if it uses fasta2a's dialect, and returns whether it did.
 
         A request about a task counts as in the dialect if the task is journalled, because the agent itself does
         not know the sidecar's task ids.

@@ -45,8 +45,8 @@ async def params_of_rpc(body: bytes | bytearray) -> Json:
 def rpc_response_format(id_text: bytes, operation: Operation) -> ResponseFormat:
     """Returns the encoding of answers to a 0.3 JSON-RPC request with this id."""
     failure = partial(envelope.error_response, id_text, worded=names.error_of)
-    worded = envelope.response_format(id_text)
-    return worded._replace(failure=failure, retold=partial(_for_rpc, operation.name), framed=True)
+    base_format = envelope.response_format(id_text)
+    return base_format._replace(failure=failure, retold=partial(_for_rpc, operation.name), framed=True)
 
 
 class LegacyRest(Rest):

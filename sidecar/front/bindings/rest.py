@@ -47,13 +47,13 @@ def failure(error: Exception, status: int | None = None) -> Failure:
     if status is None and isinstance(error, StoreError) and error.retryable:
         status = 503
     found, agent = error_of(error), response_of(error)
-    told = status_object(found)
+    payload = status_object(found)
     if agent is not None:
         status = agent.status
-        if not agent.rest_only and told["error"]["status"] == "INTERNAL":
-            told["error"]["status"] = grpc_status_of(status)
-    told["error"]["code"] = code = status or told["error"]["code"]
-    return Failure(code, jsontext.write(told), refusal(found)[1], agent=agent)
+        if not agent.rest_only and payload["error"]["status"] == "INTERNAL":
+            payload["error"]["status"] = grpc_status_of(status)
+    payload["error"]["code"] = code = status or payload["error"]["code"]
+    return Failure(code, jsontext.write(payload), refusal(found)[1], agent=agent)
 
 
 WORDING = ResponseFormat(b"", b"", A2A_JSON, failure, b"{}")

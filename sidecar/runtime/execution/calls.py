@@ -136,7 +136,7 @@ class RequestBuilder:
         )
 
     def recorded(self, journal: OwnedJournal, ask: RequestKind) -> bool:
-        """Returns whether the request's binding was committed with the dispatch or claim. Call it only once."""
+        """Returns whether the ``bound`` entry was committed with the dispatch or claim. Call only once."""
         ahead = journal.use_binding()
         return journal.handoff.state is State.RUNNING and (
             ask is RequestKind.BEGIN or (ask is RequestKind.RESUME and ahead)
@@ -226,22 +226,22 @@ class StoredHeaders:
         bodies = (only,) if only else (handoff.cancel or {}, *reversed(handoff.inputs), handoff.dispatched)
         sealed = next((each[HEADERS] for each in bodies if each.get(HEADERS)), "")
         extensions = ", ".join(handoff.dispatched.get("extensions") or ())
-        said = {**({EXTENSIONS_HEADER.lower(): extensions} if extensions else {}), **self._unsealed(sealed)}
+        stored = {**({EXTENSIONS_HEADER.lower(): extensions} if extensions else {}), **self._unsealed(sealed)}
         if not only and (query := self._unsealed(handoff.dispatched.get(HEADERS, "")).get(QUERY)):
-            said.setdefault(QUERY, query)  # the query may select the agent, and a cancel need not repeat it
+            stored.setdefault(QUERY, query)  # the query may select the agent, and a cancel need not repeat it
         agent = self._node.config.agent
         own = "" if only and agent.keep_credentials else agent.authorization_file
-        if own and "authorization" not in said and (text := _authorization(Path(own))):
-            said["authorization"] = text
-        return said
+        if own and "authorization" not in stored and (text := _authorization(Path(own))):
+            stored["authorization"] = text
+        return stored
 
     def _unsealed(self, sealed: str) -> Mapping[str, str]:
         if sealed not in self._read:
             try:
                 self._read[sealed] = self._node.push_sender.unseal(sealed)
             except SecretUnreadable as error:
-                told = "task %s: calling the agent without the client's credentials: %s"
-                log.warning(told, self._handoff.task_id, error, extra={"task": self._handoff.task_id})
+                template = "task %s: calling the agent without the client's credentials: %s"
+                log.warning(template, self._handoff.task_id, error, extra={"task": self._handoff.task_id})
                 self._read[sealed] = {}
         return self._read[sealed]
 
@@ -382,8 +382,8 @@ async def context_home(node: Node, context: str | None, caller: Caller) -> str:
     try:
         async with asyncio.timeout(LOOK_S):
             sessions = await node.store.sessions.list()
-            living = node.alive(sessions)
-            fit = {row.name for row in living if row.ready and not row.draining and row.group == node.group}
+            live_sessions = node.alive(sessions)
+            fit = {row.name for row in live_sessions if row.ready and not row.draining and row.group == node.group}
             if not fit - {node.name}:
                 return ""
             names = {row.session: row.name for row in sessions}
@@ -403,8 +403,8 @@ async def referenced_tasks(node: Node, handoff: Handoff, caller: Caller) -> Mapp
     Omits tasks that this agent did not run, tasks of other callers, and lookups that time out.
     """
     bodies = (*reversed(handoff.inputs), handoff.dispatched["intent"]["inputs"])
-    said = [(body.get("message") or {}).get("referenceTaskIds") or () for body in bodies]
-    named = dict.fromkeys(task for each in said for task in each if task != handoff.task_id)
+    reference_lists = [(body.get("message") or {}).get("referenceTaskIds") or () for body in bodies]
+    named = dict.fromkeys(task for each in reference_lists for task in each if task != handoff.task_id)
     known: dict[str, str] = {}
     with suppress(TimeoutError):
         async with asyncio.timeout(LOOK_S):
@@ -436,8 +436,8 @@ async def redirect_first_message(node: Node, handoff: Handoff, caller: Caller, t
     row = await node.store.handoff_row(task)
     key = key_hash(MessageKey(caller.tenant, caller.principal, task, message["messageId"]))
     body: Json = {**params, "id": message["messageId"], "digest": digest}
-    if said := handoff.dispatched.get(HEADERS):
-        body[HEADERS] = said
+    if sealed_headers := handoff.dispatched.get(HEADERS):
+        body[HEADERS] = sealed_headers
     given = {"input": body, "key": asdict(KeyRow(key, 0, task, digest, False)), "given": True}
     for receiver in handoff.push.receivers.values() if handoff.push else ():
         id_ = task if receiver.id == handoff.task_id else receiver.id

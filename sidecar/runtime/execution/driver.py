@@ -67,7 +67,7 @@ class RetryWaits:
         self._due = None
 
     async def agent(self) -> bool:
-        """Waits for an absent agent and returns whether it is ready."""
+        """Waits for an unreachable agent to return, and returns whether it is ready."""
         now, link = self._node.clock.monotonic, self._node.link
         self._due = self._due or now() + self._node.config.agent.absent_timeout_s
         while not link.ready and now() < self._due and not self._journal.lost.is_set():
@@ -125,7 +125,7 @@ class FollowUps:
             return  # it arrived while this run was starting, and was also queued for replay
         self._given.append(request.input)
         self._forwarded.add(request.position)
-        aside, answered = relay.beside(), asyncio.Event()
+        side_response, answered = relay.beside(), asyncio.Event()
         earlier = [*self._unanswered] if request.unasked else []  # concurrent replays must keep their order
         self._unanswered.add(answered)
         try:
@@ -133,7 +133,7 @@ class FollowUps:
             if earlier and (relay.over or relay.suspended):
                 return  # the run has ended, or would mistake this message for an answer
             agent_run = await self._agent.start(await message(request), request)
-            reading = self._background.start(_read(agent_run, relay, aside, answered))
+            reading = self._background.start(_read(agent_run, relay, side_response, answered))
             await self._read_out(reading, relay)
         finally:
             answered.set()
@@ -154,7 +154,7 @@ class FollowUps:
         await asyncio.wait([reading], timeout=LATE_EVENTS_S)
 
     def unheard(self, task: Json, due: Mapping[int, Json]) -> list[AgentRequest]:
-        """Returns the due messages that the agent's Task does not show: the last owner may not have sent them."""
+        """Returns the pending messages missing from the agent's Task: the last owner may not have sent them."""
         return [
             AgentRequest(RequestKind.FOLLOW, body, {}, position)
             for position, body in due.items()
@@ -255,7 +255,11 @@ class AgentDriver:
             while request is not None and not self._journal.lost.is_set():
                 request = await self._carry_out(request)
         except Exception:
-            log.exception("task %s: following its agent failed", self._journal.task_id, extra=self._extra())
+            log.exception(
+                "task %s: following its agent failed with an unexpected error",
+                self._journal.task_id,
+                extra=self._extra(),
+            )
             self._node.observer.count("owner_failures")
             self._endings.orphan("owner_failed")
             # Other sidecars may try at once. This one pauses, or it would hit the same fault in a tight loop.
@@ -277,8 +281,8 @@ class AgentDriver:
             for agent_task in self.relay.at_work:
                 await self.agent.cancel(agent_task)
         except AgentError as error:
-            told = "task %s: could not cancel its run at the agent: %s"
-            log.info(told, self._journal.task_id, error, extra=self._extra())
+            template = "task %s: could not cancel its run at the agent: %s"
+            log.info(template, self._journal.task_id, error, extra=self._extra())
 
     async def forward(self, request: AgentRequest) -> None:
         """Sends a message to the running task, separately from the stream being followed."""
@@ -349,7 +353,7 @@ class AgentDriver:
         self.relay.say(FAILED, f"The agent's output is above the limit: {excess}")
 
     async def _open_context(self, request: AgentRequest) -> None:
-        """Finds out what the agent knows of the context that the first message names, if it names one."""
+        """Looks up the agent's state for the first message's context, if the message names one."""
         if not self._journal.handoff.dispatched.get("context"):
             return
         context = await context_of(self._node, self._journal.handoff, self._viewer.caller)
@@ -365,7 +369,7 @@ class AgentDriver:
         return await self._run_is_gone(end, keeps_tasks=False)
 
     async def _run_is_gone(self, end: RunEnd | None, *, keeps_tasks: bool) -> AgentRequest | None:
-        """The agent lives but cannot show the run: ends the task as its stream ended, or else runs it again.
+        """Handles a run that a live agent no longer has: ends the task as its stream ended, or reruns it.
 
         Args:
             end: how the run's own stream ended; None if this sidecar did not read it.
@@ -433,7 +437,7 @@ class AgentDriver:
         return RunEnd(EndKind.CLEAN) if reader.closed and end.kind is EndKind.CLOSED else end
 
     async def _take(self, events: list[Json], last: Json | None, turn: TurnEnd) -> None:
-        """Journals events, and after them the one that was held back, if it has been released."""
+        """Journals a batch of events, followed by the held-back event if that has been released."""
         if last is not None and turn.dropped:
             self._node.observer.count("events_after_terminal", turn.dropped)
         if last is not None and self._conversation is not None and not self._journal.handoff.cancel_pending:
@@ -556,8 +560,8 @@ class AgentDriver:
             except AgentLacksOperation:
                 return await self._run_is_gone(end, keeps_tasks=False)
             except AgentError as error:
-                told = "task %s: its agent does not answer: %s"
-                log.info(told, self._journal.task_id, error, extra=self._extra())
+                template = "task %s: its agent does not answer: %s"
+                log.info(template, self._journal.task_id, error, extra=self._extra())
             else:
                 if task is None or not self.relay.ids.may_name(task):
                     return await self._run_is_gone(end, keeps_tasks=True)
@@ -593,10 +597,10 @@ class AgentDriver:
             self._endings.not_answered(self.relay, error)
 
     def _forward_unheard(self, task: Json, due: Mapping[int, Json]) -> bool:
-        unheard = self._later.unheard(task, due)
-        for request in unheard:
+        undelivered = self._later.unheard(task, due)
+        for request in undelivered:
             self._background.start(self.forward(request))
-        return bool(unheard)
+        return bool(undelivered)
 
     async def _again(self) -> AgentRequest | None:
         """Returns the request to rerun a task that the agent forgot, or dead-letters it if no rerun is allowed."""

@@ -61,14 +61,14 @@ class RunFinisher:
         why_not = notices.OBSERVED if self._node.observes else notices.BEGINNING_UNKNOWN
         relay.say(FAILED, notices.dead_letter_message(count, lost) if repeatable else why_not)
         self._node.observer.count("dead_letters")
-        why = (
+        explanation = (
             f"after {notices.format_runs(count)} (takeover.attempts_max)"
             if repeatable
             else "because its run was lost and cannot be repeated"
         )
         log.error(
             "task %s: given up %s; last: %s; see dhp-sidecar show %s",
-            task, why, (lost and lost[-1]) or "unknown", task[:8], extra=self._extra(),
+            task, explanation, (lost and lost[-1]) or "unknown", task[:8], extra=self._extra(),
         )  # fmt: skip
 
     async def _losses(self) -> list[str]:
@@ -123,11 +123,11 @@ class RunFinisher:
             reason: a stable reason code.
             body: the entry's body, if there is more detail.
         """
-        said = body or {"reason": reason, "detail": "The run is alive but makes no progress."}
-        self._write(Kind.REVIEW, {"attempt": self._journal.handoff.attempts, **said})
+        review_body = body or {"reason": reason, "detail": "The run is alive but makes no progress."}
+        self._write(Kind.REVIEW, {"attempt": self._journal.handoff.attempts, **review_body})
         self._node.observer.count("reviews", reason=reason)
-        task, told = self._journal.task_id, "task %s: needs review: %s; see dhp-sidecar review show %s"
-        log.error(told, task, reason, task[:8], extra=self._extra())
+        task, template = self._journal.task_id, "task %s: needs review: %s; see dhp-sidecar review show %s"
+        log.error(template, task, reason, task[:8], extra=self._extra())
 
     def refuse_input(self, relay: Relay, request: AgentRequest, error: Json, suspended: str) -> None:
         """Records that the agent refused a later message. Its sender gets the error; a waiting task keeps waiting.
@@ -172,12 +172,12 @@ class RunFinisher:
             Whether to run the task again: the agent is gone, and the client has received nothing at all.
         """
         shown = relay.run.shown
-        said = shown.artifacts or any("message" in each for each in shown.statuses)
-        if may_rerun and not said and isinstance(error, AgentUnavailable):
+        has_result = shown.artifacts or any("message" in each for each in shown.statuses)
+        if may_rerun and not has_result and isinstance(error, AgentUnavailable):
             return True
         self._node.observer.count("results_unread")
-        told = "task %s: completed without a result in its stream, and the agent's Task cannot be read: %s"
-        log.warning(told, *self._about(error), extra=self._extra())
+        template = "task %s: completed without a result in its stream, and the agent's Task cannot be read: %s"
+        log.warning(template, *self._about(error), extra=self._extra())
         return False
 
     def release_clients(self) -> None:
@@ -189,7 +189,7 @@ class RunFinisher:
         if end.refuses_caller:
             self._ask_for_credentials(relay)
             return False
-        log.warning("task %s: resuming failed: %s", *self._about(error_of(end)), extra=self._extra())
+        log.warning("task %s: resuming failed at the agent: %s", *self._about(error_of(end)), extra=self._extra())
         # A busy agent has not begun the run, so no attempt is used up.
         self.orphan("resume_failed", said={"unsent": True} if end.busy else None)
         return True
@@ -198,8 +198,8 @@ class RunFinisher:
         # The stored credentials are no longer accepted: the task waits until the client sends new ones.
         relay.say(AUTH_REQUIRED, notices.CREDENTIALS)
         self._node.observer.count("credentials_refused")
-        told = "task %s: the agent refuses the client's credentials; waiting for new ones"
-        log.warning(told, self._journal.task_id, extra=self._extra())
+        template = "task %s: the agent refuses the client's credentials; waiting for new ones"
+        log.warning(template, self._journal.task_id, extra=self._extra())
 
     def wait_again(self, state: str = INPUT_REQUIRED) -> None:
         """Suspends the task again, so that it keeps waiting for its client."""

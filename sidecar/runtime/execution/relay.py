@@ -166,8 +166,8 @@ class Relay:
 
     def beside(self) -> SideResponse:
         """Returns a ``SideResponse`` for a message sent during the run, to pass to ``take_side_response``."""
-        self._background.append(aside := SideResponse(self.ids))
-        return aside
+        self._background.append(side := SideResponse(self.ids))
+        return side
 
     def take_side_response(self, aside: SideResponse, batch: Sequence[Json]) -> None:
         """Journals the agent's answer to a message that was sent during the run."""
@@ -177,8 +177,8 @@ class Relay:
                 body_of(event).pop(FINAL, None)
                 self._unnamed.name(event)
                 _, event = extension.take(event)  # noqa: PLW2901
-                told = aside.take(event)
-                outcomes.extend([] if told is None else self.run.receive(told))
+                converted = aside.take(event)
+                outcomes.extend([] if converted is None else self.run.receive(converted))
             except BridgeError as error:
                 self._drop(error)
         self._journal([], outcomes)
@@ -186,7 +186,7 @@ class Relay:
     @property
     def at_work(self) -> list[str]:
         """The ids of all agent tasks that are working for this task, starting with the followed one."""
-        return [each for each in (self.ids.agent_task, *(aside.at_work for aside in self._background)) if each]
+        return [each for each in (self.ids.agent_task, *(side.at_work for side in self._background)) if each]
 
     def snapshot(self, task: Json) -> None:
         """Journals the parts of the agent's Task that clients have not seen yet."""
@@ -238,8 +238,8 @@ class Relay:
         self._unnamed.name(event)
         marks, event = extension.take(event)
         for problem in marks.problems:
-            told = "task %s: ignoring an invalid extension field from the agent: %s"
-            log.warning(told, self.journal.task_id, problem, extra=self._extra())
+            template = "task %s: ignoring an invalid extension field from the agent: %s"
+            log.warning(template, self.journal.task_id, problem, extra=self._extra())
         if self._opening:
             self._adopt_context(context_id_of(event))
         elif self.ids.agent_context:
@@ -343,7 +343,7 @@ class Relay:
         self._observer.count("conversations_forgotten", reason=notice["reason"])
 
     def _patch(self, outcomes: list[Outcome], stored: Json) -> None:
-        """Adds what only the agent's Task has to the last event of the turn."""
+        """Adds content found only in the agent's stored Task to the turn's last event."""
         for at in reversed(range(len(outcomes))):
             if isinstance(last := outcomes[at], Show | Finish):
                 if patch := patch_for(self.viewer.fold.task(), stored):

@@ -31,14 +31,14 @@ ROTATION_KEPT_S = 5.0
 
 
 def seal_response(node: Node, response: AgentResponse) -> Json:
-    """A response as the journal holds it: the status in clear, the rest encrypted."""
+    """Encodes an HTTP response for the journal: the status in plain text, the rest encrypted."""
     if not node.config.agent.keep_credentials:
         response = replace(response, headers=tuple(pair for pair in response.headers if pair[0] != "set-cookie"))
     return {"status": response.status, "sealed": _seal(node.push_sender, response.to_json())}
 
 
 def unseal_response(push_sender: PushSender, kept: Json) -> AgentResponse:
-    """The inverse of ``seal_response``; the status alone where this sidecar lacks the key."""
+    """Decodes the output of ``seal_response``. Returns only the status if this sidecar lacks the key."""
     return AgentResponse.from_json(_unseal(push_sender, kept.get("sealed", "")) or kept)
 
 
@@ -57,11 +57,11 @@ class TaskResponses:
         self._kept_at = float("-inf")
 
     def for_task(self, request: Mapping[str, str]) -> TaskHeaders:
-        """Headers for a request that reads, follows or cancels the task."""
+        """Returns the headers, with the task's cookies, for a request that reads, follows or cancels it."""
         return TaskHeaders(request, self._jar, partial(self._received, self._jar, None))
 
     def for_message(self, request: Mapping[str, str], position: int | None, *, new_run: bool) -> TaskHeaders:
-        """Headers for a message.
+        """Returns the headers, with the task's cookies, for sending a message to the agent.
 
         Args:
             request: those of its client.

@@ -30,7 +30,7 @@ AFTER_END_S = 5.0
 """How long a stream is read after its terminal event, however much more it carries."""
 
 STORE_PAUSES_S = (0.05, 0.25, 1.0)
-"""Between attempts to read a result that the stream lacked: an agent may announce the end before it stores it."""
+"""Delays between reads of a result missing from the stream: an agent may end a task before storing it."""
 
 
 class TurnReader:
@@ -118,8 +118,8 @@ async def stored_task(agent: TaskAgentClient, agent_task: str, end: Json, *, has
         try:
             task = await agent.get(agent_task)
         except AgentError as error:
-            lasting = isinstance(error, AgentUnavailable | AgentLacksOperation | AgentRefuses)
-            if needed and (pause is None or lasting):
+            permanent = isinstance(error, AgentUnavailable | AgentLacksOperation | AgentRefuses)
+            if needed and (pause is None or permanent):
                 raise
         else:
             if task is None or task.get("id", agent_task) != agent_task:
@@ -144,14 +144,14 @@ ASK_S = 2.0
 
 
 class _Open(Enum):
-    """A check that has to wait until the turn ends."""
+    """A part of the conversation check that is deferred until the turn ends."""
 
     KEEPS_TASKS = auto()  # the previous task is missing, which proves nothing if the agent keeps none
     EARLIER_TURNS = auto()  # the store could not be read
 
 
 class ConversationCheck:
-    """Checks one run, and reports the result to its relay.
+    """Detects whether a run's agent has lost the conversation's earlier turns, and informs the relay.
 
     Args:
         node: the sidecar's shared state.
@@ -164,7 +164,7 @@ class ConversationCheck:
         self._open: _Open | None = None
 
     async def before_run(self, tasks: Sequence[TaskView] | None, *, rerun: bool) -> None:
-        """Checks before the agent gets the message: an agent that counts its tasks may reuse an id afterwards.
+        """Checks for lost turns before the message is sent: afterwards, the agent may have reused a task id.
 
         Args:
             tasks: of the context, newest first; None if they could not be read.
@@ -180,7 +180,7 @@ class ConversationCheck:
                 self._open = _Open.KEEPS_TASKS
 
     async def before_end(self, agent_task: str) -> None:
-        """Settles what was left open, before the event that ends the turn is journalled."""
+        """Completes the deferred checks before the event that ends the turn is journalled."""
         left, self._open = self._open, None
         if left is _Open.EARLIER_TURNS:
             context = await context_of(self._node, self._relay.journal.handoff, self._relay.viewer.caller)
@@ -197,7 +197,7 @@ class ConversationCheck:
             self._relay.note_forgotten(AGENT_RESTARTED)
 
     async def _is_missing(self, turns: Sequence[Binding]) -> bool:
-        """Reports what the journal proves. Failing that, returns whether the agent lacks the previous task."""
+        """Reports lost turns that the journal proves; else returns whether the agent lacks the last task."""
         if not turns:
             return False
         previous = max(turns, key=lambda turn: turn.at)

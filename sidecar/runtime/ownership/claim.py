@@ -83,8 +83,8 @@ def first_entries(
     if ready:
         drafts.append(new_run(node))
     elif given_up:
-        why = {"reason": "context", "to": to} if to else {"reason": "no_agent_here"}
-        drafts.append(Draft(Kind.ORPHANED, write({**why, "by": node.name})))
+        orphan_body = {"reason": "context", "to": to} if to else {"reason": "no_agent_here"}
+        drafts.append(Draft(Kind.ORPHANED, write({**orphan_body, "by": node.name})))
     return drafts
 
 

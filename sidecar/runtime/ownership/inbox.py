@@ -52,10 +52,12 @@ async def apply_order(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> N
             if await owner.journal.written():
                 owner.journal.abandon()  # any sidecar that can run it claims it again, including this one
         case "settle":
-            said = order["resolution"]
-            gone = said.get("erased") is True
-            owner.write([*(_untold(handoff) if gone else ()), Draft(Kind.RESOLVED, write(said))], (), inbox)
-            if gone and await owner.journal.written():
+            resolution = order["resolution"]
+            erased = resolution.get("erased") is True
+            owner.write(
+                [*(_untold(handoff) if erased else ()), Draft(Kind.RESOLVED, write(resolution))], (), inbox
+            )
+            if erased and await owner.journal.written():
                 owner.journal.abandon()  # stops reads from this session's in-memory copy
         case "cancel" if not order["force"]:
             await owner.cancel({"by": by, "metadata": {}}, inbox)
@@ -133,8 +135,8 @@ class InboxConsumer:
         return set(self._wishes)
 
     async def _waiting(self, task: str) -> list[InboxRow]:
-        wish = self._wishes.get(task)
-        return [*await self._node.store.inbox_take(task), *([wish] if wish else [])]
+        pending = self._wishes.get(task)
+        return [*await self._node.store.inbox_take(task), *([pending] if pending else [])]
 
     async def consume_inbox(self, task: str) -> bool:
         """Journals the pending rows of a handoff that is owned here or has no live owner.
@@ -216,7 +218,7 @@ class InboxConsumer:
             each.kind == "cancel" or (each.kind == "order" and needs_no_agent(each.body)) for each in waiting
         )
         # No other sidecar claims a handoff that this session owns, even if it is unloaded from memory.
-        mine = self._ownership.has(row)
-        if to_cancel or (at_rest and (mine or await self._ownership.may_run())):
+        owned_here = self._ownership.has(row)
+        if to_cancel or (at_rest and (owned_here or await self._ownership.may_run())):
             return await self._ownership.own(task, "inbox")
         return None

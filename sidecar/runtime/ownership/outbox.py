@@ -124,17 +124,17 @@ class WebhookDelivery:
 
     async def run(self) -> None:
         """Posts until no event is pending, the receiver is given up, or another session owns the task."""
-        going = True
-        while going:
+        more = True
+        while more:
             self.again = False
             try:
-                going, refused = await self._post_some()
+                more, refused = await self._post_some()
                 if refused is not None:  # the retry rereads the events: a backoff can last minutes
-                    going = await self._failed(refused)
+                    more = await self._failed(refused)
             except StoreError as error:
                 # A store error does not count against the receiver.
-                told = "task %s: push delivery is paused until the journal is available: %s"
-                log.warning(told, self._task, error, extra=self._extra())
+                template = "task %s: push delivery is paused until the journal is available: %s"
+                log.warning(template, self._task, error, extra=self._extra())
                 await self._pause()
 
     async def _post_some(self) -> tuple[bool, DeliveryResult | None]:
@@ -160,14 +160,14 @@ class WebhookDelivery:
         return bool(frames) or self.again, None
 
     async def _failed(self, posted: DeliveryResult) -> bool:
-        """Waits for the next attempt or gives the receiver up. Returns whether to try again."""
+        """Handles a failed post: waits to retry or gives up on the webhook. Returns whether to retry."""
         node, options = self._node, self._node.config.push
         node.observer.count("push.failed")
         now = node.clock.monotonic()
         if self._failing_since is None:
             self._failing_since = now
-            told = "task %s: push delivery to %s failed; will retry: %s"
-            log.warning(told, self._task, self.receiver.host, posted.problem, extra=self._extra())
+            template = "task %s: push delivery to %s failed; will retry: %s"
+            log.warning(template, self._task, self.receiver.host, posted.problem, extra=self._extra())
         owned, over = await self._owning.stands(self._task)
         if not owned:
             return False
@@ -192,9 +192,9 @@ class WebhookDelivery:
         if await self._owning.note(self._task, push.loss(self.receiver.id, posted.problem, final=final)):
             self._node.observer.count("push.given_up")
             until = "for good" if final else "until the task ends"
-            told = "task %s: push delivery to %s is stopped %s: %s; see dhp-sidecar tasks --untold"
+            template = "task %s: push delivery to %s is stopped %s: %s; see dhp-sidecar tasks --untold"
             log.error(
-                told, self._task, self.receiver.host, until, posted.problem,
+                template, self._task, self.receiver.host, until, posted.problem,
                 extra=self._extra(),
             )  # fmt: skip
 
@@ -266,7 +266,7 @@ class Outboxes:
         return any(not delivery.pausing for delivery, _ in self._running.get(task, {}).values())
 
     async def stands(self, task: str) -> OwnershipStatus:
-        """See ``DeliveryJournal``."""
+        """Returns whether this session owns the task, and whether the task has ended."""
         owner = self._owners.get(task)
         if owner is not None and not owner.journal.lost.is_set():
             return OwnershipStatus(owned=True, over=owner.over)
@@ -276,7 +276,7 @@ class Outboxes:
         return OwnershipStatus(owned=True, over=row.terminal)
 
     async def note(self, task: str, body: Body) -> bool:
-        """See ``DeliveryJournal``."""
+        """Commits a change to a webhook's state. Returns False if another session owns the task."""
         owner = await self._own(task, "")
         if owner is None and (await self.stands(task)).owned:
             owner = await self._own(task, "push")  # with several voters, an unloaded handoff must be claimed again
@@ -316,8 +316,8 @@ class Outboxes:
             self._node.observer.count("owner_failures")
         finally:
             running = self._running.get(task, {})
-            mine = running.get(delivery.receiver.id)
-            if mine is not None and mine[0] is delivery:
+            current = running.get(delivery.receiver.id)
+            if current is not None and current[0] is delivery:
                 del running[delivery.receiver.id]
                 if not running:
                     del self._running[task]

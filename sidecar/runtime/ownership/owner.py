@@ -179,12 +179,12 @@ class Owner:
 
     @property
     def ended(self) -> bool:
-        """The terminal entry is durable."""
+        """Whether the terminal entry is committed."""
         return self.over and self.journal.committed == self.journal.handoff.tip.seq
 
     @property
     def working(self) -> bool:
-        """A request to the agent is being followed."""
+        """Whether a request to the agent is in progress."""
         return self._work is not None and not self._work.done()
 
     @property
@@ -233,8 +233,8 @@ class Owner:
             A2AFault: the task has ended.
         """
         # There is no await between this check and the write, so two copies of a message cannot both pass.
-        generation, stands = input_generation(self.journal.handoff.inputs, body["id"], key)
-        if stands:
+        generation, journalled = input_generation(self.journal.handoff.inputs, body["id"], key)
+        if journalled:
             return await self._stands(body, inbox)
         if self.over:
             raise task_ended_error(self.task_id, self.viewer.fold.state)
@@ -268,8 +268,8 @@ class Owner:
 
     def note_answered(self, message_id: str, key: KeyRow, inbox: Sequence[int] = ()) -> None:
         """Records that the response to a message was sent, which frees its messageId for reuse."""
-        generation, stands = input_generation(self.journal.handoff.inputs, message_id, key)
-        done = replace(key, generation=generation if stands else key.generation, answered=True)
+        generation, journalled = input_generation(self.journal.handoff.inputs, message_id, key)
+        done = replace(key, generation=generation if journalled else key.generation, answered=True)
         if inbox or done not in self._answered:
             self._answered.add(done)
             body = {"messageId": message_id, "generation": done.generation}
@@ -387,7 +387,7 @@ class Owner:
             self.start(AgentRequest(RequestKind.REATTACH))
 
     async def _settle_down(self) -> None:
-        """Lets the stream that asked a question end before the next request starts."""
+        """Waits for the stream in which the agent asked for input to end, before the next request starts."""
         while self._work is not None and not self._work.done():  # of several waiting messages, one proceeds
             await asyncio.wait([self._work], timeout=ANSWER_ENDS_S)
             self._driver.stop_following()

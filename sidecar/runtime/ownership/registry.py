@@ -123,8 +123,8 @@ class OwnerRegistry:
                 return None
             # A handoff that this session gave up has no owner and must be claimed again under a new fence.
             given_up = row.released or handoff.state is State.ORPHANED
-            mine = handoff.tip.fence.session == self._node.session and self._node.store.holds(task)
-            if mine and not given_up:
+            owned_here = handoff.tip.fence.session == self._node.session and self._node.store.holds(task)
+            if owned_here and not given_up:
                 caller, context, fold = task_identity(handoff, entries)
                 viewer = ViewBuilder(fold, caller, context, self._node.clock, last_activity_ms(entries))
                 return self._install(handoff, handoff.fence, ShownOutput.fold(entries), viewer)
@@ -213,8 +213,8 @@ class OwnerRegistry:
         task, waits = handoff.task, handoff.state == State.SUSPENDED
         owner = await self.own(task, "input" if waits and await self.may_run() else "")
         if owner is not None:
-            what = f"input {key.key_hash} {key.intent}"
-            position = await owner.journal.in_time.do(what, owner.take_input(body, key, headers))
+            label = f"input {key.key_hash} {key.intent}"
+            position = await owner.journal.in_time.do(label, owner.take_input(body, key, headers))
             if position is not None:
                 return position
         return await self.leave(task, "input", {"input": body, "key": asdict(key)})

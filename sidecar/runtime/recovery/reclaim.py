@@ -64,9 +64,9 @@ async def claim_to_notify(ownership: OwnerRegistry, row: HandoffRow, handoff: Ha
     Returns:
         Whether the task needs nothing but that delivery.
     """
-    owes = handoff.push is not None and handoff.push.standing is DeliveryStatus.OWED
-    word = at_work(handoff.state, due=bool(handoff.due), cancel=handoff.cancel_pending)
-    if not owes or word in WORKING:
+    undelivered = handoff.push is not None and handoff.push.standing is DeliveryStatus.OWED
+    active = at_work(handoff.state, due=bool(handoff.due), cancel=handoff.cancel_pending)
+    if not undelivered or active in WORKING:
         return False
     # Any sidecar can post, but a suspended task should be owned by one that can continue it.
     if ownership.has(row) or await ownership.may_run():

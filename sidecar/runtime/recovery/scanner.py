@@ -142,9 +142,9 @@ class KeyedJobRunner:
             done = True
         except SidecarError as error:
             if self._fails(task).wrong(str(error), self._node.clock.monotonic()) is not None:
-                told = "task %s: recovery failed; retrying until it succeeds: %s"
-                why = str(error).removeprefix(f"task {task}: ").replace(f"task {task}", "it")
-                log.warning(told, task, why, extra=self._extra(task))
+                template = "task %s: recovery failed; retrying until it succeeds: %s"
+                reason = str(error).removeprefix(f"task {task}: ").replace(f"task {task}", "it")
+                log.warning(template, task, reason, extra=self._extra(task))
         except Exception:
             self._fails(task)
             log.exception("task %s: recovery failed", task, extra=self._extra(task))
@@ -202,23 +202,23 @@ class SituationBuilder:
             orphaned_ms: how long this sidecar has seen it without a live owner.
         """
         node = self._node
-        mine = handoff.owner == node.name
+        owned_here = handoff.owner == node.name
         order, given_up, waited_ms = rank(standbys, handoff.task_id), _given_up(entries), orphaned_ms
         if keepers := node.store.keepers(handoff.task_id):  # they see the orphan first, so they rank first
             order.sort(key=lambda name: name not in keepers)
-        if not mine and handoff.owner in order and not given_up:
+        if not owned_here and handoff.owner in order and not given_up:
             # The previous owner is back and its run may have survived: give it time to claim first.
             order = [handoff.owner, *(each for each in order if each != handoff.owner)]
             waited_ms = max(0, orphaned_ms - int(node.patience_s * 1000))
         if (chosen := _chosen(entries)) in order and chosen != node.name:
             # The chosen sidecar goes first. If it does not claim, any other may, including the last owner.
-            order, mine = [chosen, *(each for each in order if each != chosen)], False
+            order, owned_here = [chosen, *(each for each in order if each != chosen)], False
             waited_ms = max(0, orphaned_ms - int(node.patience_s * 1000))
         elif chosen == node.name:
             order = [chosen]
         return Situation(
             claimable=True,
-            mine=mine,
+            mine=owned_here,
             agent_ready=node.link.ready,
             draining=node.draining,
             bound_run=self._bound_run(handoff, entries),
@@ -263,9 +263,9 @@ def _chosen(entries: Sequence[Entry]) -> str:
 
 
 def _given_up(entries: Sequence[Entry]) -> bool:
-    """Returns whether the latest entry about the run says that it is gone or that a new one must start."""
-    said = (each.kind for each in reversed(entries) if each.kind in (Kind.BOUND, Kind.ORPHANED, Kind.RESOLVED))
-    return next(said, None) in (Kind.ORPHANED, Kind.RESOLVED)
+    """Returns whether the run's latest entry says that the run is lost or that a new run must start."""
+    kinds = (each.kind for each in reversed(entries) if each.kind in (Kind.BOUND, Kind.ORPHANED, Kind.RESOLVED))
+    return next(kinds, None) in (Kind.ORPHANED, Kind.RESOLVED)
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -324,11 +324,11 @@ class RecoveryScanner:
                 self._look_after_owners()
                 await self.sweep()
             except StoreError as error:
-                log.warning("looking for orphans failed and will be tried again: %s", error)
+                log.warning("the scan for orphaned tasks failed; will retry: %s", error)
                 node.observer.count("sweep_failures")
                 self._look_again()
             except Exception:
-                log.exception("looking for orphans failed and will be tried again")
+                log.exception("the scan for orphaned tasks failed; will retry")
                 node.observer.count("sweep_failures")
                 self._look_again()
 
@@ -383,31 +383,36 @@ class RecoveryScanner:
         node.sessions = await node.store.sessions.list()
         self._sessions = {row.session: row for row in node.sessions}
         sessions = node.alive(self._sessions.values())
-        living = {row.session for row in sessions}
+        live_sessions = {row.session for row in sessions}
         fit = [row for row in sessions if row.ready and not row.draining and row.group == node.group]
         self._facts.note_agents(ready=node.link.ready or bool(fit))
         with_inbox = set(await node.store.inbox_waiting())
-        mailed = with_inbox | self.inbox_consumer.pending_cancels
+        with_pending = with_inbox | self.inbox_consumer.pending_cancels
         # A sidecar without an agent need not read journals while another sidecar has one.
         stands_by = not (node.link.ready or node.observes) and any(each.session != node.session for each in fit)
         now = node.clock.monotonic()
         orphans: set[str] = set()
         # Local owners look after this session's handoffs, so sweeps include those only now and then.
-        mine = now - self._own_at > SWEEP_OWN_S
-        self._own_at = now if mine else self._own_at
-        but_of = living - {node.session} if mine else living
+        include_own = now - self._own_at > SWEEP_OWN_S
+        self._own_at = now if include_own else self._own_at
+        but_of = live_sessions - {node.session} if include_own else live_sessions
         at_work = await node.store.handoffs_at_work(but_of, promised=node.session)
-        claimable = {row.task: row for row in at_work if self._claimable(row, living)}
+        claimable = {row.task: row for row in at_work if self._claimable(row, live_sessions)}
         for task in own_share_first([*claimable], [each.name for each in fit], node.name):
             row = claimable[task]
             orphans.add(row.task)
             orphaned_ms = self._orphans.waited_ms(row, now)
-            if stands_by and row.task not in mailed and orphaned_ms < LEFT_TO_OTHERS_MS and self._others_may(row):
+            if (
+                stands_by
+                and row.task not in with_pending
+                and orphaned_ms < LEFT_TO_OTHERS_MS
+                and self._others_may(row)
+            ):
                 continue
             # The sidecar that just gave it up ranks last, even if its session still reports a ready agent.
             standbys = sorted(each.name for each in fit if not (row.released and each.session == row.owner))
             self._job_runner.run(
-                row.task, self._recover(row, standbys, orphaned_ms, has_inbox=row.task in mailed)
+                row.task, self._recover(row, standbys, orphaned_ms, has_inbox=row.task in with_pending)
             )
         for task in sorted(with_inbox - orphans):
             self._job_runner.run(task, self._take_mail_in(task))
@@ -433,9 +438,7 @@ class RecoveryScanner:
         owner = self._ownership.owners.get(task)
         return owner.journal.fence.n if owner else 0
 
-    async def _recover(
-        self, row: HandoffRow, standbys: list[str], orphaned_ms: int, *, has_inbox: bool
-    ) -> None:
+    async def _recover(self, row: HandoffRow, standbys: list[str], orphaned_ms: int, *, has_inbox: bool) -> None:
         """Takes over an orphan if it is this sidecar's turn, and then processes its inbox."""
         if not (has_inbox and await self.inbox_consumer.cancels(row.task)):
             await self._take(row, standbys, orphaned_ms)
@@ -451,13 +454,17 @@ class RecoveryScanner:
         since = node.clock.monotonic() - orphaned_ms / 1000
         entries = await self._ownership.journal(row.task, row.voter.tip)
         handoff = Handoff.fold(row.task, entries)
-        ours = handoff.dispatched.get("group", node.group) == node.group
-        theirs = node.observes and handoff.owner != node.name
-        told = not theirs and ours and await claim_to_notify(self._ownership, row, handoff, self._reason(row))
-        if theirs or told or handoff.state in FINAL:
+        same_group = handoff.dispatched.get("group", node.group) == node.group
+        observe_only = node.observes and handoff.owner != node.name
+        notified = (
+            not observe_only
+            and same_group
+            and await claim_to_notify(self._ownership, row, handoff, self._reason(row))
+        )
+        if observe_only or notified or handoff.state in FINAL:
             return
         decision: Decision = Wait("other_group")
-        if ours:
+        if same_group:
             decision = decide(handoff, self._facts.of(handoff, entries, standbys, orphaned_ms), self._limits)
         if isinstance(decision, Wait):
             if decision.ms is not None:
@@ -476,8 +483,8 @@ class RecoveryScanner:
             return
         as_decided = owner.journal.handoff is handoff and (owner.journal.bound_ahead or handoff.tip.seq == seq + 1)
         after = () if as_decided else await self._after(owner, seq)
-        news = any(entry.kind is not Kind.CLAIMED for entry in after)
-        if news or await self.inbox_consumer.cancels(row.task):
+        changed = any(entry.kind is not Kind.CLAIMED for entry in after)
+        if changed or await self.inbox_consumer.cancels(row.task):
             # The journal changed between the decision and the claim: let the next sweep decide again.
             self._own_at = 0.0
             node.kick.set()

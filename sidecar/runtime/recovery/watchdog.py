@@ -60,7 +60,11 @@ class AgentWatchdog:
 
     def _give_up(self) -> None:
         runs = [owner for owner in self._owners() if owner.working]
-        log.error("the agent at %s hangs: giving up its %d runs", self._node.link.endpoint, len(runs))
+        log.error(
+            "the agent at %s hangs: giving up its %d runs so that they can be taken over",
+            self._node.link.endpoint,
+            len(runs),
+        )
         self._node.link.hung()
         for owner in runs:
             owner.agent_lost("agent_hangs")

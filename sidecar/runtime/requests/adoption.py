@@ -130,14 +130,14 @@ class TaskAdopter:
         A run must not have two owners. The agent's ids are not indexed, so this searches the tasks that began with
         the same message or share the context.
         """
-        store, alike = self._node.store, list[str]()
+        store, candidates = self._node.store, list[str]()
         if past.message is not None:
             key = MessageKey(caller.tenant, caller.principal, None, past.message["messageId"])
-            alike += [row.task_id for row in (await store.keys(key_hash(key)))[-ALIKE_MOST:]]
+            candidates += [row.task_id for row in (await store.keys(key_hash(key)))[-ALIKE_MOST:]]
         if past.context:
             views, _, _ = await store.list_tasks(ListQuery(past.context, page_size=ALIKE_MOST), caller, 0)
-            alike += [view.task_id for view in views]
-        for other in dict.fromkeys(alike):
+            candidates += [view.task_id for view in views]
+        for other in dict.fromkeys(candidates):
             if other != task and await was_bound(store, other, task):
                 return True
         return False

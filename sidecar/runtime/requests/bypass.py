@@ -107,7 +107,7 @@ class Bypass:
             if reason:
                 log.error("messages go to the agent unjournalled: %s", reason)
             else:
-                log.warning("messages are journalled again")
+                log.warning("messages are journalled again: the store accepts writes")
         return self._told
 
     async def passes(self, task_id: str | None) -> bool:
@@ -151,7 +151,7 @@ class UnjournalledTaskService:
 
     @property
     def past(self) -> UnjournalledTaskService:
-        """This object itself, since it already bypasses the journal."""
+        """Returns ``self``, since this service already bypasses the journal."""
         return self
 
     async def passes(self, task_id: str | None) -> bool:  # noqa: ARG002 - part of the interface
@@ -233,8 +233,8 @@ def _raise_for(end: RunEnd | None) -> None:
         return
     if end.error is not None or end.response is not None:
         error = error_of(end)
-        told = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
-        raise told.with_response(end.response)
+        rpc_error = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
+        raise rpc_error.with_response(end.response)
     if end.kind is EndKind.REFUSED:
         raise AgentUnavailable(end.detail)
     raise AgentError(unusable_response(end))

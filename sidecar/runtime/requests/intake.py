@@ -109,7 +109,10 @@ class Intake:
             body |= headers_to_store(node, call.headers) | ({"unary": True} if call.unary else {})
             if await self._ownership.dispatch(task, body, row, call):
                 return AcceptedMessage(task, 0, False, key.message_id, row)
-        raise A2AFault("Internal", f"message {key.message_id} could not be dispatched: its key is contended")
+        raise A2AFault(
+            "Internal",
+            f"message {key.message_id} could not be dispatched: concurrent requests use the same messageId",
+        )
 
     async def _repeated(
         self, rows: list[KeyRow], wanted: str, message_id: str, *, durable: bool, later: bool = False

@@ -46,7 +46,7 @@ class TaskPushConfigs:
         self._node, self._ownership, self._reading = node, ownership, reading
 
     async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
-        """See ``ports.PushConfigs``."""
+        """Creates or replaces a task's push notification configuration, and returns it."""
         task = required(params, "taskId")
         required(params, "url")
         await self._visible(task, caller)
@@ -55,7 +55,7 @@ class TaskPushConfigs:
         return config.answer(kept, id_, task)
 
     async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
-        """See ``ports.PushConfigs``."""
+        """Returns one of a task's push notification configurations."""
         task, id_ = required(params, "taskId"), required(params, "id")
         await self._visible(task, caller)
         found = (await self._known(task, caller, headers)).get(id_)
@@ -64,7 +64,7 @@ class TaskPushConfigs:
         return self._shown(found, id_, task)
 
     async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
-        """See ``ports.PushConfigs``."""
+        """Lists a task's push notification configurations."""
         task = required(params, "taskId")
         size, token = whole(params, "pageSize", 0, PAGE_SIZE_MAX), optional(params, "pageToken")
         await self._visible(task, caller)
@@ -74,17 +74,17 @@ class TaskPushConfigs:
         return {name: value for name, value in found.items() if value}
 
     async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
-        """See ``ports.PushConfigs``."""
+        """Deletes one of a task's push notification configurations."""
         task, id_ = required(params, "taskId"), required(params, "id")
         await self._visible(task, caller)
         handoff = await self._handoff(task)
-        ours = id_ in (handoff.push or Outbox()).receivers
-        if ours:
+        journalled = id_ in (handoff.push or Outbox()).receivers
+        if journalled:
             await self._bring(task, push.deletion(id_))
         try:
             await self._delete_at_agent(handoff, id_, caller, headers)
         except (AgentError, A2AFault):
-            if not ours and handoff.terminal is None:
+            if not journalled and handoff.terminal is None:
                 raise  # the agent may go on posting to it
 
     async def taken_off(self, call: SendCall) -> SendCall:

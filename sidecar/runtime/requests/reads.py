@@ -116,7 +116,7 @@ class TaskQueries:
         return (await self._follow(task)).holder
 
     async def list(self, query: ListQuery, caller: Caller) -> ListPage:
-        """See ``ports.TaskService.list``."""
+        """Returns one page of the caller's tasks that match the query."""
         views, total, next_after = await self._node.store.list_tasks(query, caller, LISTED_AT_ONCE_BYTES)
         one, several = asyncio.Lock(), asyncio.Semaphore(LISTED_AT_ONCE)
 

@@ -60,8 +60,8 @@ class LegacyService(Service):
     async def _card(self, scope: Scope, params: Json) -> bytes:
         """Returns the extended card if there is one, else the public card. 0.3 has one method for both."""
         public: Any = jsontext.parse(self._desk.text)
-        can: Any = public.get("capabilities") or {}
-        if not (public.get("supportsAuthenticatedExtendedCard") or can.get("extendedAgentCard")):
+        capabilities: Any = public.get("capabilities") or {}
+        if not (public.get("supportsAuthenticatedExtendedCard") or capabilities.get("extendedAgentCard")):
             return await self._plain_card(scope)
         if "JSONRPC" in self._desk.legacy:
             return await self._extended(scope, "agent/getAuthenticatedExtendedCard", params, V03)

@@ -89,8 +89,8 @@ def message_of(text: bytes, kind: type[Message]) -> Message:
 
 def unencodable_error(error: Exception) -> A2AFault:
     """Returns the error for an answer that protobuf cannot represent."""
-    told = f"The agent's answer cannot be carried over gRPC; use another binding: {error}"
-    return A2AFault("InvalidAgentResponse", told)
+    message = f"The agent's answer cannot be carried over gRPC; use another binding: {error}"
+    return A2AFault("InvalidAgentResponse", message)
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -115,16 +115,16 @@ def status_of(error: Exception) -> GrpcStatus:
     A retryable store error or a drain is UNAVAILABLE, like 503 over HTTP+JSON, so that a proxy may try another
     sidecar.
     """
-    told = status_object(error_of(error))["error"]
-    code = getattr(StatusCode, told["status"])
+    error_object = status_object(error_of(error))["error"]
+    code = getattr(StatusCode, error_object["status"])
     agent = response_of(error)
     if agent is not None and not agent.rest_only and (code is StatusCode.INTERNAL or agent.status in BUSY):
         code = getattr(StatusCode, grpc_status_of(agent.status))
     if error is DRAINED or (isinstance(error, StoreError) and error.retryable):
         code = StatusCode.UNAVAILABLE
-    text = str(told["message"]).encode("utf-8", "replace")[:TEXT_BYTES_MAX].decode("utf-8", "ignore")
+    text = str(error_object["message"]).encode("utf-8", "replace")[:TEXT_BYTES_MAX].decode("utf-8", "ignore")
     status = status_pb2.Status(code=code.value[0], message=text)
-    for detail in filter(None, map(_packed, told["details"])):
+    for detail in filter(None, map(_packed, error_object["details"])):
         if status.ByteSize() + detail.ByteSize() < TEXT_BYTES_MAX + DETAILS_BYTES_MAX:
             status.details.append(detail)
     return status_to_grpc(status)

@@ -91,7 +91,7 @@ class Service:
         return grpc.method_handlers_generic_handler(self.service.full_name, methods)
 
     async def _params(self, name: str, request: bytes) -> Json:
-        """Converts a request to the method ``name`` to A2A 1.0 parameters."""
+        """Converts a request for the gRPC method ``name`` to A2A 1.0 parameters."""
         if len(request) < LARGE_BYTES:
             return normalise_request(name, params_of(name, request))
         return normalise_request(name, await asyncio.to_thread(params_of, name, request))
@@ -107,7 +107,7 @@ class Service:
         return status_of(error)
 
     def _method(self, name: str, operation: Operation) -> Method:
-        give = self._stream if operation.streaming else self._answer
+        handle = self._stream if operation.streaming else self._answer
 
         async def method(request: bytes, context: ServicerContext) -> Message | None:
             self._observer.count("front.requests", method=operation.name)
@@ -120,7 +120,7 @@ class Service:
                     return await self._message(operation, await self._card(scope, params))
                 caller = caller_of(params, self._desk.tenant("GRPC"))
                 call = call_of(scope, params, operation, len(request), caller)
-                return await give(operation, replace(call, protocol=self.version), context)
+                return await handle(operation, replace(call, protocol=self.version), context)
             except Exception as error:
                 self._observer.count("front.errors", kind=type(error).__name__)
                 code, text, details = self._refusal(error)
@@ -133,8 +133,8 @@ class Service:
     async def _answer(self, operation: Operation, call: Call, context: ServicerContext) -> Message | None:
         """Handles a unary call."""
         asked = await self._operations.whose(operation, call.params)
-        if said := self._said(asked, call):
-            await context.send_initial_metadata(said)
+        if metadata := self._said(asked, call):
+            await context.send_initial_metadata(metadata)
         if operation.kind == "send":
             return await self._attended("front.answers", self._send(asked, operation, call, context))
         if unary := asked.unary.get(operation.name):
@@ -248,8 +248,8 @@ class Service:
         error = value.get("error") if isinstance(value, dict) else None
         if not isinstance(error, dict) or type(error.get("code")) is not int:
             raise unusable_card_error(answer.status)
-        told = RpcError(error["code"], str(error.get("message", "")), error.get("data"))
-        raise told.with_response(answer if answer.status >= 400 else None)
+        rpc_error = RpcError(error["code"], str(error.get("message", "")), error.get("data"))
+        raise rpc_error.with_response(answer if answer.status >= 400 else None)
 
 
 def _told(asked: Operations, sent: AcceptedMessage, context: ServicerContext) -> None:
