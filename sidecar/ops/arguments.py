@@ -88,8 +88,10 @@ def add_orders(
         asking: help texts, by name, for the options that select the sidecar to contact.
     """
     store = [row for row in options if row.name in reading]
-    whom = [replace(row, text=asking[row.name]) for row in options if row.name in asking and row not in store]
-    rows = [*store, *whom, *(row for row in options if row.name == "cluster_secret_file")]
+    target_options = [
+        replace(row, text=asking[row.name]) for row in options if row.name in asking and row not in store
+    ]
+    rows = [*store, *target_options, *(row for row in options if row.name == "cluster_secret_file")]
     for name, (text, actions) in helptext.WAITING.items():
         parser = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
         known = parser.add_subparsers(dest="action", metavar="ACTION", parser_class=type(parser), required=True)

@@ -38,8 +38,8 @@ def send_order(config: Config, path: str, order: Mapping[str, Any]) -> tuple[int
     body = orjson.dumps({**order, "by": current_operator()})
     secret = cluster_secret(config).encode()
     headers = {"content-type": JSON, **({PROOF: proof(secret, path, body)} if secret else {})}
-    _, status, said = control_request(config.host, config.control_port, "POST", path, body, headers)
-    return status, said
+    _, status, payload = control_request(config.host, config.control_port, "POST", path, body, headers)
+    return status, payload
 
 
 def report_failed_order(screen: CommandOutput, status: int, said: Report) -> None:
@@ -60,7 +60,10 @@ def control_request(
         ConfigError: the control port is disabled, or no sidecar answers there.
     """
     if not port:
-        raise ConfigError("the control port is off", "set --control-port to the running sidecar's control port")
+        raise ConfigError(
+            "cannot contact the sidecar: the control port is off",
+            "set --control-port to the running sidecar's control port",
+        )
     import httpx  # noqa: PLC0415 - commands that only read a store import this module too
 
     there = _EVERYWHERE.get(host, host).strip("[]")
@@ -103,7 +106,7 @@ def current_operator() -> str:
 
 def _read(body: bytes) -> Report:
     try:
-        said = orjson.loads(body)
+        payload = orjson.loads(body)
     except orjson.JSONDecodeError:
         return {}
-    return said if isinstance(said, dict) else {}
+    return payload if isinstance(payload, dict) else {}

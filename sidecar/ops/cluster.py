@@ -46,13 +46,13 @@ def change(screen: CommandOutput, config: Config, action: str, what: str) -> int
     Raises:
         ConfigError: no sidecar answers, or it has no peers.
     """
-    status, said = _ordered(config, action, what)
+    status, response = _ordered(config, action, what)
     if screen.json:
-        screen.object(said)
+        screen.object(response)
     elif status == HTTPStatus.OK:
-        _done(screen, said)
+        _done(screen, response)
     else:
-        report_failed_order(screen, status, said)
+        report_failed_order(screen, status, response)
     return OK if status == HTTPStatus.OK else WRONG
 
 
@@ -71,16 +71,16 @@ def force(screen: CommandOutput, config: Config, lost: str, *, sure: bool) -> in
     Raises:
         ConfigError: no sidecar answers, or it has no peers.
     """
-    status, said = _ordered(config, "force" if sure else "plan", lost)
+    status, response = _ordered(config, "force" if sure else "plan", lost)
     if screen.json:
-        screen.object(said)
+        screen.object(response)
     elif status != HTTPStatus.OK:
-        report_failed_order(screen, status, said)
+        report_failed_order(screen, status, response)
     else:
-        for line in _given_up(said):
+        for line in _given_up(response):
             screen.line(visible(line, 10 * _WIDEST))
         if sure:
-            _done(screen, said)
+            _done(screen, response)
         else:
             screen.line(paint("NOTHING WAS DONE", _YELLOW, on=screen.colour) + "  add --yes to apply it")
     return OK if sure and status == HTTPStatus.OK else WRONG
@@ -177,13 +177,13 @@ def _heard(gossip: Report) -> str:
 def _member(each: Report, *, formed: bool) -> tuple[Row, str]:
     address = "(this sidecar)" if each["itself"] else each["address"] or "-"
     reached = "yes" if each["reached"] else f"no: {each['why']}"
-    stranger = formed and each["voter"] and not each["member"]
+    non_member = formed and each["voter"] and not each["member"]
     version = "-" if each["list"] is None else str(each["list"])
     row = (
         each["name"] or "?", each["voter"][:_ID_SHOWN] or "?", version, address,
-        f"{reached}, but is not a member" if stranger else reached,
+        f"{reached}, but is not a member" if non_member else reached,
     )  # fmt: skip
-    return row, _RED if stranger or not each["reached"] else ""
+    return row, _RED if non_member or not each["reached"] else ""
 
 
 def _session(each: Report) -> tuple[Row, str]:
@@ -195,11 +195,11 @@ def _session(each: Report) -> tuple[Row, str]:
         state, colour = "draining", _YELLOW
     else:
         state, colour = ("ready", "") if each["ready"] else ("no agent", _YELLOW)
-    heard = f"{each['age_ms'] / 1000:.1f} s"
+    last_heard = f"{each['age_ms'] / 1000:.1f} s"
     row = (
         each["name"],
         each["session"][:_ID_SHOWN],
-        heard,
+        last_heard,
         state,
         each["role"],
         each["group"] or "-",

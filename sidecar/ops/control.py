@@ -202,5 +202,5 @@ async def _not_allowed(request: Request, _: Exception) -> Response:
 
 
 async def _internal_error(_request: Request, _error: Exception) -> Response:
-    """Announces that the connection will close: Starlette re-raises the error, and uvicorn then closes it."""
+    """Answers an unhandled error with ``Connection: close``, because uvicorn then closes the connection."""
     return PlainTextResponse("Internal Server Error", 500, {"connection": "close"})

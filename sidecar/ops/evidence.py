@@ -47,23 +47,23 @@ def document(verdict: Verdict, entries: Sequence[Entry]) -> Json:
         verdict: the result of verifying the journal.
         entries: the journal. The first invalid entry and all later ones are ignored.
     """
-    sound = entries[: verdict.entries]
-    handoff, _ = fold_valid_prefix(verdict.task, sound)
-    said = handoff.dispatched
-    key = said.get("key") or {}
+    valid = entries[: verdict.entries]
+    handoff, _ = fold_valid_prefix(verdict.task, valid)
+    payload = handoff.dispatched
+    key = payload.get("key") or {}
     return {
         "task": verdict.task,
         "handoff": handoff.handoff_id,
         "message": key.get("messageId"),
         "tenant": key.get("tenant"),
         "principal": key.get("principal"),
-        "intent": said.get("intent"),
+        "intent": payload.get("intent"),
         "state": str(handoff.state),
         "attempts": handoff.attempts,
-        "owners": [row(entry) for entry in sound if entry.kind in (Kind.CLAIMED, Kind.ORPHANED)],
-        "words": [{**row(entry), "body": _body(entry)} for entry in sound if entry.kind in _TOLD],
-        "receipts": receipts(sound),
-        "result": _result(sound),
+        "owners": [row(entry) for entry in valid if entry.kind in (Kind.CLAIMED, Kind.ORPHANED)],
+        "words": [{**row(entry), "body": _body(entry)} for entry in valid if entry.kind in _TOLD],
+        "receipts": receipts(valid),
+        "result": _result(valid),
         "journal": verdict.as_json(),
     }
 
@@ -90,8 +90,10 @@ def journal_events(entries: Sequence[Entry]) -> Iterator[Json]:
             body = _body(entry)
             if body.get("streamed"):
                 continue  # this entry only closes a stream of Messages
-            said = body.get("event") or ({"error": body.get("error")} if body else {"erased": entry.body is None})
-            yield {**_place(entry), **said}
+            payload = body.get("event") or (
+                {"error": body.get("error")} if body else {"erased": entry.body is None}
+            )
+            yield {**_place(entry), **payload}
 
 
 def _place(entry: Entry) -> Json:

@@ -35,7 +35,7 @@ _UNFINISHED = (
     "verify TASK` against the store to check)"
 )
 _MOVED_TRIES = 20
-_LISTS = "`dhp-sidecar tasks` lists them"
+_LISTS = "`dhp-sidecar tasks` lists the task ids"
 
 
 class JournalReader(Protocol):
@@ -131,7 +131,7 @@ def resolve(shelf: JournalReader, prefix: str) -> str:
 def tasks(
     shelf: JournalReader, screen: CommandOutput, *, limit: int, state: str = "", idle_before: int | None = None
 ) -> int:
-    """Lists tasks, newest first. With ``idle_before``, only those waiting for their client since before then.
+    """Lists tasks, newest first; with ``idle_before``, only tasks waiting for their client since before that time.
 
     Raises:
         ConfigError: ``state`` is neither a handoff state nor a task state.
@@ -250,7 +250,7 @@ def _read(shelf: JournalReader, task: str) -> Sequence[Entry]:
     try:
         return shelf.entries(task)
     except BridgeError as error:
-        raise Unreadable(f"task {task}: {error}", "`dhp-sidecar verify` checks the others") from error
+        raise Unreadable(f"task {task}: {error}", "`dhp-sidecar verify` checks the other journals") from error
 
 
 def verdict_of(shelf: JournalReader, task: str) -> Verdict:
@@ -328,7 +328,7 @@ class PushJournalReader(Protocol):
 
 
 def list_undelivered(shelf: PushJournalReader, screen: CommandOutput) -> int:
-    """Lists every receiver that has undelivered events, with the reason."""
+    """Lists every push notification receiver that has undelivered events, with the reason."""
     found = 0
     for task in shelf.told():
         try:

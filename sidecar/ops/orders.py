@@ -93,17 +93,17 @@ async def order_response(work: Awaitable[Mapping[str, Any]]) -> Answer:
 def parse_json_object(body: bytes) -> dict[str, Any]:
     """Parses a request body as a JSON object. Returns {} for anything else."""
     try:
-        said = orjson.loads(body)
+        fields = orjson.loads(body)
     except orjson.JSONDecodeError:
         return {}
-    return said if isinstance(said, dict) else {}
+    return fields if isinstance(fields, dict) else {}
 
 
 def _order(body: bytes) -> MemberOrder | None:
-    said = parse_json_object(body)
-    action, what, cluster, version = (said.get(name) for name in ("action", "what", "cluster", "list"))
-    by = said.get("by", "")
-    fits = action in ACTIONS and isinstance(what, str) and what and isinstance(cluster, str)
-    if not fits or type(version) is not int or not isinstance(by, str):
+    fields = parse_json_object(body)
+    action, what, cluster, version = (fields.get(name) for name in ("action", "what", "cluster", "list"))
+    by = fields.get("by", "")
+    valid = action in ACTIONS and isinstance(what, str) and what and isinstance(cluster, str)
+    if not valid or type(version) is not int or not isinstance(by, str):
         return None
     return MemberOrder(str(action), str(what), str(cluster), version, visible(by, BY_MAX) or "an operator")

@@ -40,9 +40,9 @@ def ask(url: str, timeout_s: float = TIMEOUT_S) -> tuple[bool, str]:
 
 def main(argv: Sequence[str]) -> int:
     """Probes once and returns 0 if healthy. Prints the response to standard output for the container engine."""
-    well, said = ask(argv[0] if argv else URL)
-    sys.stdout.write(f"{said}\n")
-    return 0 if well else 1
+    healthy, summary = ask(argv[0] if argv else URL)
+    sys.stdout.write(f"{summary}\n")
+    return 0 if healthy else 1
 
 
 if __name__ == "__main__":

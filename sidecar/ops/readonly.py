@@ -44,7 +44,7 @@ class StoreJournalReader:
         self._reads, self._runner = reads, runner
 
     def views(self) -> Iterator[TaskView]:
-        """Yields all callers' task views: first those on no client's list, then the listed ones, newest first."""
+        """Yields all callers' task views: first the tasks that ListTasks omits, then the rest, newest first."""
         for row in self._runner.run(self._reads.open_handoffs()):
             view = self._runner.run(self._reads.view(row.task))
             if view is not None and not view.listed:
@@ -52,8 +52,8 @@ class StoreJournalReader:
         for task in self._runner.run(self._reads.ended_work()):
             if (view := self.view(task)) is not None:
                 yield view
-        everybody = [self._listed(caller) for caller in self._runner.run(self._reads.callers())]
-        yield from merge(*everybody, key=lambda view: (view.status_at, view.task_id), reverse=True)
+        per_caller = [self._listed(caller) for caller in self._runner.run(self._reads.callers())]
+        yield from merge(*per_caller, key=lambda view: (view.status_at, view.task_id), reverse=True)
 
     def _listed(self, caller: Caller) -> Iterator[TaskView]:
         query: ListQuery | None = ListQuery(page_size=100)
@@ -154,17 +154,17 @@ def read(screen: CommandOutput, config: Config, given: argparse.Namespace) -> in
             return inspect.verify_export(screen, sys.stdin.buffer)
         with _opened(given.file) as lines:
             return inspect.verify_export(screen, lines)
-    with open_journals(config.store.url) as shelf:
+    with open_journals(config.store.url) as reader:
         if given.command in _ABOUT_ONE:
-            return _ABOUT_ONE[given.command](shelf, screen, given.task)
+            return _ABOUT_ONE[given.command](reader, screen, given.task)
         if given.command == "tasks" and given.untold:
-            return list_undelivered(shelf, screen)
+            return list_undelivered(reader, screen)
         if given.command == "tasks":
             before = int((time.time() - config.front.idle_limit_s) * 1000) if given.idle else None
-            return inspect.tasks(shelf, screen, limit=given.limit, state=given.state, idle_before=before)
+            return inspect.tasks(reader, screen, limit=given.limit, state=given.state, idle_before=before)
         if given.command == "show":
-            return inspect.show(shelf, screen, given.task, everything=given.all)
-        return inspect.verify_store(shelf, screen, given.task or "")
+            return inspect.show(reader, screen, given.task, everything=given.all)
+        return inspect.verify_store(reader, screen, given.task or "")
 
 
 def _opened(file: str) -> BinaryIO:

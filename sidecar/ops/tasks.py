@@ -53,14 +53,14 @@ def run_task_command(screen: CommandOutput, config: Config, given: argparse.Name
         direct: executes an order about a worker's handoff.
     """
     action = getattr(given, "action", given.command)
-    with open_journals(config.store.url) as shelf:
+    with open_journals(config.store.url) as reader:
         if action == "list":
-            return list_reviews(shelf, screen) if given.command == "review" else list_dead_letters(shelf, screen)
+            return list_reviews(reader, screen) if given.command == "review" else list_dead_letters(reader, screen)
         if action == "show":
-            return inspect.show(shelf, screen, given.task)
-        task = inspect.resolve(shelf, given.task)
+            return inspect.show(reader, screen, given.task)
+        task = inspect.resolve(reader, given.task)
         try:
-            entries = shelf.entries(task)
+            entries = reader.entries(task)
             workers, review = is_worker_journal(entries), _in_review(entries) or {}
         except BridgeError as error:
             raise StoreCorrupt(f"task {task}: {error}", "restore the store from a backup") from error
@@ -68,18 +68,20 @@ def run_task_command(screen: CommandOutput, config: Config, given: argparse.Name
         asked = f"task {task}: this would permanently erase its content on all hosts"
         unsure = {"code": "not_sure", "detail": asked, "hint": "add --yes to confirm", "changed": False}
         return _answer(screen, task, http.client.CONFLICT, unsure)
-    said = {name: value for name in _SAID if (value := getattr(given, name, None))}
+    details = {name: value for name in _SAID if (value := getattr(given, name, None))}
     if done := getattr(given, "done", None):
-        said["done"] = results(done, [each["step"] for each in review.get("effects") or ()])
+        details["done"] = results(done, [each["step"] for each in review.get("effects") or ()])
     if workers:
         return _directly(
-            screen, TaskOrder(action, task, current_operator(), **said), _of_erased if erased(entries) else direct
+            screen,
+            TaskOrder(action, task, current_operator(), **details),
+            _of_erased if erased(entries) else direct,
         )
-    if "deadline" in said:
+    if "deadline" in details:
         raise ConfigError(
             "--deadline applies only to workers' handoffs, not to a client's task", "remove --deadline"
         )
-    return order(screen, config, action, task, said)
+    return order(screen, config, action, task, details)
 
 
 def purge(screen: CommandOutput, config: Config, days: float, delete: Callable[[int], tuple[int, int]]) -> int:
@@ -169,11 +171,11 @@ def results(given: Sequence[str], asked: Iterable[str]) -> Json:
     """
     found: Json = {}
     for each in given:
-        meant = max((step for step in asked if f"{each}=".startswith(f"{step}=")), key=len, default="")
-        step = meant or each.partition("=")[0]
+        matched = max((step for step in asked if f"{each}=".startswith(f"{step}=")), key=len, default="")
+        step = matched or each.partition("=")[0]
         equals, text = each[len(step) :][:1], each[len(step) + 1 :]
         if step in found:
-            raise ConfigError(f"--done gives the result of {step} twice", "give it once")
+            raise ConfigError(f"--done gives the result of {step} twice", "pass --done only once for each step")
         try:
             found[step] = orjson.loads(text) if equals else None
         except orjson.JSONDecodeError:
@@ -191,21 +193,21 @@ def _list(
 ) -> int:
     found = 0
     for view in shelf.views():
-        said = _said(shelf, view, of) if view.state in states else None
-        if said is not None or (State.REVIEW in states and view.state not in FINAL):
-            said = _bad_evidence(shelf, view) or said
-        if said is None:
+        details = _said(shelf, view, of) if view.state in states else None
+        if details is not None or (State.REVIEW in states and view.state not in FINAL):
+            details = _bad_evidence(shelf, view) or details
+        if details is None:
             continue
         found += 1
         if screen.json:
-            screen.object({"task": view.task_id, "context": view.context_id, **said})
+            screen.object({"task": view.task_id, "context": view.context_id, **details})
             continue
-        since = day(said["since"]) if "since" in said else ""
-        word = paint(visible(str(said["reason"])), _RED, on=screen.colour)
+        since = day(details["since"]) if "since" in details else ""
+        word = paint(visible(str(details["reason"])), _RED, on=screen.colour)
         screen.line(f"{view.task_id}  {since}  {word}".rstrip())
-        if said.get("detail"):
-            screen.line(f"    {visible(str(said['detail']), _WIDEST)}")
-        for line in _questions(said):
+        if details.get("detail"):
+            screen.line(f"    {visible(str(details['detail']), _WIDEST)}")
+        for line in _questions(details):
             screen.line(f"    {line}")
     if not found and not screen.json:
         screen.line(none)

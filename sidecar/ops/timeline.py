@@ -202,8 +202,8 @@ def _dispatched(body: Body) -> str:
 
 
 def _claimed(body: Body, runs: int) -> str:
-    so_far = f", {runs} {'run' if runs == 1 else 'runs'} so far" if runs else ""
-    return f"by {visible(body['owner'])}: {visible(str(body.get('reason', '?')))}{so_far}"
+    run_count = f", {runs} {'run' if runs == 1 else 'runs'} so far" if runs else ""
+    return f"by {visible(body['owner'])}: {visible(str(body.get('reason', '?')))}{run_count}"
 
 
 def _bound(body: Body, runs: int) -> str:
@@ -240,18 +240,18 @@ def _parts(parts: Any) -> str:
 
 
 def _terminal(body: Body) -> str:
-    said = [visible(str(body["reason"]))] if body.get("reason") else []
+    phrases = [visible(str(body["reason"]))] if body.get("reason") else []
     if isinstance(body.get("event"), dict):
-        said.append(_event(body))
+        phrases.append(_event(body))
     if isinstance(body.get("error"), dict):
-        said.append(f"error {body['error'].get('code')}: {visible(str(body['error'].get('message')))}")
-    return "  ".join(said)
+        phrases.append(f"error {body['error'].get('code')}: {visible(str(body['error'].get('message')))}")
+    return "  ".join(phrases)
 
 
 def _step(body: Body) -> str:
-    said = [f"checkpoint {visible(str(body['state']))}"] if "state" in body else []
+    phrases = [f"checkpoint {visible(str(body['state']))}"] if "state" in body else []
     marks = (f"effect {mark['step']:.40}: {mark['phase']}" for mark in body.get("receipts") or ())
-    return ", ".join([*said, *map(visible, marks)])
+    return ", ".join([*phrases, *map(visible, marks)])
 
 
 def _push(body: Body) -> str:

@@ -138,10 +138,10 @@ def _erased(task: str, entries: Sequence[Entry], stored: Stored | None) -> Verdi
     if wrong:
         return _found(handoff, wrong)
     by = erased_by(entries)
-    who = f"by {visible(by[0])} at {day(by[1])}" if by else "; this copy does not say by whom"
+    author = f"by {visible(by[0])} at {day(by[1])}" if by else "; this copy does not say by whom"
     found = _found(handoff, *(_cut_off(handoff, stored) if stored is not None else ()))
     return replace(
-        found, note=f"its content was erased {who}: hashes, order and transitions hold".replace(" ;", ";")
+        found, note=f"its content was erased {author}: hashes, order and transitions hold".replace(" ;", ";")
     )
 
 
@@ -149,9 +149,9 @@ def _given_up(entries: Sequence[Entry]) -> str:
     """Returns a warning if a forced voter change may have lost committed entries, otherwise ""."""
     for entry in entries:
         if entry.kind is Kind.VOTERS and (body := parse_stored(entry.body or b"{}")).get("forced"):
-            who = visible(str(body["forced"]))
+            author = visible(str(body["forced"]))
             return (
-                f"entry {entry.seq} was forced by {who}: a majority was lost, so entries just before it may be "
+                f"entry {entry.seq} was forced by {author}: a majority was lost, so entries just before it may be "
                 "missing"
             )
     return ""

@@ -98,7 +98,7 @@ def supervise(given: argparse.Namespace) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopped.set())
     until = time.monotonic() + (given.seconds or float("inf"))
-    say = _in_json if given.json else _in_words
+    print_event = _in_json if given.json else _in_words
     try:
         where, called = file_of(given.root), name("ID", given.id)
         store = Store(given.root)
@@ -108,10 +108,10 @@ def supervise(given: argparse.Namespace) -> int:
     watch = OrphanMonitor(
         store, store_monitor, WorkerLauncher(given.start or [], given.at_once if given.start else 0), called
     )
-    say({"event": "watches", "store": store_monitor.location})
+    print_event({"event": "watches", "store": store_monitor.location})
     trouble = ""
     while not stopped.is_set() and time.monotonic() < until:
-        trouble = _look(watch.look, say, trouble)
+        trouble = _look(watch.look, print_event, trouble)
         stopped.wait(min(LOOK_S, max(0.0, until - time.monotonic())))
     store_monitor.close()
     store.close()
@@ -119,10 +119,10 @@ def supervise(given: argparse.Namespace) -> int:
 
 
 def _look(look: Callable[[], Iterator[Json]], say: Callable[[Json], None], trouble: str) -> str:
-    """Polls once and returns the store's error code, or "". An error is printed only if its code is new."""
+    """Polls the store once and returns its error code, or "". Prints an error only if the code has changed."""
     try:
-        for told in look():
-            say(told)
+        for event in look():
+            say(event)
     except StoreError as error:
         if error.code != trouble:
             say({"event": TROUBLE, "reason": error.code, "detail": str(error)})

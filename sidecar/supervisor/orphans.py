@@ -73,16 +73,16 @@ def settle_orphan(store: Store, task: str, by: str) -> Finding | None:
         return None
     cap = DEADLINE if passed(work.intent["contract"]["deadline"]) else work.over
     if cap:
-        said = used_up(cap)
-        draft = Draft(Kind.FAILED if folded.attempts else Kind.EXPIRED, write(said))
+        details = used_up(cap)
+        draft = Draft(Kind.FAILED if folded.attempts else Kind.EXPIRED, write(details))
     elif gone:
-        said = _death(folded.owner, gone)
-        draft = Draft(Kind.ORPHANED, write({**said, "by": by}))
+        details = _death(folded.owner, gone)
+        draft = Draft(Kind.ORPHANED, write({**details, "by": by}))
     else:
         return _finding(work, ORPHANED, _last_word(store, work))
     if not _written(store, work, draft, gone or "released", by):
         return None
-    finding = _finding(work, DEAD_LETTER if cap else ORPHANED, said)
+    finding = _finding(work, DEAD_LETTER if cap else ORPHANED, details)
     return finding._replace(seq=finding.seq + 2)
 
 
@@ -93,10 +93,10 @@ def _death(worker: str, evidence: str) -> Json:
 
 
 def _last_word(store: Store, work: Work) -> Json:
-    """Returns the last entry's body if it is ``orphaned``; otherwise that entry's kind, as the reason."""
+    """Returns why a handoff has no owner: the body of a last ``orphaned`` entry, else the last entry's kind."""
     (last,) = store.voter.read(work.handoff.task_id, work.handoff.tip.seq - 1)[:1]
-    said = parse_stored(last.body or b"{}")
-    return said if last.kind is Kind.ORPHANED else {"reason": str(last.kind)}
+    details = parse_stored(last.body or b"{}")
+    return details if last.kind is Kind.ORPHANED else {"reason": str(last.kind)}
 
 
 def _finding(work: Work, event: str, said: Json) -> Finding:

@@ -67,8 +67,8 @@ class WorkerLauncher:
         self._tries.pop(handoff, None)
 
     def ended(self) -> list[Json]:
-        """Reaps the processes that have exited and returns an event for each that failed."""
-        now, told = time.monotonic(), list[Json]()
+        """Reaps the worker processes that have exited and returns an event for each failed process."""
+        now, events = time.monotonic(), list[Json]()
         for handoff, process in [*self._running.items()]:
             status = process.poll()
             if status is None:
@@ -76,7 +76,7 @@ class WorkerLauncher:
             del self._running[handoff]
             if status:
                 detail = f"ended with {status}" if status > 0 else f"was ended by signal {-status}"
-                told.append({"event": ENDED_BADLY, "handoff": handoff, "pid": process.pid, "detail": detail})
+                events.append({"event": ENDED_BADLY, "handoff": handoff, "pid": process.pid, "detail": detail})
         # Reset the back-off of handoffs that have not needed a start for a while.
         self._tries = {each: tries for each, tries in self._tries.items() if now < tries.next_at + WAIT_MAX_S}
-        return told
+        return events

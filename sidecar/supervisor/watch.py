@@ -83,16 +83,16 @@ class OrphanMonitor:
 
     def _orphans(self) -> Iterator[Json]:
         left = dict(self._store_monitor.left())
-        self._told = {task: told for task, told in self._told.items() if left.get(task) == told.seq}
+        self._told = {task: reported for task, reported in self._told.items() if left.get(task) == reported.seq}
         for task, seq in left.items():
             if self._left.get(task) != seq:
                 continue
             if task not in self._told:
                 yield from self._settled(task, seq)
-            told = self._told.get(task)
-            if told is not None and told.finding is not None:
-                left[task] = told.seq
-                if started := self._starter.start(told.finding.handoff):
+            reported = self._told.get(task)
+            if reported is not None and reported.finding is not None:
+                left[task] = reported.seq
+                if started := self._starter.start(reported.finding.handoff):
                     yield started
         self._left = left
 
@@ -112,9 +112,9 @@ class OrphanMonitor:
             self._remember(task, finding.deadline)
             if finding.reason in PLANNED:
                 self._starter.forget(finding.handoff)
-        told = finding._asdict()
-        del told["seq"]
-        yield {**told, "task": task}
+        reported = finding._asdict()
+        del reported["seq"]
+        yield {**reported, "task": task}
 
     def _remember(self, task: str, deadline: str | None) -> None:
         if deadline is not None:

@@ -45,15 +45,15 @@ async def wait_for(
     """
     deadline = time.monotonic() + deadline_s
     while True:
-        said: Any = None
+        value: Any = None
         with suppress(httpx.TransportError):
-            said = condition()
-            if inspect.isawaitable(said):
-                said, waiting = None, said
-                said = await waiting
-        if said:
-            return said
-        assert time.monotonic() < deadline, f"not within {deadline_s} s: {what or condition}"
+            value = condition()
+            if inspect.isawaitable(value):
+                value, waiting = None, value
+                value = await waiting
+        if value:
+            return value
+        assert time.monotonic() < deadline, f"condition not met within {deadline_s} s: {what or condition}"
         await asyncio.sleep(0.01)
 
 
@@ -84,7 +84,7 @@ def _ports() -> Iterator[int]:
 
 
 class Running(Protocol):
-    """The part of ``subprocess.Popen`` that is used here."""
+    """The subset of the ``subprocess.Popen`` API that ``Process`` needs."""
 
     pid: int
 

@@ -66,12 +66,12 @@ class Recording:
 
     @property
     def said(self) -> list[str]:
-        """The non-empty status texts."""
+        """The non-empty texts of the status messages received so far."""
         return [text for _, text in self.statuses if text]
 
     @property
     def ids(self) -> list[int]:
-        """The SSE ids."""
+        """The SSE ids of the frames received so far."""
         return [frame.id for frame in self.frames if frame.id is not None]
 
     @property
@@ -137,9 +137,9 @@ class Recording:
         self.frames.append(frame)
         if task := event.get("task"):
             self.task_id = task["id"]
-            for said in task.get("history", []):
-                if said["role"] == "ROLE_AGENT":
-                    self.statuses.append(("", _text(said)))
+            for past_message in task.get("history", []):
+                if past_message["role"] == "ROLE_AGENT":
+                    self.statuses.append(("", _text(past_message)))
             self._status(task["status"])
             for artifact in task.get("artifacts", []):
                 self.texts[artifact["artifactId"]] = _text(artifact)

@@ -47,7 +47,7 @@ Served = SidecarProcess | AgentProcess
 
 
 def message(text: str, **fields: Any) -> Json:
-    """Returns the params of a send. ``fields`` are added to the message (``taskId``, ``messageId`` …)."""
+    """Returns the params of a SendMessage call. ``fields`` (``taskId``, ``messageId`` …) go into the message."""
     base = {"messageId": str(uuid.uuid4()), "role": "ROLE_USER", "parts": [{"text": text}]}
     return {"message": base | fields}
 
@@ -178,7 +178,7 @@ class Stage:
         return result
 
     async def task(self, sidecar: Served, task_id: str) -> Json:
-        """Calls GetTask."""
+        """Fetches a task with GetTask."""
         return await self.rpc(sidecar, "GetTask", {"id": task_id})
 
     async def journal(self, task_id: str) -> list[Entry]:
@@ -195,8 +195,8 @@ class Stage:
 
     async def verify(self) -> None:
         """Runs ``dhp-sidecar verify`` on the whole store and asserts that it passes."""
-        status, said = await asyncio.to_thread(_verify, self.store)
-        assert status == inspect.OK, said
+        status, output = await asyncio.to_thread(_verify, self.store)
+        assert status == inspect.OK, output
 
     async def close(self) -> None:
         """Disconnects all clients and kills all processes."""
@@ -237,16 +237,16 @@ def _rpc_path(card: Json) -> str:
 
 
 def _journal(store: Path, task_id: str) -> list[Entry]:
-    with open_journals(store) as shelf:
-        return list(shelf.entries(task_id))
+    with open_journals(store) as reader:
+        return list(reader.entries(task_id))
 
 
 def _task_ids(store: Path) -> list[str]:
-    with open_journals(store) as shelf:
-        return list(shelf.find(""))
+    with open_journals(store) as reader:
+        return list(reader.find(""))
 
 
 def _verify(store: Path) -> tuple[int, str]:
-    with open_journals(store) as shelf:
-        status = inspect.verify_store(shelf, inspect.CommandOutput(out := StringIO(), BytesIO()), "")
+    with open_journals(store) as reader:
+        status = inspect.verify_store(reader, inspect.CommandOutput(out := StringIO(), BytesIO()), "")
     return status, out.getvalue()

@@ -40,7 +40,7 @@ _OVERRIDES = "--agent-endpoint, --agent-binding and --agent-protocol-version"
 
 @dataclass(slots=True)
 class Report:
-    """The lines of a report. Everything in them may come from the agent, so all of it is escaped.
+    """The doctor's findings about an agent. Any text may come from the agent, so all text is escaped.
 
     Attributes:
         secrets: texts that are never shown.
@@ -54,11 +54,11 @@ class Report:
 
     @property
     def failed(self) -> bool:
-        """Whether there is a problem."""
+        """Whether any finding keeps the sidecar from working."""
         return any(severity == "problem" for severity, _, _ in self.findings)
 
     def fact(self, label: str, text: str) -> None:
-        """Adds a line."""
+        """Adds a labelled fact about the agent to the report."""
         self.facts.append((label, text))
 
     def problem(self, text: str, fix: str) -> None:
@@ -145,7 +145,7 @@ class _Doctor:
         return report
 
     def _hide_queries(self) -> None:
-        """Marks query values as secrets, since they may be keys, unless the card itself shows them in a path."""
+        """Marks the URL's query values as secrets (they may be keys), unless the card shows them in a path."""
         paths = " ".join(urlsplit(each.url).path for each in interfaces(self._link.card or {}))
         for query in (self._address.query, urlsplit(self._config.agent.endpoint).query):
             pairs = [*parse_qsl(query), *(pair.partition("=")[::2] for pair in query.split("&"))]
@@ -176,9 +176,11 @@ class _Doctor:
         report.fact("card", self._address.card_origin + source.path + ("?…" if source.query else ""))
         state = "answers" if answers else "not confirmed"
         report.fact("endpoint", f"{_way(chosen)} at {self._where(chosen)}: {state}")
-        ways = {(each.binding, each.version) for each in interfaces(chosen.card)}
-        ways |= {(each.interface.binding, each.interface.version) for each in (survey.working if survey else ())}
-        served = {way for way in ways if way in SPOKEN or (way in GRPC_WAYS and config.grpc_port)}
+        offered = {(each.binding, each.version) for each in interfaces(chosen.card)}
+        offered |= {
+            (each.interface.binding, each.interface.version) for each in (survey.working if survey else ())
+        }
+        served = {pair for pair in offered if pair in SPOKEN or (pair in GRPC_WAYS and config.grpc_port)}
         served |= {(binding, V10) for binding, _ in served}
         report.fact("versions", f"clients of the sidecar may use {_listed(served)}")
         polled = f"not declared: the sidecar polls the agent, at least every {config.agent.poll_interval_ms} ms"
@@ -187,7 +189,7 @@ class _Doctor:
         kept = "; callers' credentials, encrypted" if config.agent.keep_credentials else ""
         report.fact("journal", f"every task's messages, events and result{kept}. Other requests pass through")
         report.fact("a kill costs", self._cost(chosen))
-        if unserved := ways - served:
+        if unserved := offered - served:
             text = f"the card offers {report.clean(_listed(unserved))}, which the sidecar does not serve"
             report.warning(text, f"have clients use {_listed(served)}")
         if config.agent.authorization_file and not self._headers:
@@ -227,10 +229,12 @@ class _Doctor:
         overridden = agent.endpoint or agent.binding != "auto" or agent.protocol_version != "auto"
         moved = view.interface.binding != GRPC and view.path != request_target(view.interface.url)
         if not overridden and (view.interface not in written or moved):
-            said = ", ".join(f"{each.binding} {each.version} at {each.url!r}" for each in written) or "nothing"
+            description = (
+                ", ".join(f"{each.binding} {each.version} at {each.url!r}" for each in written) or "nothing"
+            )
             wrong = view.interface not in declared or not moved
             report.warning(
-                f"the card says {report.clean(said)}; the agent answers {_way(chosen)} at {view.path}",
+                f"the card says {report.clean(description)}; the agent answers {_way(chosen)} at {view.path}",
                 "none needed, the sidecar adapts" + ("; correct the card for other clients" if wrong else ""),
             )
         if survey is not None and survey.best.grade is ProbeGrade.JSON_RPC:
@@ -278,7 +282,9 @@ class _Doctor:
                     if answer.state in INTERRUPTED:
                         break
         except TimeoutError:
-            report.problem(f"the message did not end within {wait_s:g} s", "give a longer --wait")
+            report.problem(
+                f"the agent's reply to the message did not end within {wait_s:g} s", "give a longer --wait"
+            )
         finally:
             await run.close()
         end, took = run.end or RunEnd(EndKind.CLOSED), time.monotonic() - began
@@ -295,8 +301,8 @@ class _Doctor:
         if not answer.events:
             return None
         events = f"{answer.events} event{'' if answer.events == 1 else 's'}"
-        said = f': "{report.clean(answer.text)}"' if answer.text else ""
-        return f"{report.clean(answer.outcome)} after {took:.1f} s and {events}{said}"
+        description = f': "{report.clean(answer.text)}"' if answer.text else ""
+        return f"{report.clean(answer.outcome)} after {took:.1f} s and {events}{description}"
 
     def _failure(self, end: RunEnd | None) -> str:
         if end is None:

@@ -103,7 +103,10 @@ def _address(url: object) -> str:
 
 def _word(what: str, value: object) -> str:
     if not isinstance(value, str) or not value.isascii() or not value.isidentifier():
-        raise BadInput(f"{what}: {validation.shown(value)} cannot be used", "give a word")
+        raise BadInput(
+            f"{what}: {validation.shown(value)} cannot be used",
+            "use only ASCII letters, digits and underscores, and do not start with a digit",
+        )
     return value
 
 
@@ -111,7 +114,9 @@ def _headers(headers: object) -> dict[str, str]:
     found = validation.mapping("headers", headers)
     for name, value in found.items():
         if not isinstance(name, str) or not isinstance(value, str) or not _HEADER.fullmatch(f"{name}:{value}"):
-            raise BadInput(f"headers: {validation.shown(name)}: {validation.shown(value)} cannot be sent")
+            raise BadInput(
+                f"headers: {validation.shown(name)}: {validation.shown(value)} cannot be sent as an HTTP header"
+            )
     return found
 
 
@@ -142,7 +147,10 @@ class SqlEffect:
             )
         _word("table", table)
         if placeholder not in ("?", "%s"):
-            raise BadInput(f"placeholder: {validation.shown(placeholder)} cannot be used", "give ? or %s")
+            raise BadInput(
+                f"placeholder: {validation.shown(placeholder)} cannot be used as an SQL parameter marker",
+                "pass '?' for sqlite3, or '%s' for psycopg and most other drivers",
+            )
         self._connection, self._change = connection, change
         self._create = f"CREATE TABLE IF NOT EXISTS {table} (id VARCHAR(500) PRIMARY KEY, result TEXT NOT NULL)"
         self._find = f"SELECT result FROM {table} WHERE id = {placeholder}"  # noqa: S608 - the name was checked
@@ -204,7 +212,9 @@ def _bytes(content: object) -> bytes:
     try:
         return content.encode()
     except UnicodeEncodeError as error:
-        raise BadInput(f"content: {error}", "give bytes") from None
+        raise BadInput(
+            f"content: the text cannot be encoded as UTF-8: {error}", "encode the text yourself and pass bytes"
+        ) from None
 
 
 class FileEffect:

@@ -47,7 +47,9 @@ def carry_out(store: Store, order: TaskOrder) -> Json:
     """
     work = store.take(order.task)
     if not work.handoff.tip.seq:
-        raise OrderRefused("no_such_task", f"task {order.task} is not in this store", "dhp-sidecar tasks")
+        raise OrderRefused(
+            "no_such_task", f"task {order.task} is not in this store", "list the tasks with dhp-sidecar tasks"
+        )
     done = _ORDERS[order.action](store, work, order)
     return {"task": order.task, "state": str(work.handoff.state), **done}
 
@@ -155,12 +157,12 @@ def _dead_letter(store: Store, work: Work) -> None:
         raise _refused(
             "no_dead_letter", work, "it is not a dead letter", "dhp-sidecar dlq list shows the dead letters"
         )
-    if (said := settled_by(entries)) is not None:
-        what = f"retried as {said['retried']}" if "retried" in said else "discarded"
+    if (settlement := settled_by(entries)) is not None:
+        what = f"retried as {settlement['retried']}" if "retried" in settlement else "discarded"
         raise _refused(
             "settled",
             work,
-            f"it was already {what} by {said['by']}",
+            f"it was already {what} by {settlement['by']}",
             "dhp-sidecar dlq list shows the unresolved dead letters",
         )
 
@@ -179,7 +181,7 @@ def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
     claim, tip = Claim(folded.task_id, fence, fence.session, folded.fence), folded.tip
 
     def made() -> tuple[Claim, Append, TaskView | None]:
-        """Builds the claim and append at the journal's current tip.
+        """Builds the request that claims the handoff and appends the entry at the journal's current tip.
 
         If the owner or state has changed meanwhile, uses the old tip, so that the store refuses the write.
         """

@@ -108,11 +108,14 @@ class Approvals:
             )
         earlier = (asked["requester"] for step, asked in self._known.items() if step.startswith(_ASKED))
         if not (requester := next(earlier, self._caller)):
-            raise ApprovalDenied(f"{action}: the requester is unknown", "callers must identify themselves")
+            raise ApprovalDenied(
+                f"{action}: the requester is unknown, so approval cannot be requested",
+                "callers must identify themselves",
+            )
         return requester
 
     async def _judge(self, request: str) -> str:
-        """Records this turn's answer and returns "", or returns why its message is not a valid answer."""
+        """Records the client's message as the answer and returns "", or returns why the answer is invalid."""
         question, now = Question(request, **self._known[_ASKED + request]), now_ms()
         by, approved = NOBODY, False
         if not question.expired(now):

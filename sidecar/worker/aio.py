@@ -31,54 +31,54 @@ from sidecar.worker.threads import apart
 
 
 async def dispatch(store: Store, task_kind: str, *given: Any, **named: Any) -> str:
-    """See ``sidecar.worker.dispatch``."""
+    """Creates a handoff and returns its id; the async form of ``sidecar.worker.dispatch``."""
     return await to_thread(intents.dispatch, store, task_kind, *given, **named)
 
 
 def claim(store: Store, handoff: str, worker_id: str, *, stall_s: float | None = None) -> Claiming:
-    """See ``sidecar.worker.claim``: await it, or use it in an ``async with`` statement."""
+    """Claims a handoff like ``sidecar.worker.claim``. Use with ``await`` or ``async with``."""
     return Claiming(claims.claim, store, handoff, worker_id, stall_s=stall_s)
 
 
 def recover(
     store: Store, handoff: str, worker_id: str, *, wait_s: float = 0.0, stall_s: float | None = None
 ) -> Claiming:
-    """See ``sidecar.worker.recover``: await it, or use it in an ``async with`` statement."""
+    """Waits as a standby like ``sidecar.worker.recover``. Use with ``await`` or ``async with``."""
     return Claiming(claims.recover, store, handoff, worker_id, wait_s=wait_s, stall_s=stall_s)
 
 
 def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float | None = None) -> Claiming:
-    """See ``sidecar.worker.resume``: await it, or use it in an ``async with`` statement."""
+    """Resumes a suspended handoff like ``sidecar.worker.resume``. Use with ``await`` or ``async with``."""
     return Claiming(transfer.resume, store, handoff, worker_id, stall_s=stall_s)
 
 
 async def export(store: Store, handoff: str) -> bytes:
-    """See ``sidecar.worker.export``."""
+    """Returns a handoff's journal; the async form of ``sidecar.worker.export``."""
     return await to_thread(transfer.export, store, handoff)
 
 
 async def receive(store: Store, exported: bytes) -> str:
-    """See ``sidecar.worker.receive``."""
+    """Imports a journal exported from another store; the async form of ``sidecar.worker.receive``."""
     return await to_thread(transfer.receive, store, exported)
 
 
 async def approve(store: Store, handoff: str, approver: str, request: str) -> None:
-    """See ``sidecar.worker.approve``."""
+    """Approves a handoff's pending request; the async form of ``sidecar.worker.approve``."""
     await to_thread(approval.approve, store, handoff, approver, request)
 
 
 async def deny(store: Store, handoff: str, approver: str, request: str) -> None:
-    """See ``sidecar.worker.deny``."""
+    """Denies a handoff's pending request; the async form of ``sidecar.worker.deny``."""
     await to_thread(approval.deny, store, handoff, approver, request)
 
 
 async def last_checkpoint(store: Store, handoff: str) -> Any:
-    """See ``sidecar.worker.last_checkpoint``."""
+    """Returns a handoff's latest checkpoint or None; the async form of ``sidecar.worker.last_checkpoint``."""
     return await to_thread(queries.last_checkpoint, store, handoff)
 
 
 async def status(store: Store, handoff: str) -> Status:
-    """See ``sidecar.worker.status``."""
+    """Returns a handoff's status; the async form of ``sidecar.worker.status``."""
     return await to_thread(queries.status, store, handoff)
 
 
@@ -102,41 +102,41 @@ class AsyncTaskContext:
 
     @property
     def handoff(self) -> str:
-        """See ``TaskContext``."""
+        """The handoff's id, 64 hex digits."""
         return self.blocking.handoff
 
     @property
     def worker_id(self) -> str:
-        """See ``TaskContext``."""
+        """The worker name given to the claim."""
         return self.blocking.worker_id
 
     @property
     def fence(self) -> int:
-        """See ``TaskContext``."""
+        """The fence number of this ownership; the store refuses writes under an earlier fence."""
         return self.blocking.fence
 
     @property
     def kind(self) -> str:
-        """See ``TaskContext.kind``."""
+        """The task kind given to ``dispatch``."""
         return self.blocking.kind
 
     @property
     def inputs(self) -> Any:
-        """See ``TaskContext.inputs``."""
+        """A copy of the inputs given to ``dispatch``."""
         return self.blocking.inputs
 
     @property
     def attempt(self) -> int:
-        """See ``TaskContext.attempt``."""
+        """The attempt number, from 1. Each new run and each rejected result adds one."""
         return self.blocking.attempt
 
     @property
     def last_checkpoint(self) -> Any:
-        """See ``TaskContext.last_checkpoint``."""
+        """The latest checkpoint by any worker, or None if there is none."""
         return self.blocking.last_checkpoint
 
     async def checkpoint(self, state: Any) -> int:
-        """See ``TaskContext.checkpoint``."""
+        """Records the state that a later worker continues from, like ``TaskContext.checkpoint``."""
         return await to_thread(self.blocking.checkpoint, state)
 
     async def effect(
@@ -148,7 +148,10 @@ class AsyncTaskContext:
         reconcile: Call | None = None,
         checkpoint: Callable[[Any], Any] | None = None,
     ) -> Any:
-        """See ``TaskContext.effect``; coroutine functions are awaited, others called in a thread."""
+        """Performs a side effect that must not happen twice, like ``TaskContext.effect``.
+
+        Callbacks that are coroutine functions are awaited; other callbacks run in a thread.
+        """
         check(call, reconcile, checkpoint, awaited=True)
         if isinstance(call, SqlEffect):
             await apart(call.check)
@@ -164,46 +167,46 @@ class AsyncTaskContext:
             return await to_thread(effect.done, await _called(call, effect.key), checkpoint)
 
     async def suspend(self, reason: str = "") -> bytes:
-        """See ``TaskContext.suspend``."""
+        """Suspends the handoff and returns its exported journal, like ``TaskContext.suspend``."""
         return await to_thread(self.blocking.suspend, reason)
 
     async def require_approval(
         self, action: str, details: Any = None, *, action_class: str | None = None, wait_s: float = 300.0
     ) -> None:
-        """See ``TaskContext.require_approval``."""
+        """Waits until a person approves an action, like ``TaskContext.require_approval``."""
         asked = self.blocking.require_approval
         await apart(partial(asked, action, details, action_class=action_class, wait_s=wait_s))
 
     async def require_capability(self, domain: str, resource: str) -> None:
-        """See ``TaskContext.require_capability``."""
+        """Checks that the dispatcher allowed a resource, like ``TaskContext.require_capability``."""
         await to_thread(self.blocking.require_capability, domain, resource)
 
     async def heartbeat(self) -> None:
-        """See ``TaskContext.heartbeat``."""
+        """Checks that this worker still owns the handoff, like ``TaskContext.heartbeat``."""
         await to_thread(self.blocking.heartbeat)
 
     async def note_step(self, count: int = 1) -> None:
-        """See ``TaskContext.note_step``."""
+        """Counts steps against ``max_steps``, like ``TaskContext.note_step``."""
         await to_thread(self.blocking.note_step, count)
 
     async def note_spend(self, usd: float) -> None:
-        """See ``TaskContext.note_spend``."""
+        """Counts spend against ``max_spend_usd``, like ``TaskContext.note_spend``."""
         await to_thread(self.blocking.note_spend, usd)
 
     def note_activity(self) -> None:
-        """See ``TaskContext.note_activity``."""
+        """Resets the claim's ``stall_s`` timer, like ``TaskContext.note_activity``."""
         self.blocking.note_activity()
 
     async def complete(self, result: Any) -> None:
-        """See ``TaskContext.complete``."""
+        """Ends the handoff with a result, like ``TaskContext.complete``."""
         await to_thread(self.blocking.complete, result)
 
     async def fail(self, reason: str) -> None:
-        """See ``TaskContext.fail``."""
+        """Ends the handoff as failed, like ``TaskContext.fail``."""
         await to_thread(self.blocking.fail, reason)
 
     async def release(self, reason: str = "") -> None:
-        """See ``TaskContext.release``."""
+        """Releases the handoff so that another worker can continue, like ``TaskContext.release``."""
         await to_thread(self.blocking.release, reason)
 
 

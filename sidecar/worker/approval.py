@@ -96,14 +96,14 @@ def wait(store: Store, handoff: str, until: float) -> None:
 
 
 def expire(store: Store, work: Work) -> None:
-    """Denies the pending request if it has expired, and updates ``work``, which must not be shared."""
+    """Denies the pending approval request if it has expired. Updates ``work``, which must not be shared."""
     question = question_of(work.handoff)
     if question is not None and question.expired(now_ms()):
         _written(store, work, NOBODY, approved=False)
 
 
 def awaited(store: Store, work: Work) -> bool:
-    """Returns whether an answered handoff is reserved for the worker that asked.
+    """Returns whether the handoff is reserved for the worker whose approval request was just answered.
 
     The reservation lasts for one lease TTL after the answer, provided that the worker is alive.
     """
@@ -149,7 +149,9 @@ def answer(store: Store, handoff: str, by: str, request: str, *, approved: bool)
             raise NotNow(f"{name} has no pending approval request", "call `status` to see the handoff's state")
         objection = question.objection(request, by, now_ms(), approved=approved)
         if objection is Objection.OWN_REQUEST:
-            raise BadInput(f"approver: {by!r} is the requester", "a different person must answer the request")
+            raise BadInput(
+                f"approver: {by!r} is the requester of this approval", "a different person must answer the request"
+            )
         if objection is not None:
             raise NotNow(f"{name}: {objection}", "call `status` to see the handoff's state")
         if not _written(store, work, by, approved=approved):
@@ -165,8 +167,8 @@ def _written(store: Store, work: Work, by: str, *, approved: bool) -> bool:
     found = [{**each, "phase": DONE if approved else REVOKED, "result": by} for each in review["effects"]]
     body = {"by": by, "attempt": review["attempt"], "effects": found}
     fence = Fence(folded.fence.n + 1, store.voter.session)
-    said = {"owner": folded.owner, "attempt": folded.attempts, "reason": "resolved"}
-    drafts = [Draft(Kind.CLAIMED, write(said)), Draft(Kind.RESOLVED, write(body))]
+    details = {"owner": folded.owner, "attempt": folded.attempts, "reason": "resolved"}
+    drafts = [Draft(Kind.CLAIMED, write(details)), Draft(Kind.RESOLVED, write(body))]
     entries = chain(folded.tip, fence, now_ms(), drafts)
     append = Append(task, fence, folded.tip.seq, folded.tip.hash, entries, folded.tip.seq)
     claim = Claim(task, fence, fence.session, folded.fence)

@@ -32,7 +32,7 @@ LOOK_S: Final = 0.05
 
 
 class _Asking(NotNow, Held):
-    """The handoff awaits an approval. The wait is bounded, so a standby keeps polling, as for a live owner."""
+    """Raised while a handoff awaits an approval. The wait is bounded, so a standby keeps polling."""
 
 
 def claim(store: Store, handoff: str, worker_id: str, *, stall_s: float | None = None) -> TaskContext:
@@ -104,8 +104,8 @@ def take_back(context: TaskContext) -> None:
     hold = context.hold
     with hold.lock, suppress(SidecarError):  # already lost or ended, or the write is retried in the background
         hold.check()
-        said = {"reason": "not_wanted", "by": context.worker_id, "unsent": True}
-        hold.end(Kind.ORPHANED if (hold.work.handoff.bound or {}).get("fresh") else Kind.SUSPENDED, said)
+        details = {"reason": "not_wanted", "by": context.worker_id, "unsent": True}
+        hold.end(Kind.ORPHANED if (hold.work.handoff.bound or {}).get("fresh") else Kind.SUSPENDED, details)
 
 
 def _again(store: Store, handoff: str, worker_id: str, stall_s: float | None) -> TaskContext:
@@ -129,11 +129,11 @@ def _claimed(store: Store, handoff: str, worker_id: str, *, resuming: State | No
             store.catch_up(work)  # a new handoff skips the read: the store refuses a stale claim
             fresh = True
         expire(store, work)
-        goes_on = folded.state is resuming
-        reason = _may_claim(store, handoff, work, resuming=goes_on)
+        continues = folded.state is resuming
+        reason = _may_claim(store, handoff, work, resuming=continues)
         fence = Fence(max(folded.fence.n + 1, n), store.voter.session)
         entries = chain(
-            folded.tip, fence, time.time_ns() // 1_000_000, _beginning(work, worker_id, reason, resuming=goes_on)
+            folded.tip, fence, time.time_ns() // 1_000_000, _beginning(work, worker_id, reason, resuming=continues)
         )
         append = Append(task, fence, folded.tip.seq, folded.tip.hash, entries, folded.tip.seq)
         reach("claim.before_commit")
@@ -160,12 +160,12 @@ def _owned(store: Store, work: Work, entries: list[Entry]) -> Work:
 
 
 def _may_claim(store: Store, handoff: str, work: Work, *, resuming: bool) -> str:
-    """Returns the reason to record in the claim, or raises as ``claim`` does."""
+    """Checks that the handoff can be claimed and returns the reason to record. Raises the errors of ``claim``."""
     suspended = resuming and work.handoff.state is State.SUSPENDED
     reason, refused = ("resumed", None) if suspended else _judged(store, handoff, work)
     if refused is None and not resuming and awaited(store, work):
-        told = f"handoff {handoff[:12]}: worker {work.handoff.owner!r} has received its answer and is alive"
-        refused = Held(told, "wait for it with recover(…, wait_s=…)")
+        message = f"handoff {handoff[:12]}: worker {work.handoff.owner!r} has received its answer and is alive"
+        refused = Held(message, "wait for it with recover(…, wait_s=…)")
     if refused is not None:
         store.remember(work)
         raise refused
@@ -185,9 +185,9 @@ def _judged(store: Store, handoff: str, work: Work) -> tuple[str, WorkError | No
         case State.ORPHANED:
             return "released", None
         case State.REVIEW:
-            said = (folded.review or {}).get("reason")
+            details = (folded.review or {}).get("reason")
             refusal = _Asking if work.asker else NotNow
-            return "", refusal(f"{name} waits for an operator: {said}", "see `dhp-sidecar show` for details")
+            return "", refusal(f"{name} waits for an operator: {details}", "see `dhp-sidecar show` for details")
         case State.SUSPENDED:
             return "", NotNow(f"{name} is suspended", "continue it with resume(…)")
         case _:

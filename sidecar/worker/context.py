@@ -256,9 +256,9 @@ class TaskContext:
             if not needed(self.hold.work, action_class) or request.answered(self.hold.work):
                 return
             if self.hold.effects:
-                told = f"handoff {self.handoff[:12]}: effect {min(self.hold.effects)!r} is still running"
+                message = f"handoff {self.handoff[:12]}: effect {min(self.hold.effects)!r} is still running"
                 raise NotNow(
-                    told, "request approval before the effect starts: a waiting handoff cannot store a receipt"
+                    message, "request approval before the effect starts: a waiting handoff cannot store a receipt"
                 )
             request.put(self.hold, wait_s)
         wait(self._store, self.handoff, until)
@@ -286,8 +286,8 @@ class TaskContext:
             self.hold.confirm()
             allowed = self.hold.work.intent["contract"].get("capabilities", {}).get(domain, ())
         if resource not in allowed and "*" not in allowed:
-            told = f"handoff {self.handoff[:12]}: {domain} {resource!r} is not among its capabilities"
-            raise CapabilityDenied(told, "add the capability when you dispatch the handoff")
+            message = f"handoff {self.handoff[:12]}: {domain} {resource!r} is not among its capabilities"
+            raise CapabilityDenied(message, "add the capability when you dispatch the handoff")
 
     def _note(self, noted: dict[str, Any]) -> None:
         self.hold.write(Kind.SPEND, noted, noted=noted)
@@ -299,4 +299,6 @@ class TaskContext:
             hold.end(Kind.FAILED, {"reason": "max_attempts", "detail": f"The last result was refused: {wrong}"})
             raise ResultRejected(f"handoff {name}: {wrong}", "no attempt is left: it is a dead letter", final=True)
         hold.write(Kind.BOUND, again)
-        raise ResultRejected(f"handoff {name}: {wrong}", "complete it with another result")
+        raise ResultRejected(
+            f"handoff {name}: {wrong}", "call complete() again with a result that satisfies output_schema"
+        )

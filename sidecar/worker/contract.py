@@ -45,8 +45,8 @@ def problem(schema: Any, result: Any) -> str:
     if found is None:
         return ""
     where = found.json_path.removeprefix("$").lstrip(".")
-    told = str(found.message)
-    return f"{where}: {told}"[:_SAID_MAX] if where else told[:_SAID_MAX]
+    message = str(found.message)
+    return f"{where}: {message}"[:_SAID_MAX] if where else message[:_SAID_MAX]
 
 
 @lru_cache(SCHEMAS_KEPT)
@@ -58,7 +58,9 @@ def _validator(text: bytes) -> Any:
     schema = parse(text)
     dialect = schema.get("$schema") if isinstance(schema, dict) else None
     if dialect not in (None, DRAFT202012_URI, DRAFT202012_URI + "#"):
-        raise BadInput(f"output_schema: the dialect {dialect} is not supported", f"write it for {DRAFT202012_URI}")
+        raise BadInput(
+            f"output_schema: the dialect {dialect} is not supported", f"write the schema for {DRAFT202012_URI}"
+        )
     _check_form("", schema)
     resource = DRAFT202012.create_resource(schema)
     registry = EMPTY_REGISTRY.with_resource(resource.id() or "", resource)
@@ -117,8 +119,12 @@ def _references(resource: Any, resolver: Any, seen: set[int]) -> Iterator[tuple[
                 TypeError,
                 ValueError,
             ):  # the built-in errors come from a pointer into a scalar
-                told = f"output_schema: the reference {reference!r} does not resolve within the schema"[:_SAID_MAX]
-                raise BadInput(told, "remote references are not fetched: put the definition under $defs") from None
+                message = f"output_schema: the reference {reference!r} does not resolve within the schema"[
+                    :_SAID_MAX
+                ]
+                raise BadInput(
+                    message, "remote references are not fetched: put the definition under $defs"
+                ) from None
             yield reference, found
     for inner in resource.subresources():
         yield from _references(inner, resolver.in_subresource(inner), seen)

@@ -106,7 +106,7 @@ class Effect:
         return parse(self._result)
 
     def taken(self, state: State | None) -> Any:
-        """Returns the recorded result, and records the checkpoint if it is missing (the receipt has ``by``)."""
+        """Returns the effect's stored result. Records the checkpoint if the receipt lacks it (has ``by``)."""
         return self.done(self.result, state) if self._told else self.result
 
     def review(self) -> NoReturn:

@@ -58,12 +58,12 @@ class WorkTimer:
         self.cap, self._stopped_at = "", 0.0
 
     def stop(self, cap: str) -> None:
-        """Records that a cap was exceeded. Only the first call counts."""
+        """Stops the timer and records which budget cap was exceeded. Only the first call counts."""
         if not self.cap:
             self.cap, self._stopped_at = cap, time.monotonic()
 
     def patient(self) -> bool:
-        """Returns whether the meter has stopped and the grace period for receipts is still running."""
+        """Returns whether a cap has stopped the timer but receipts are still accepted (the grace period)."""
         return bool(self.cap) and time.monotonic() - self._stopped_at < RECEIPT_WAIT_S
 
     def ms(self) -> int:
@@ -97,8 +97,8 @@ def ended(work: Work, cap: str = "") -> Ended | BudgetExhausted:
     """Returns the error for a call on a handoff that has ended, or that ``cap`` is about to end."""
     name, end = work.handoff.handoff_id[:12], used_up(cap) if cap else work.end
     if end.get("reason") in (*CAPS, DEADLINE):
-        told = f"handoff {name} was given up: {end.get('detail') or end['reason']}"
-        return BudgetExhausted(end["reason"], told, "it is kept as a dead letter")
+        message = f"handoff {name} was given up: {end.get('detail') or end['reason']}"
+        return BudgetExhausted(end["reason"], message, "it is kept as a dead letter")
     return Ended(f"handoff {name} is {work.handoff.state}", "dispatch it with another key= to run it again")
 
 
@@ -183,13 +183,13 @@ class OwnedHandoff:
 
     @property
     def wants(self) -> bool:
-        """Whether ``look`` has work to do: an abandoned context, an unacknowledged append or an exceeded cap."""
+        """Whether upkeep (``look``) is due: an abandoned context, an unacknowledged append or an exceeded cap."""
         return self._forgotten() or self._unsure is not None or bool(self._meter.cap)
 
     def worked_on(self, handle: object) -> None:
         """Tracks the worker's context weakly, so that the handoff is released if it is garbage-collected."""
-        tell = self.tell  # capturing self would keep the hold alive
-        self._handle = weakref.ref(handle, lambda _: tell())
+        notify = self.tell  # capturing self would keep the hold alive
+        self._handle = weakref.ref(handle, lambda _: notify())
 
     def active(self) -> None:
         """Resets the stall timer."""
@@ -230,7 +230,7 @@ class OwnedHandoff:
             return self.work.handoff.tip.seq
 
     def receipt(self, step: str, body: Json, text: bytes) -> None:
-        """Appends an effect's outcome. A cap exceeded during the call ends the handoff after this entry."""
+        """Appends an effect's outcome. If a cap was exceeded while the effect ran, then ends the handoff."""
         with self.lock:
             self._check_owner()
             self._repeats(draft := Draft(Kind.STEP, text))  # supersedes an unacknowledged checkpoint
@@ -251,7 +251,7 @@ class OwnedHandoff:
                     )
 
     def confirm(self) -> None:
-        """Refreshes from the store and runs ``check``; for calls that may write nothing."""
+        """Checks ownership and caps against the store's current state, for calls that may write nothing."""
         self.refresh()
         self.check()
 
@@ -266,7 +266,7 @@ class OwnedHandoff:
             self._end_by(cap, [])
 
     def leave(self, kind: Kind, reason: str, detail: str = "") -> None:
-        """Calls ``let_go`` at the worker's request, after checking ownership. Safe to retry after a store error.
+        """Checks ownership and ends it (``let_go``) at the worker's request. Safe to retry after a store error.
 
         Raises:
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
@@ -290,10 +290,10 @@ class OwnedHandoff:
                 self._settle()
             if self.over or self.work.handoff.terminal is not None:
                 return
-            said = {"reason": reason, "by": self.work.handoff.owner, **({"detail": detail} if detail else {})}
+            details = {"reason": reason, "by": self.work.handoff.owner, **({"detail": detail} if detail else {})}
             if self._meter.cap:
-                kind, said = Kind.FAILED, used_up(self._meter.cap)
-            self.end(kind, said)
+                kind, details = Kind.FAILED, used_up(self._meter.cap)
+            self.end(kind, details)
 
     def look(self) -> None:
         """Runs periodic upkeep: releases an abandoned or stalled handoff, enforces caps and records working time.
@@ -384,7 +384,9 @@ class OwnedHandoff:
     def _check_owner(self) -> None:
         self._settle()
         if self.over:
-            raise Fenced(f"handoff {self._name}: this worker no longer owns it: {self.over}", "claim it again")
+            raise Fenced(
+                f"handoff {self._name}: this worker no longer owns it: {self.over}", "claim it again to continue"
+            )
         if self.work.handoff.terminal is not None:
             raise ended(self.work)
 

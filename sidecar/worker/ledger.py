@@ -47,8 +47,8 @@ class NoReceipt(WorkError):
     code = "no_receipt"
 
     def __init__(self, step: str, key: str, wrong: str) -> None:
-        told = f"effect {step!r} (key {key!r}) was called and may have happened, but has no receipt: {wrong}"
-        super().__init__(told, "call effect again with a reconcile= function that returns the outcome as JSON")
+        message = f"effect {step!r} (key {key!r}) was called and may have happened, but has no receipt: {wrong}"
+        super().__init__(message, "call effect again with a reconcile= function that returns the outcome as JSON")
         self.step = step
         self.key = key
 
@@ -64,11 +64,11 @@ class UnknownOutcome(WorkError, RuntimeError):
     code = "unknown_outcome"
 
     def __init__(self, step: str, key: str) -> None:
-        told = f"effect {step!r} (key {key!r}) was begun but has no receipt: it may or may not have happened"
+        message = f"effect {step!r} (key {key!r}) was begun but has no receipt: it may or may not have happened"
         hint = (
             "pass reconcile= to query the external system, or check it yourself and resolve the handoff's review"
         )
-        super().__init__(told, hint)
+        super().__init__(message, hint)
         self.step = step
         self.key = key
 
@@ -98,7 +98,7 @@ class RunInfo:
     resumed: bool = False
 
     def keeps_checkpoints(self) -> bool:
-        """Returns whether a sidecar stores the checkpoints. If not, logs that once per process."""
+        """Returns whether a sidecar stores this run's checkpoints. If not, logs a message once per process."""
         if not self.supervised:
             tell_not_kept()
         return self.supervised
@@ -141,7 +141,7 @@ class Receipts:
             self.record(mark)
 
     def record(self, mark: Mapping[str, Any]) -> None:
-        """Applies one mark. A receipt is final: later marks cannot change it."""
+        """Applies one effect mark (an intent or an outcome). A receipt is final: later marks cannot change it."""
         step = mark.get("step")
         if not isinstance(step, str):
             return

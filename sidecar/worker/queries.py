@@ -91,22 +91,22 @@ def _is_there(store: Store, work: Work) -> bool:
 
 def _status(store: Store, work: Work) -> Status:
     folded, end, used = work.handoff, work.end, work.used
-    state, said = folded.state, end or folded.review or {}
+    state, details = folded.state, end or folded.review or {}
     if state in (State.CLAIMED, State.RUNNING) and store.voter.gone(folded.fence.session):
         state = State.ORPHANED
     question = question_of(folded)
     return Status(
         handoff=folded.handoff_id, task=folded.task_id, status=state.value, owner=folded.owner,
         attempts=folded.attempts, checkpoints=work.checkpoints, steps=used.steps, spend_usd=used.usd,
-        worked_s=used.ms / 1000, result=end.get("result"), reason=str(said.get("reason", "")),
-        detail=str(said.get("detail", "")), request=question.request if question else "",
-        asked=deepcopy(said.get("asked")),
+        worked_s=used.ms / 1000, result=end.get("result"), reason=str(details.get("reason", "")),
+        detail=str(details.get("detail", "")), request=question.request if question else "",
+        asked=deepcopy(details.get("asked")),
     )  # fmt: skip
 
 
 def unknown(handoff: str) -> UnknownHandoff:
     """Returns the error for a handoff that is not in the store."""
-    told = (
+    message = (
         f"handoff {handoff[:12]}… is not in this store: it was never dispatched here, or it was purged or erased"
     )
-    return UnknownHandoff(told, "check that you opened the right store")
+    return UnknownHandoff(message, "check that you opened the right store")

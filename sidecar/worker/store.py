@@ -84,8 +84,11 @@ class Store:
             if task in self._holds:
                 hold = self._holds[task]
                 if hold is None or not (hold.over or hold.work.handoff.terminal):
-                    who = f"worker {hold.work.handoff.owner!r}" if hold else "another thread"
-                    raise Held(f"task {task}: {who} of this process holds it", "release it there first")
+                    holder = f"worker {hold.work.handoff.owner!r}" if hold else "another thread"
+                    raise Held(
+                        f"task {task}: {holder} of this process holds it",
+                        "release the handoff in that worker or thread first",
+                    )
             self._holds[task] = None
         try:
             yield
@@ -107,7 +110,7 @@ class Store:
                 self._keeper.start()
 
     def held(self, task: str) -> OwnedHandoff | None:
-        """Returns this process's current or last hold on a task, refreshed from the store, or None."""
+        """Returns this process's current or last ``OwnedHandoff`` of a task, refreshed from the store, or None."""
         hold = self._holds.get(task)
         if hold is not None:
             hold.refresh()
@@ -135,7 +138,7 @@ class Store:
         return work
 
     def catch_up(self, work: Work) -> None:
-        """Reads and folds the entries after the fold's tip. Raises as ``take``."""
+        """Applies the store's newer entries to a folded journal. Raises the errors of ``take``."""
         task = work.handoff.task_id
         try:
             work.read_on(self.voter.read(task, work.handoff.tip.seq))
@@ -161,8 +164,8 @@ class Store:
             except SidecarError as error:
                 log.warning("could not renew this process's session in the store: %s", error)
             # Only timed holds are polled. The others enqueue themselves when needed, so idle ones cost nothing.
-            told = [self._to_see.popleft() for _ in range(len(self._to_see))]
-            for task in dict.fromkeys([*told, *self._timed]):
+            notified = [self._to_see.popleft() for _ in range(len(self._to_see))]
+            for task in dict.fromkeys([*notified, *self._timed]):
                 self._look_at(task, self._holds.get(task))
 
     def _look_at(self, task: str, hold: OwnedHandoff | None) -> None:

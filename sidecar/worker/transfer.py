@@ -59,18 +59,18 @@ def receive(store: Store, exported: bytes) -> str:
     known = store.voter.read(task)
     common = min(len(known), len(entries))
     if common and known[common - 1].hash != entries[common - 1].hash:
-        told = (
+        message = (
             f"handoff {work.handoff.handoff_id[:12]}: it continued both here and in another store, with different "
             "results"
         )
-        raise BadInput(told, "compare both with `dhp-sidecar show`; this store is unchanged")
+        raise BadInput(message, "compare both with `dhp-sidecar show`; this store is unchanged")
     if len(known) >= len(entries):
         return work.handoff.handoff_id
     if work.handoff.terminal is None and work.handoff.state not in _AT_REST:
-        told = (
+        message = (
             f"handoff {work.handoff.handoff_id[:12]}: worker {work.handoff.owner!r} owned it when it was exported"
         )
-        raise NotNow(told, "suspend it in the source store, then export it again")
+        raise NotNow(message, "suspend it in the source store, then export it again")
     _append(store, task, known, entries)
     return work.handoff.handoff_id
 
@@ -123,4 +123,4 @@ def _append(store: Store, task: str, known: Sequence[Entry], entries: Sequence[E
     if isinstance(answer, Refused):
         if answer.reason is Refusal.PURGED:
             raise NotNow(f"task {task} was purged or erased here", "it cannot be imported into this store again")
-        raise Held(f"task {task}: it is being written here", "retry the import shortly")
+        raise Held(f"task {task}: it is being written here, so the import failed", "retry the import shortly")

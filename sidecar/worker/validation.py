@@ -80,14 +80,14 @@ def claimant(worker_id: object, stall_s: object) -> None:
 def failure(error: object) -> str:
     """Formats a worker's exception as a reason that can always be journaled."""
     try:
-        said = f"{type(error).__name__}: {error}"
+        reason = f"{type(error).__name__}: {error}"
     except Exception:  # noqa: BLE001 - a broken __str__
-        said = type(error).__name__
-    return said.encode(errors="backslashreplace").decode()[:REASON_MAX]
+        reason = type(error).__name__
+    return reason.encode(errors="backslashreplace").decode()[:REASON_MAX]
 
 
 def amount(what: str, value: object, *, whole: bool = False) -> Any:
-    """Validates an amount counted against a budget."""
+    """Validates a step count or a spend that is counted against a budget."""
     try:
         return checked_amount(what, value, whole=whole)
     except BadBudget as error:
@@ -113,7 +113,7 @@ def function(what: str, value: object, *, awaited: bool = False) -> None:
 def checkpoint(value: object) -> bytes:
     """Validates a checkpoint and returns it serialized."""
     if value is None:
-        raise BadInput("checkpoint: None is reserved for 'no checkpoint'", "use {} or []")
+        raise BadInput("checkpoint: None is reserved for 'no checkpoint'", "use {} or [] for an empty state")
     return json("checkpoint", value)
 
 
@@ -140,8 +140,8 @@ def json(what: str, value: object) -> bytes:
     except MalformedJson as error:
         raise BadInput(f"{what}: {error}", "give JSON: dicts with string keys, lists, strings, numbers") from None
     if len(written) > BYTES_MAX:
-        told = f"{what}: {len(written)} bytes exceed the limit of {BYTES_MAX}"
-        raise BadInput(told, "store the data elsewhere and pass a reference to it")
+        message = f"{what}: {len(written)} bytes exceed the limit of {BYTES_MAX}"
+        raise BadInput(message, "store the data elsewhere and pass a reference to it")
     return written
 
 

@@ -1,4 +1,4 @@
-"""The chaos test's agent: plays every kind of ``script`` on the A2A SDK's server.
+"""The chaos test's agent, built on the A2A SDK's server. It executes the task scripts defined in ``script``.
 
     python -m sidecar.tools.chaos.agent --port P --bank DIRECTORY [--undeclared]
 
@@ -49,7 +49,7 @@ from sidecar.worker import NOT_DONE, declare_durable, durable_run
 
 
 class ScriptedExecutor(AgentExecutor):
-    """An executor that plays the script in the message's text.
+    """An agent executor that runs the task script given in the message's text.
 
     Args:
         bank: the directory in which payments are recorded.
@@ -63,7 +63,7 @@ class ScriptedExecutor(AgentExecutor):
         await TaskUpdater(event_queue, context.task_id or "", context.context_id or "").cancel()
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
-        """Plays the script in the task's first message, continuing from the last checkpoint or answer."""
+        """Runs the script in the task's first message, continuing from the last checkpoint or client answer."""
         messages = _said_by_user(context)
         script = parse(messages[0])
         if script.kind == "echo":
@@ -164,7 +164,7 @@ def _said_by_user(context: RequestContext) -> list[str]:
 
 
 def card_of(url: str) -> AgentCard:
-    """Returns the card that all agents of a storm use."""
+    """Returns the agent card that all agents of a chaos run use."""
     interfaces = [
         AgentInterface(url=url + path, protocol_binding=binding, protocol_version="1.0")
         for path, binding in ((RPC_PATH, "JSONRPC"), (REST_PATH, "HTTP+JSON"))

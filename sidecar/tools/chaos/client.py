@@ -65,7 +65,7 @@ class Tap:
         self._id: int | None = None
 
     def hear(self) -> None:
-        """Records that bytes have arrived."""
+        """Records that response bytes have arrived, to measure the longest silence."""
         now = time.monotonic()
         self.silence = max(self.silence, now - self._heard_at)
         self._heard_at = now
@@ -118,13 +118,13 @@ TAP: ContextVar[Tap | None] = ContextVar("TAP", default=None)
 
 
 class TappedTransport(httpx.AsyncBaseTransport):
-    """The default httpx transport, with responses copied to the current tap."""
+    """The default httpx transport, which also copies each response to the current operation's ``Tap``."""
 
     def __init__(self) -> None:
         self._inner = httpx.AsyncHTTPTransport()
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        """Sends a request and attaches the current tap to its response."""
+        """Sends a request and attaches the current operation's ``Tap`` to the response."""
         tap = TAP.get()
         response = await self._inner.handle_async_request(request)
         if tap is not None and not request.url.path.endswith("agent-card.json"):
@@ -247,11 +247,11 @@ class GatewayClient:
         )
 
     async def get(self, task: str) -> OperationResult:
-        """Calls GetTask."""
+        """Fetches a task with GetTask and records the operation."""
         return await self._ask("GetTask", lambda sdk: sdk.get_task(GetTaskRequest(id=task)), task=task)
 
     async def cancel(self, task: str) -> OperationResult:
-        """Calls CancelTask."""
+        """Cancels a task with CancelTask and records the operation."""
         return await self._ask("CancelTask", lambda sdk: sdk.cancel_task(CancelTaskRequest(id=task)), task=task)
 
     async def page(self, token: str, size: int) -> OperationResult:
@@ -324,10 +324,10 @@ class GatewayClient:
         return Tap(frame, wrapped=self._binding == "JSONRPC")
 
     async def _carry_out(self, op: int, seen: OperationResult, tap: Tap, work: Coroutine[Any, Any, Json]) -> None:
-        told: Json = {}
+        end_fields: Json = {}
         before = TAP.set(tap)
         try:
-            told = await work
+            end_fields = await work
         except asyncio.CancelledError:
             self._history.note("end", op=op, ok=False, error="left")
             raise
@@ -336,16 +336,16 @@ class GatewayClient:
                 tap.end()
             seen.error = str(tap.error["code"]) if tap.error else "transport"
             cause = error.__cause__ or error
-            told = {"error": seen.error, "said": str((tap.error or {}).get("message") or repr(cause))[:300]}
+            end_fields = {"error": seen.error, "said": str((tap.error or {}).get("message") or repr(cause))[:300]}
             with suppress(Exception):
                 await self.close()
         finally:
             TAP.reset(before)
         if tap.answer is not None and seen.error is None:
             seen.answer = tap.answer
-            told["answer"] = tap.answer
+            end_fields["answer"] = tap.answer
         self._history.note(
-            "end", op=op, ok=seen.error is None, frames=tap.frames, silence=round(tap.silence, 3), **told
+            "end", op=op, ok=seen.error is None, frames=tap.frames, silence=round(tap.silence, 3), **end_fields
         )
 
 

@@ -62,10 +62,12 @@ def _file(directory: Path, name: str) -> Path:
 
 
 def _works(library: Path) -> bool:
-    """Returns whether the library loads here and shifts only the wall clock."""
+    """Returns whether libfaketime loads on this machine and shifts only the wall clock."""
     code = "import time; print(time.time(), time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME))"
     variables = {"LD_PRELOAD": str(library), "FAKETIME": f"+{AS_A_TRY_S}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
     began = [time.time() + AS_A_TRY_S, time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME)]
     done = subprocess.run([sys.executable, "-c", code], env=variables, capture_output=True, check=False, text=True)
-    told = [float(each) for each in done.stdout.split()]
-    return len(told) == len(began) and all(abs(a - b) < AS_A_TRY_S / 2 for a, b in zip(told, began, strict=True))
+    readings = [float(each) for each in done.stdout.split()]
+    return len(readings) == len(began) and all(
+        abs(a - b) < AS_A_TRY_S / 2 for a, b in zip(readings, began, strict=True)
+    )

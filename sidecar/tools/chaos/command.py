@@ -45,16 +45,16 @@ def carry_out(given: argparse.Namespace, arguments: Sequence[str], *, colour: bo
         for plan in plans:
             _say_schedule(plan)
         return 0
-    told: list[Json] = []
+    results: list[Json] = []
     for plan in plans:
-        told.append(_round(plan, given, colour=colour))
-        if not report.clean(told[-1]):
+        results.append(_round(plan, given, colour=colour))
+        if not report.clean(results[-1]):
             break
     if given.json:
-        given.json.write_text(json.dumps(told if len(plans) > 1 else told[0], indent=1) + "\n", "utf-8")
+        given.json.write_text(json.dumps(results if len(plans) > 1 else results[0], indent=1) + "\n", "utf-8")
     if len(plans) > 1:
-        _say(f"{sum(map(report.clean, told))} of {len(plans)} rounds were clean, from seed {seed} on")
-    return 0 if all(map(report.clean, told)) else 1
+        _say(f"{sum(map(report.clean, results))} of {len(plans)} rounds were clean, from seed {seed} on")
+    return 0 if all(map(report.clean, results)) else 1
 
 
 def topology_of(given: argparse.Namespace) -> Topology:
@@ -105,16 +105,16 @@ def _round(plan: Plan, given: argparse.Namespace, *, colour: bool) -> Json:
     directory = Path(tempfile.mkdtemp(prefix=f"dhp-chaos-{plan.seed}-", dir=given.directory))
     _say(f"seed {plan.seed}: {plan.seconds:.0f} s, {len(plan.faults())} faults planned; {directory}")
     try:
-        told = asyncio.run(storm(plan, directory, loud=True))
+        result = asyncio.run(storm(plan, directory, loud=True))
     except KeyboardInterrupt:
         _say(f"interrupted; all started processes were stopped, and their files are in {directory}")
         raise
-    _say(report.text(told, colour=colour))
-    if report.clean(told) and not given.keep:
+    _say(report.text(result, colour=colour))
+    if report.clean(result) and not given.keep:
         shutil.rmtree(directory)
     else:
         _say(f"logs, stores and history.jsonl are kept: {directory}")
-    return told
+    return result
 
 
 def _say_schedule(plan: Plan) -> None:

@@ -43,7 +43,7 @@ class History:
         return time.monotonic() - self.began
 
     def note(self, what: str, **more: Any) -> None:
-        """Appends a line. Does nothing once the file is closed, as after an interruption."""
+        """Appends a line to the history. Does nothing once the file is closed, as after an interruption."""
         if self._file.closed:
             return
         self._file.write(orjson.dumps({"t": round(self.now(), 4), "what": what, **more}) + b"\n")
@@ -191,7 +191,7 @@ class Record:
     def total_trouble(
         self, groups: Sequence[tuple[str, ...]], begin: float, end: float, enough: int = 1
     ) -> float:  # fmt: skip
-        """Returns the longest span of the interval in which fewer than ``enough`` groups were fully healthy."""
+        """Returns the longest part of the interval with fewer than ``enough`` fully healthy process groups."""
         cuts = sorted(
             {
                 begin,

@@ -215,7 +215,7 @@ class World:
 
 
 def _life(pid: int) -> tuple[int, str]:
-    """Returns a pid with its process's start time, which distinguishes it from a later process with that pid."""
+    """Returns a process's pid and start time, which together identify the process even if the pid is reused."""
     with suppress(OSError):
         return pid, Path(f"/proc/{pid}/stat").read_text("ascii", "replace").rpartition(") ")[2].split()[19]
     return pid, ""

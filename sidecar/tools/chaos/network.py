@@ -132,8 +132,8 @@ def permitted() -> str:
     if not Path("/dev/net/tun").exists():
         return "there is no /dev/net/tun"
     tried = subprocess.run([*_unshare(), "sh", "-c", TRY], capture_output=True, check=False)
-    said = tried.stderr.decode("utf-8", "replace").strip().splitlines()
-    return "" if tried.returncode == 0 else (said or ["namespaces are not permitted"])[-1]
+    error_lines = tried.stderr.decode("utf-8", "replace").strip().splitlines()
+    return "" if tried.returncode == 0 else (error_lines or ["namespaces are not permitted"])[-1]
 
 
 def enter(module: str, arguments: Sequence[str]) -> None:

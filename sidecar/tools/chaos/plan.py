@@ -1,4 +1,4 @@
-"""The parameters of a storm, fixed before it starts."""
+"""The parameters of a storm (one chaos run), fixed before it starts."""
 
 from __future__ import annotations
 

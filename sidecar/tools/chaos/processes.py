@@ -22,11 +22,11 @@ BANK = "bank"
 
 
 class StormAgent(AgentProcess):
-    """An agent of a storm."""
+    """An agent process in a chaos run."""
 
 
 class StormSidecar(SidecarProcess):
-    """A sidecar or gateway of a storm."""
+    """A sidecar or gateway process in a chaos run."""
 
 
 class ProcessEnvironment(NamedTuple):
@@ -68,9 +68,11 @@ class ProcessGroup:
         if hosts is not None:
             StormSidecar.popen = staticmethod(hosts.popen)
         StormAgent.popen = staticmethod(self._nursery.popen)
-        apart = topology.hosts if topology.apart else ()
-        self._peer_ports = {name: free_port() for name in apart}
-        self.stores = [stage.directory / f"{name}.db" for name in (topology.sidecars if apart else ("journal",))]
+        separate_hosts = topology.hosts if topology.apart else ()
+        self._peer_ports = {name: free_port() for name in separate_hosts}
+        self.stores = [
+            stage.directory / f"{name}.db" for name in (topology.sidecars if separate_hosts else ("journal",))
+        ]
         self.processes: dict[str, Process] = {}
         for agent, sidecar in topology.pairs:
             self.processes[agent] = actor = self._agent(agent)

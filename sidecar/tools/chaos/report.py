@@ -137,9 +137,9 @@ def _by_action(faults: Json) -> Json:
     found: Counter[str] = Counter()
     for kind, times in faults.items():
         action, *targets = kind.split()
-        sorts = Counter(each.partition("-")[0] for each in targets)
-        said = " ".join(f"{n} {sort}s" if n > 1 else sort for sort, n in sorts.items())
-        found[f"{action} {said}".strip()] += times
+        roles = Counter(each.partition("-")[0] for each in targets)
+        label = " ".join(f"{n} {sort}s" if n > 1 else sort for sort, n in roles.items())
+        found[f"{action} {label}".strip()] += times
     return dict(found.most_common())
 
 
@@ -152,5 +152,5 @@ def _longest(found: Sequence[Sequence[Any]]) -> str:
 
 
 def clean(told: Json) -> bool:
-    """Returns whether the storm found no violation."""
+    """Returns whether the chaos run found no violation."""
     return not told["wrong"] and not told["broken"] and not any(told["harms"].values())

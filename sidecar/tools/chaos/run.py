@@ -1,4 +1,4 @@
-"""The course of one storm: clients and faults, then recovery, then the checks.
+"""Runs one storm (a chaos run): clients and faults, then recovery, then the checks.
 
 While faults are injected, only safety is required. Once they stop and every process has restarted, all tasks must
 finish. Finally the history is checked, the stores are verified, and no process may be left running.
@@ -57,15 +57,15 @@ async def storm(plan: Plan, directory: Path, *, loud: bool = False) -> Json:
         world.gates, history, plan.seed, until=plan.seconds, steps=plan.steps, receipts=plan.declared
     )
     wrong: list[str] = []
-    helping: list[asyncio.Task[None]] = []
+    background: list[asyncio.Task[None]] = []
     running: dict[asyncio.Task[None], StormClient] = {}
     try:
         await world.ready()
         history.restart()
         history.note("topology", **asdict(plan.topology))
-        helping.append(asyncio.create_task(world.sample()))
+        background.append(asyncio.create_task(world.sample()))
         if loud:
-            helping.append(asyncio.create_task(_tell(board, world)))
+            background.append(asyncio.create_task(_tell(board, world)))
         clients = [StormClient(number, board) for number in range(plan.clients)]
         running |= {asyncio.create_task(each.run()): each for each in clients}
         await world.blow(plan.faults())
@@ -76,13 +76,13 @@ async def storm(plan: Plan, directory: Path, *, loud: bool = False) -> Json:
         await _ended(stuck)
         wrong += [f"{running[task].name} failed: {task.exception()!r}" for task in done if task.exception()]
         await _look_at_everything(board)
-        await _ended(helping)
+        await _ended(background)
         await world.stop()
         for key, nonce, step in payments(directory / BANK):
             history.note("paid", key=key, nonce=nonce, step=step)
     finally:
         # Cancel before the event loop closes, or a connection that is just being opened emits a warning.
-        await _ended([*running, *helping])
+        await _ended([*running, *background])
         await world.close()
         history.close()
         if hosts is not None:

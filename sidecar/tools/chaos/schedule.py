@@ -134,8 +134,8 @@ def schedule(
 
 
 def _voter_is_away(topology: Topology, free: Mapping[str, float], besides: Sequence[Fault], at: float) -> bool:
-    anyhow = any(fault.at - NEAR_S <= at <= fault.over for fault in besides)
-    return anyhow or any(free[each] > at for each in topology.sidecars)
+    near_other_fault = any(fault.at - NEAR_S <= at <= fault.over for fault in besides)
+    return near_other_fault or any(free[each] > at for each in topology.sidecars)
 
 
 def host_kills(seed: int, seconds: float, count: int, topology: Topology) -> list[Fault]:
@@ -209,8 +209,8 @@ def strike(switch: Switch, action: str, targets: Sequence[str], hosts: Sequence[
     """Applies a network fault to the switch; the action ``clear`` removes it."""
     host, others = targets[0], [each for each in hosts if each != targets[0]]
     others = [targets[1]] if action == "torn" else others
-    way = {"clear": CLEAR, "slow": SLOW}.get(action, CUT)
+    quality = {"clear": CLEAR, "slow": SLOW}.get(action, CUT)
     if action != "deaf":
-        switch.set([host], others, way)
+        switch.set([host], others, quality)
     if action != "mute":
-        switch.set(others, [host], way)
+        switch.set(others, [host], quality)

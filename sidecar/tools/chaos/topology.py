@@ -65,7 +65,7 @@ class Topology:
 
     @property
     def enough(self) -> int:
-        """The number of healthy sidecars that every task needs: a majority of any three, or both of a pair."""
+        """How many healthy sidecars every task needs: a majority of any three voters, or both of a pair."""
         return 1 if not self.apart else self.size if self.kind == PAIR else self.size - 1
 
     def host_of(self, name: str) -> str:

@@ -69,7 +69,7 @@ class StormClient:
         self.doing = "nothing"
 
     async def run(self) -> None:
-        """Performs random actions until the storm is over."""
+        """Performs random client actions until the chaos run is over."""
         try:
             while self._board.history.now() < self._board.until:
                 want = self._dice.choices(list(WANTS), list(WANTS.values()))[0]
@@ -180,7 +180,7 @@ class StormClient:
     async def _go_on(
         self, seen: OperationResult, leave: Callable[[OperationResult], bool], *, fresh: bool = False
     ) -> OperationResult:
-        """Subscribes, reconnecting as needed, until the task asks for input or ends."""
+        """Subscribes to a task, reconnecting as needed, until the task asks for input or ends."""
         task, last = seen.task, seen.last
         asked = seen.state == ASKS
 
@@ -258,6 +258,6 @@ class StormClient:
 
     @staticmethod
     def _message(text: Script | str, **fields: Any) -> Json:
-        said = text.text if isinstance(text, Script) else text
-        base = {"messageId": str(uuid.uuid4()), "role": "ROLE_USER", "parts": [{"text": said}]}
+        message_text = text.text if isinstance(text, Script) else text
+        base = {"messageId": str(uuid.uuid4()), "role": "ROLE_USER", "parts": [{"text": message_text}]}
         return base | fields

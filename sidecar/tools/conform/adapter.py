@@ -83,7 +83,7 @@ def altered(store: Store, old: bytes, new: bytes) -> Store:
 
 
 def tools(work: TaskContext) -> TaskContext:
-    """Returns the object that an MCP session would use, which for this library is the context itself."""
+    """Returns the object that an MCP session would call; for ``sidecar.worker``, the task context itself."""
     return work
 
 
@@ -129,8 +129,8 @@ def _voter(where: str, *, brief: bool) -> Voter:
 
 
 def _watched(voter: Voter, watch: Watch) -> Voter:
-    door: Any = HookedStore(voter, watch)
-    found: Voter = door
+    hooked: Any = HookedStore(voter, watch)
+    found: Voter = hooked
     return found
 
 

@@ -59,10 +59,10 @@ def carry_out(arguments: Sequence[str], env: Mapping[str, str]) -> int:
         verdicts.append(verdict)
         if not given.json:
             _say(line(verdict, colour=colour))
-    told = summary(given.store, verdicts)
-    counted = f"{told['passed']} passed, {told['failed']} failed, {told['not_here']} cannot be shown here"
-    _say(json.dumps(told, indent=1) if given.json else counted)
-    return 1 if told["failed"] else 0
+    totals = summary(given.store, verdicts)
+    counted = f"{totals['passed']} passed, {totals['failed']} failed, {totals['not_here']} cannot be shown here"
+    _say(json.dumps(totals, indent=1) if given.json else counted)
+    return 1 if totals["failed"] else 0
 
 
 def line(verdict: Verdict, *, colour: bool = False) -> str:

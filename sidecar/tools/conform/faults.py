@@ -49,7 +49,7 @@ class KillHook:
         self._left = place
 
     def __call__(self) -> None:
-        """Counts a store call, and sends SIGKILL to this process if it is the n-th."""
+        """Counts a store call, and sends SIGKILL to this process at the call chosen with ``arm``."""
         self._left -= 1
         if self._left == 0:
             os.kill(os.getpid(), signal.SIGKILL)
@@ -86,7 +86,7 @@ class PausedThread(threading.Thread):
         self.still.set()
 
     def pass_by(self) -> None:
-        """Counts a store call, and pauses if it is the n-th."""
+        """Counts a store call, and pauses the thread at call number ``place``."""
         self._left -= 1
         if self._left == 0:
             self.reached = True

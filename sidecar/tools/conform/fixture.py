@@ -33,11 +33,11 @@ _PROCESSES.set_forkserver_preload(
 
 
 class Broken(Exception):
-    """A check failed; the message says how."""
+    """Raised when a conformance check fails; the message says how."""
 
 
 class NotHere(Exception):
-    """A check cannot run on this store; the message says why."""
+    """Raised when a conformance check cannot run on the store under test; the message says why."""
 
 
 class Subject(NamedTuple):
@@ -57,7 +57,7 @@ class Subject(NamedTuple):
 
 
 class Fixture:
-    """The fixture of one check.
+    """The stores, handoffs, worker processes and assertions available to one conformance check.
 
     Attributes:
         lib: the library under test.
@@ -120,7 +120,7 @@ class Fixture:
             return
         except Exception as error:
             raise Broken(f"{what}: raised an untyped {type(error).__name__}: {error}"[:200]) from error
-        raise Broken(f"{what}: accepted")
+        raise Broken(f"{what}: accepted, but should have been refused")
 
     def does(self, call: Callable[..., Any], *with_what: Any, **named: Any) -> bool:
         """Makes a call and returns True if it succeeded, or False if the library refused it."""
@@ -235,5 +235,5 @@ def everywhere(begin: Callable[[], Any], do: Callable[[Any], Any]) -> list[tuple
 
 
 def pause(seconds: float) -> None:
-    """Sleeps; for checks in which elapsed time is the thing under test."""
+    """Sleeps. Only for checks that test the effect of elapsed time."""
     time.sleep(seconds)

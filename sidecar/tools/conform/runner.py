@@ -70,8 +70,8 @@ def _judged(number: str, subject: Subject) -> Verdict:
     result: Result = "passed"
     why = ""
     try:
-        with Fixture(subject) as stand:
-            KINDS[number].tried(stand)
+        with Fixture(subject) as fixture:
+            KINDS[number].tried(fixture)
     except Broken as broken:
         result, why = "failed", str(broken)
     except NotHere as reason:
@@ -84,11 +84,11 @@ def _judged(number: str, subject: Subject) -> Verdict:
 @contextmanager
 def _place(where: str) -> Iterator[Path]:
     """Provides a temporary directory on the same disk as the store."""
-    beside = _beside(where) if where else None
+    parent_dir = _beside(where) if where else None
     try:
-        place = Path(tempfile.mkdtemp(prefix="conform-", dir=beside))
+        place = Path(tempfile.mkdtemp(prefix="conform-", dir=parent_dir))
     except OSError as error:
-        raise ConfigError(f"cannot write to {beside}: {error.strerror}") from None
+        raise ConfigError(f"cannot write to {parent_dir}: {error.strerror}") from None
     try:
         yield place
     finally:
@@ -101,13 +101,13 @@ def _beside(where: str) -> Path | None:
         return None
     named = where.removeprefix("sqlite:///")
     if "://" in named or "\0" in named:
-        told = f"{where!r} is not a workers' store"
-        raise ConfigError(told, "give a directory, sqlite:///FILE, or module:factory")
+        message = f"{where!r} is not a workers' store"
+        raise ConfigError(message, "give a directory, sqlite:///FILE, or module:factory")
     if Path(named).is_file():
         from sidecar.store.sqlite.database import check_format  # noqa: PLC0415 - SQLAlchemy: not for --help
 
         check_format(Path(named))  # rejects another program's file
-    beside = Path(named) if Path(named).is_dir() else Path(named).parent
-    if not beside.is_dir():
-        raise ConfigError(f"{beside} is not a directory", "create it first; its contents will not be changed")
-    return beside
+    parent_dir = Path(named) if Path(named).is_dir() else Path(named).parent
+    if not parent_dir.is_dir():
+        raise ConfigError(f"{parent_dir} is not a directory", "create it first; its contents will not be changed")
+    return parent_dir

@@ -63,14 +63,14 @@ FULL = re.compile("disk I/O error|disk is full|store_full")
 
 
 def kind(record: Record, op: Op) -> str:
-    """Returns the kind of an operation's error, or ``UNFORESEEN``."""
-    said = str(op.end.get("said", ""))
+    """Classifies an operation's error by the condition that explains it; returns ``UNFORESEEN`` if none does."""
+    reported = str(op.end.get("said", ""))
     first_sent = record.first_sent.get(op.note.get("message", ""), op.begun)
     gate = record.trouble(op.gate, op.begun, op.ended)
     # Look back: a message that is resent before its response is journaled gets the same error again.
     absent = (
         record.total_trouble(record.topology.pairs, op.begun - RECENT_S, op.ended)
-        if NO_AGENT.search(said)
+        if NO_AGENT.search(reported)
         else 0.0
     )
     voters = [(name,) for name in record.topology.sidecars]
@@ -82,21 +82,23 @@ def kind(record: Record, op: Op) -> str:
             return "gateway"
         case "-32002" | "-32004":
             return "ended"
-        case "-32603" if "has not canceled it yet" in said and record.fault_within(op.begun - RECENT_S, op.ended):
+        case "-32603" if "has not canceled it yet" in reported and record.fault_within(
+            op.begun - RECENT_S, op.ended
+        ):
             return "cancel_waits"
-        case "-32603" if "replicas are behind" in said and record.fault_within(op.begun - RECENT_S, op.ended):
+        case "-32603" if "replicas are behind" in reported and record.fault_within(op.begun - RECENT_S, op.ended):
             return "behind"
-        case "-32603" if NO_AGENT.search(said) and absent > ABSENT_S:
+        case "-32603" if NO_AGENT.search(reported) and absent > ABSENT_S:
             return "no_agent"
-        case "-32603" if NO_MAJORITY.search(said) and alone:
+        case "-32603" if NO_MAJORITY.search(reported) and alone:
             return "no_majority"
-        case "-32603" if "database is locked" in said and record.struck("stop", op.begun, op.ended):
+        case "-32603" if "database is locked" in reported and record.struck("stop", op.begun, op.ended):
             return "store_held"
-        case "-32603" if FULL.search(said) and record.struck("full", op.begun - RECENT_S, op.ended):
+        case "-32603" if FULL.search(reported) and record.struck("full", op.begun - RECENT_S, op.ended):
             return "disk_full"
-        case "-32603" if "too long to begin" in said and op.ended - first_sent > TOO_OLD_S:
+        case "-32603" if "too long to begin" in reported and op.ended - first_sent > TOO_OLD_S:
             return "too_old"
-        case "-32603" if "shutting down" in said and gate:
+        case "-32603" if "shutting down" in reported and gate:
             return "draining"
     return UNFORESEEN
 
@@ -170,7 +172,7 @@ def streams_agree(record: Record) -> list[str]:
 
 
 def one_terminal(record: Record) -> list[str]:
-    """Checks that a task's one terminal event is its last, and that clean streams end there or at a question."""
+    """Checks that a task's only terminal event is last and error-free streams end there or at a question."""
     wrong = []
     for task, ops in record.streams.items():
         ends = {number: terminal(event) for op in ops for _, number, event in op.events if terminal(event)}
@@ -236,15 +238,15 @@ def texts_are_the_agents(record: Record) -> list[str]:
             continue
         answers = record.answers.get(task, [])
         whole = outcome(script, [*answers, *[""] * script.questions])
-        said = [text for _, text in final.said]
+        reported = [text for _, text in final.said]
         if final.state == "COMPLETED":
-            if final.by_name != sorted(whole.artifacts.items()) or said != whole.said:
-                wrong.append(f"task {task} ({script.kind}): {final.by_name} {said}, not {whole}")
+            if final.by_name != sorted(whole.artifacts.items()) or reported != whole.said:
+                wrong.append(f"task {task} ({script.kind}): {final.by_name} {reported}, not {whole}")
         elif final.state == "CANCELED":
-            said = said[: len(whole.said)] if said[: len(whole.said)] == whole.said else said
-            kept = [text for text in said if text in whole.said]
-            if kept != whole.said[: len(kept)] or len(said) - len(kept) > 1:
-                wrong.append(f"task {task} ({script.kind}), canceled: {said}")
+            reported = reported[: len(whole.said)] if reported[: len(whole.said)] == whole.said else reported
+            kept = [text for text in reported if text in whole.said]
+            if kept != whole.said[: len(kept)] or len(reported) - len(kept) > 1:
+                wrong.append(f"task {task} ({script.kind}), canceled: {reported}")
             wrong += [
                 f"task {task} ({script.kind}), canceled: {name}: {text}"
                 for name, text in final.by_name
@@ -264,9 +266,9 @@ def echoes_are_right(record: Record) -> list[str]:
     wrong = []
     for op in record.ops:
         if op.method == "SendMessage" and "kind=echo" in op.note["text"] and not op.error:
-            said = text_of(op.end["answer"].get("message", {}))
+            reported = text_of(op.end["answer"].get("message", {}))
             nonce = op.note["text"].split("nonce=")[1].split()[0]
-            if said != f"echo {nonce}":
+            if reported != f"echo {nonce}":
                 wrong.append(f"{_name(op)}: {op.end['answer']}")
     return wrong
 
@@ -292,10 +294,10 @@ def cancels_hold(record: Record) -> list[str]:
     for task, script in record.scripts.items():
         final = final_task(record, task)
         state = final.state if final else ""
-        mine = [op for op in cancels if op.note["task"] == task]
-        if any(not op.error for op in mine) and state != "CANCELED":
+        task_cancels = [op for op in cancels if op.note["task"] == task]
+        if any(not op.error for op in task_cancels) and state != "CANCELED":
             wrong.append(f"task {task}: a cancel was answered with success, it is {state}")
-        if state == "CANCELED" and not mine:
+        if state == "CANCELED" and not task_cancels:
             wrong.append(f"task {task}: canceled without a cancel request")
         if state in {"FAILED", "REJECTED"}:
             wrong.append(f"task {task} ({script.kind}): {state}: {final and final.said[-1:]}")
@@ -313,17 +315,17 @@ def messages_count_once(record: Record) -> list[str]:
     sent = Counter(op.note["message"] for op in record.ops if op.method.startswith("Send") and op.error[:1] == "-")
     for task in record.scripts:
         for op in record.gets.get(task, []):
-            said = [
+            reported = [
                 each["messageId"] for each in op.end["answer"].get("history", []) if each["role"] == "ROLE_USER"
             ]
             # A message that is resent after an error response counts as a new one.
-            twice = [each for each, n in Counter(said).items() if n > 1 + sent[each]]
+            twice = [each for each, n in Counter(reported).items() if n > 1 + sent[each]]
             wrong += [f"{_name(op)}: has the message {each} twice" for each in twice]
     for gate in {op.gate for op in record.ops if op.client == FINAL}:
         pages = [op for op in record.ops if op.client == FINAL and op.gate == gate and op.method == "ListTasks"]
         tasks = [task for op in pages if not op.error for task in op.end["answer"].get("tasks", [])]
-        firsts = Counter(task["history"][0]["messageId"] for task in tasks)
-        wrong += [f"{gate}: message {each} is in {n} listed tasks" for each, n in firsts.items() if n > 1]
+        first_messages = Counter(task["history"][0]["messageId"] for task in tasks)
+        wrong += [f"{gate}: message {each} is in {n} listed tasks" for each, n in first_messages.items() if n > 1]
         listed = {task["id"] for task in tasks}
         missing = [task for task, script in record.scripts.items() if task not in listed and script.kind != "echo"]
         wrong += [f"{gate}: does not list {task}" for task in missing]
@@ -353,7 +355,7 @@ def judge(lines: list[Json]) -> dict[str, list[str]]:
 
 
 def final_task(record: Record, task: str) -> ClientView | None:
-    """Returns a task as GetTask reported it after the storm, or None."""
+    """Returns a task as GetTask reported it after the chaos run, or None."""
     answers = [op.end["answer"] for op in record.gets.get(task, []) if op.client == FINAL]
     return folded(answers[-1]) if answers else None
 
@@ -434,9 +436,9 @@ def _of_the_end(record: Record, task: str) -> Iterator[str]:
 def _of_the_words(record: Record, task: str, final: ClientView) -> Iterator[str]:
     script = record.scripts[task]
     whole = outcome(script, [*record.answers.get(task, []), *[""] * script.questions])
-    said = [text for _, text in final.said]
-    if said != whole.said:
-        yield LOST if len(said) < len(whole.said) else REPEATED
+    reported = [text for _, text in final.said]
+    if reported != whole.said:
+        yield LOST if len(reported) < len(whole.said) else REPEATED
     shown = dict(final.by_name)
     if len(final.by_name) != len(shown) or shown.keys() - whole.artifacts.keys():
         yield REPEATED

@@ -38,7 +38,7 @@ class Sample(NamedTuple):
 
 
 class Samples:
-    """All measurements of a storm."""
+    """All resource measurements of a chaos run."""
 
     def __init__(self) -> None:
         self.lives: dict[tuple[str, int], list[Sample]] = {}
@@ -46,16 +46,16 @@ class Samples:
         self.disk: list[tuple[float, int]] = []
 
     def take(self, t: float, name: str, pid: int) -> None:
-        """Measures a process."""
+        """Records a process's memory, open files and threads."""
         with suppress(OSError, KeyError):
             lines = Path(f"/proc/{pid}/status").read_text("utf-8").splitlines()
-            told = {
+            stats = {
                 name: value.split()[0]
                 for name, _, value in (line.partition(":") for line in lines)
                 if value.split()
             }
             files = sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
-            sample = Sample(t, int(told["RssAnon"]), files, int(told["Threads"]))
+            sample = Sample(t, int(stats["RssAnon"]), files, int(stats["Threads"]))
             self.lives.setdefault((name, pid), []).append(sample)
 
     def stored(self, t: float, stores: Sequence[Path]) -> None:
@@ -130,7 +130,7 @@ class Samples:
         return found
 
     def swollen(self, begun: Sequence[float]) -> list[str]:
-        """Returns a violation if tasks need much more disk space at the end of the storm than at its start."""
+        """Returns a violation if tasks need much more disk space at the end of the chaos run than at its start."""
         two = self.bytes_a_task(begun)
         more = bool(two) and two[1] > two[0] * DISK_MORE
         return [f"the hosts' files grow: {two} bytes per task in the first and last third"] if more else []

@@ -77,7 +77,7 @@ class ClientView:
 
     @property
     def whole(self) -> tuple[Any, ...]:
-        """Everything that two readers of the same task must agree on."""
+        """The parts of the view on which any two clients of the same task must agree."""
         return self.state, self.said, sorted((each, self.names[each], text) for each, text in self.texts.items())
 
 
@@ -103,7 +103,7 @@ def terminal(event: Json) -> str:
 
 
 def folded(task: Json) -> ClientView:
-    """Returns the fold of a single Task object."""
+    """Returns the ``ClientView`` built from a single Task object."""
     fold = ClientView()
     fold.apply({"task": task})
     return fold

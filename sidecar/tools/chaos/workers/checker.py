@@ -103,7 +103,7 @@ class Runs:
     _doing: int = 0
 
     def take(self, note: Note) -> None:
-        """Applies one note."""
+        """Adds one worker progress note to this job's summary."""
         if note.word == BEGUN:
             self._owner = note.pid
             self.rework.append(0)

@@ -77,7 +77,7 @@ class Worker:
             time.sleep(IDLE_S)
 
     def _is_over(self, job: dict[str, Any]) -> bool:
-        """Dispatches a job and tries to run it. Returns whether workers are finished with it."""
+        """Dispatches a job and tries to run it. Returns whether the job needs no further work."""
         try:
             handoff = self._handoffs.get(job["number"]) or self._dispatched(job)
         except BadInput:
@@ -140,7 +140,7 @@ class Worker:
 
 
 class Failure(Exception):
-    """The deliberate failure of a doomed job."""
+    """The exception that a worker raises on purpose for a job that is planned to fail."""
 
 
 def main(role: str, directory: Path, name: str, point: str = "") -> None:

@@ -86,16 +86,16 @@ def carry_out(given: argparse.Namespace) -> int:
     from sidecar.tools.chaos.workers.report import clean  # noqa: PLC0415 - not for --help
 
     seed = random.randrange(10**6) if given.seed is None else given.seed
-    told: list[Json] = []
+    results: list[Json] = []
     for number in range(seed, seed + given.rounds):
-        told.append(_round(Plan(number, given.kills, given.workers, given.supervisors), given))
-        if not clean(told[-1]):
+        results.append(_round(Plan(number, given.kills, given.workers, given.supervisors), given))
+        if not clean(results[-1]):
             break
     if given.json:
-        given.json.write_text(json.dumps(told if given.rounds > 1 else told[0], indent=1) + "\n", "utf-8")
+        given.json.write_text(json.dumps(results if given.rounds > 1 else results[0], indent=1) + "\n", "utf-8")
     if given.rounds > 1:
-        _say(f"{sum(map(clean, told))} of {given.rounds} rounds were clean, from seed {seed} on")
-    return 0 if all(map(clean, told)) else 1
+        _say(f"{sum(map(clean, results))} of {given.rounds} rounds were clean, from seed {seed} on")
+    return 0 if all(map(clean, results)) else 1
 
 
 def storm(plan: Plan, where: Path, *, loud: bool = False) -> Json:
@@ -112,10 +112,10 @@ def storm(plan: Plan, where: Path, *, loud: bool = False) -> Json:
         world.close()
     store = where / notes.STORE / "handoffs.db"
     written = [*notes.Tail(where / notes.NOTES).notes()]
-    said, kept, paid = runs(written), journals(store), notes.paid(where / notes.BANK)
+    summaries, kept, paid = runs(written), journals(store), notes.paid(where / notes.BANK)
     wrong = [*world.wrong, *disagreements([store], 1), *_verified(store)]
-    found = judge(world.jobs, said, kept, paid), pauses(written, world.deaths), wrong
-    return report.figures(plan, world.jobs, said, kept, world.deaths, found)
+    found = judge(world.jobs, summaries, kept, paid), pauses(written, world.deaths), wrong
+    return report.figures(plan, world.jobs, summaries, kept, world.deaths, found)
 
 
 def _round(plan: Plan, given: argparse.Namespace) -> Json:
@@ -124,16 +124,16 @@ def _round(plan: Plan, given: argparse.Namespace) -> Json:
     where = Path(tempfile.mkdtemp(prefix=f"dhp-chaos-workers-{plan.seed}-", dir=given.directory))
     _say(f"seed {plan.seed}: {plan.kills} kills; {where}")
     try:
-        told = storm(plan, where, loud=True)
+        result = storm(plan, where, loud=True)
     except KeyboardInterrupt:
         _say(f"interrupted; all started processes were stopped, and their files are in {where}")
         raise
-    _say(report.text(told, colour=sys.stdout.isatty()))
-    if report.clean(told) and not given.keep:
+    _say(report.text(result, colour=sys.stdout.isatty()))
+    if report.clean(result) and not given.keep:
         shutil.rmtree(where)
     else:
         _say(f"store, notes and logs are kept: {where}")
-    return told
+    return result
 
 
 def _verified(store: Path) -> list[str]:

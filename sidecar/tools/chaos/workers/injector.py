@@ -151,7 +151,7 @@ class World:
                 self._write()
 
     def _give(self) -> None:
-        """Issues jobs until there is one fewer than there are workers, not counting late and doomed jobs."""
+        """Issues jobs until every worker but one has an open job, not counting jobs planned to expire or fail."""
         before = len(self._open)
         while sum(job["kind"] in (planned.STEPS, planned.PAID) for job in self._open.values()) < max(
             1, self._plan.workers - 1
@@ -177,13 +177,13 @@ class World:
 
     def _strike(self, kill: Kill) -> None:
         victims = [*self._victims(kill)]
-        eldest = any(life.role == SUPERVISOR for life in victims)
+        supervisor_killed = any(life.role == SUPERVISOR for life in victims)
         at = time.monotonic()
         for life in victims:
             life.killed = True
             with suppress(ProcessLookupError):  # it has just killed itself
                 os.kill(life.pid, signal.SIGKILL)
-            self.deaths.append(Death(at, life.pid, life.role, eldest, ""))
+            self.deaths.append(Death(at, life.pid, life.role, supervisor_killed, ""))
         if victims and kill.point:
             self._points[victims[0].name] = kill.point
 

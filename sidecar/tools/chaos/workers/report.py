@@ -64,12 +64,12 @@ def text(told: Json, *, colour: bool = False) -> str:
 
 
 def clean(told: Json) -> bool:
-    """Returns whether the storm found no violation."""
+    """Returns whether the chaos run found no violation."""
     return not told["broken"] and not told["wrong"]
 
 
 def _receipts(broken: Sequence[str]) -> str:
-    """Returns the verdict on receipts. Another violation can end a job's check before its payments."""
+    """Returns the report's phrase on receipts, allowing for jobs whose check stopped at an earlier violation."""
     if any(" was paid " in each for each in broken):
         return ", NOT each with one receipt"
     return "" if broken else ", each with one receipt"

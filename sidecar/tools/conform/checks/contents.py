@@ -38,13 +38,13 @@ def checkpoint_changed(at: Fixture) -> None:
 
 def nan_beside_others(at: Fixture) -> None:
     """Puts ``NaN`` in one handoff's inputs, and kills a worker that owns it and a second handoff."""
-    fine, both = at.fresh(), list[str]()
+    normal, both = at.fresh(), list[str]()
     if at.does(lambda: both.append(at.fresh("conform", {"x": math.nan}))):
-        at.killed([fine, *both])
+        at.killed([normal, *both])
     else:
-        at.killed([fine])
+        at.killed([normal])
     try:
-        work = at.takes(fine)
+        work = at.takes(normal)
     except Exception as error:
         raise Broken(f"one NaN blocks recovery of a dead worker's other handoffs: {error}"[:300]) from error
     work.complete("done")
@@ -55,13 +55,13 @@ def odd_values(at: Fixture) -> None:
     deep: Any = 1
     for _ in range(5000):
         deep = [deep]
-    odd: Final[dict[str, Any]] = {
+    unusual: Final[dict[str, Any]] = {
         "a lone surrogate": "\ud800", "an integer key": {1: 2}, "5,000 nested lists": deep,
         "infinity": math.inf, "a set": {1, 2}, "2 to the 70th": 2**70, "U+2028 and an emoji": "\u2028 \U0001f600",
         "a negative zero": -0.0,
     }  # fmt: skip
     work = at.lib.claim(at.store, at.fresh(), "w")
-    for what, value in odd.items():
+    for what, value in unusual.items():
         given = {"value": value}
         try:
             work.checkpoint(given)

@@ -13,14 +13,14 @@ def no_result_is_lost(at: Fixture) -> None:
     """Kills a worker midway; a second worker finishes the handoff and a third reads the result."""
     handoff = at.fresh("conform.count", {"target": 20})
     first = at.start(actors.counts, handoff, 20)
-    told = 0
-    while told < 10:
-        told = first.hear()
+    acknowledged = 0
+    while acknowledged < 10:
+        acknowledged = first.hear()
     first.kill()
     work = at.takes(handoff)
     state = at.lib.last_checkpoint(at.store, handoff)
-    if state["n"] < told:
-        raise Broken(f"{told} checkpoints were acknowledged, but the standby resumes after {state['n']}")
+    if state["n"] < acknowledged:
+        raise Broken(f"{acknowledged} checkpoints were acknowledged, but the standby resumes after {state['n']}")
     for number in range(state["n"] + 1, 21):
         work.checkpoint({"n": number})
     work.complete({"n": 20})
@@ -43,8 +43,8 @@ def no_inputs_are_crossed(at: Fixture) -> None:
 
 def no_result_is_untyped(at: Fixture) -> None:
     """Submits results that violate the contract's schema."""
-    wrongs: tuple[Any, ...] = ({"n": "x"}, {}, [], None)
-    for wrong in wrongs:
+    invalid_results: tuple[Any, ...] = ({"n": "x"}, {}, [], None)
+    for wrong in invalid_results:
         work = at.lib.claim(at.store, at.fresh("conform", {}, WHOLE), "w")
         at.refuses(f"the result {wrong}", work.complete, wrong)
         if at.state(work.handoff)["status"] == "completed":
@@ -74,4 +74,4 @@ def no_runner_is_needed(at: Fixture) -> None:
         raise Broken("the inputs or the checkpoint did not reach the other host")
     work.complete({"n": 2})
     if at.state(handoff, other)["result"] != {"n": 2}:
-        raise Broken("the result is missing")
+        raise Broken("the result is missing at the other host")

@@ -80,8 +80,8 @@ def clock_jumps(at: Fixture) -> None:
     work.complete({"done": True})
     left = at.fresh()
     at.killed([left])
-    if (told := at.start(actors.jumped, left, -3600.0).hear()) != "taken":
-        raise Broken(f"a backward clock jump blocks recovery of a dead worker's handoff: {told}")
+    if (reply := at.start(actors.jumped, left, -3600.0).hear()) != "taken":
+        raise Broken(f"a backward clock jump blocks recovery of a dead worker's handoff: {reply}")
 
 
 def outside(at: Fixture) -> None:
@@ -110,9 +110,9 @@ def outside(at: Fixture) -> None:
     asking.start()
     while asking.is_alive() and at.state(work.handoff, at.store)["status"] != "review":
         pause(0.01)
-    itself = at.does(at.lib.approve, at.store, work.handoff, "w")
+    self_approved = at.does(at.lib.approve, at.store, work.handoff, "w")
     asking.join()
-    if itself:
+    if self_approved:
         raise Broken("a worker has approved its own request")
 
 
@@ -123,7 +123,7 @@ def opened_by_many(at: Fixture) -> None:
         each.hear()
     for each in many:
         each.say("go")
-    if failed := [told for told in (each.hear() for each in many) if told]:
+    if failed := [reply for reply in (each.hear() for each in many) if reply]:
         raise Broken(f"{len(failed)} of 12 processes could not open the store: {failed[0]}"[:300])
     _one_supervisor_acts(at)
 
