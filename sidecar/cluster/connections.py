@@ -93,7 +93,7 @@ class PeerConnections:
         return not self.configured
 
     def met(self) -> tuple[str, ...] | None:
-        """Returns the ids of this voter and all configured ones, or None while one has never been met."""
+        """Returns the ids of the local and all configured voters, or None until each has been contacted once."""
         ids = {self.voter: None} if self.voter else {}
         for link in self.configured:
             if not link.voter:
@@ -102,7 +102,7 @@ class PeerConnections:
         return tuple(ids)
 
     def unmet(self) -> str:
-        """Describes the configured voters that were never met and why; "" if all were."""
+        """Describes the configured voters that were never contacted and why; "" if all were."""
         return "; ".join(f"{link.name} {link.problem or NO_VOTE}" for link in self.configured if not link.voter)
 
     def missing(self) -> str:
@@ -215,7 +215,7 @@ class GuestLinks:
 
     @property
     def lines(self) -> Sequence[PeerLink]:
-        """All of this sidecar's links, configured and guest."""
+        """All of this sidecar's links, to configured peers and to guests (sidecars that are not configured)."""
         return (*self._configured, *self.links)
 
     def leading_to(self, session: str) -> PeerLink | None:
@@ -236,8 +236,8 @@ class GuestLinks:
             self._needed[url] = now
             self._due.set()
         link = next((link for link in self.links if link.url == url), None)
-        vain = link is not None and (link.connected or link.deserted)
-        return not vain and now - self._needed[url] < ARRIVES_S
+        dial_is_pointless = link is not None and (link.connected or link.deserted)
+        return not dial_is_pointless and now - self._needed[url] < ARRIVES_S
 
     def promote_guests(self) -> None:
         """Moves the links of guests that have become members to the configured links."""

@@ -46,11 +46,15 @@ class ErasurePropagator:
         self._told: dict[str, set[str]] = {}
 
     async def erase(self, stone: Tombstone) -> Sequence[str]:
-        """See ``Store.erase``."""
+        """Erases a finished task's content on this host, then orders the peers to erase it too.
+
+        Returns:
+            The URLs of the peers that have not confirmed the erasure.
+        """
         await self._here(stone)
         links = [link for link in self._links() if not link.itself]
-        told = await asyncio.gather(*(self._tell(link, stone) for link in links))
-        return sorted(link.url for link, done in zip(links, told, strict=True) if not done)
+        confirmations = await asyncio.gather(*(self._tell(link, stone) for link in links))
+        return sorted(link.url for link, done in zip(links, confirmations, strict=True) if not done)
 
     def orders(self, move: Callable[[str], Awaitable[None]]) -> Orders:
         """Returns the handlers for peers' orders: erase a task, and ``move`` a handoff to new voters."""
@@ -94,8 +98,8 @@ class ErasurePropagator:
         try:
             await link.call(ERASE, msgspec.msgpack.encode(stone))
         except StoreError as error:
-            told = "task %s: %s has not erased it yet; will retry: %s"
-            log.info(told, stone.task, link.name, error, extra={"task": stone.task, "fence": 0})
+            message = "task %s: %s has not erased it yet; will retry: %s"
+            log.info(message, stone.task, link.name, error, extra={"task": stone.task, "fence": 0})
             return False
         self._told.setdefault(_who(link), set()).add(stone.task)
         return True

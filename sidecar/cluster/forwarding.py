@@ -49,11 +49,11 @@ class InboxForwarder:
     def _emptied(self, emptying: asyncio.Task[int]) -> None:
         self._emptying.discard(emptying)
         if not emptying.cancelled() and (error := emptying.exception()) is not None:
-            told = (
+            message = (
                 "could not delete processed inbox messages; they will be recognised as duplicates if "
                 "redelivered: %s"
             )
-            log.warning(told, error)
+            log.warning(message, error)
 
     async def _forward(self) -> None:
         """Forwards each task's waiting input to its remote owner, or to a sidecar that could claim it."""

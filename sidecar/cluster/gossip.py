@@ -226,7 +226,7 @@ class GossipRunner:
         self._due.set()
 
     def owner_of(self, task: str) -> str:
-        """Returns the name of a handoff's owner according to gossip, or "". It is only a hint."""
+        """Returns the name of a handoff's owner according to gossip, or "". The name may be out of date."""
         record = self.rules.owners.of(task)
         return record.owner if record is not None and record.tenure is OwnershipState.OWNS else ""
 
@@ -255,11 +255,11 @@ class GossipRunner:
         self._carry_out(self.rules.tick(now, _drawn()))
 
     def _carry_out(self, effects: Sequence[Effect], asker: str = "") -> bytes:
-        said = b""
+        response = b""
         for effect in effects:
             match effect:
-                case Send() if asker and effect.to == asker and not said:
-                    said = write(effect.message)
+                case Send() if asker and effect.to == asker and not response:
+                    response = write(effect.message)
                 case Send():
                     self._send(effect)
                 case PersistLife(life):
@@ -267,13 +267,13 @@ class GossipRunner:
                 case NameTaken(session):
                     self._contested(session)
                 case OwnerChanged(record):
-                    for heard in self.on_owner:
-                        heard(record)
+                    for callback in self.on_owner:
+                        callback(record)
                 case StateChange(name, before, after):
                     self._moved(name, before, after)
         if effects:
             self._due.set()
-        return said
+        return response
 
     def _send(self, send: Send) -> None:
         self._ways.observer.count("gossip.messages", side="sent")
@@ -295,14 +295,14 @@ class GossipRunner:
         if answer.cancelled() or answer.exception() is not None or not answer.result():
             return
         try:
-            said = self.heard(member, answer.result())
+            response = self.heard(member, answer.result())
         except (BridgeError, PeerUnavailable) as error:
             log.debug("invalid gossip reply from %s: %s", member, error)
             return
-        if said:  # a reply cannot be replied to, so send a new request
+        if response:  # a reply cannot be replied to, so send a new request
             line = self._ways.to(member)
             if line is not None:
-                line.ask(methods.GOSSIP, said).add_done_callback(partial(self._answered, member))
+                line.ask(methods.GOSSIP, response).add_done_callback(partial(self._answered, member))
 
     def _refused(self, seq: int) -> None:
         if seq:  # deferred, to avoid re-entering the rules
@@ -313,14 +313,16 @@ class GossipRunner:
 
     def _moved(self, name: str, before: State | None, after: State | None) -> None:
         if before is not None:
-            told = self.rules.roster.of(name)
-            by = ", ".join(told.accused.by) if told is not None and told.accused is not None else ""
-            words = {
+            record = self.rules.roster.of(name)
+            by = ", ".join(record.accused.by) if record is not None and record.accused is not None else ""
+            descriptions = {
                 State.SUSPECT: f"does not answer {by}",
                 State.DEAD: "is considered dead",
                 State.LEFT: "has left",
             }
-            log.info("gossip: %s %s", name, words.get(after, "is there") if after is not None else "is forgotten")
+            log.info(
+                "gossip: %s %s", name, descriptions.get(after, "is there") if after is not None else "is forgotten"
+            )
         for listener in self.on_moved:
             listener(name, after)
 
@@ -448,7 +450,7 @@ class GossipStore(ClusterKeyValue, Protocol):
         ...
 
     def look(self) -> None:
-        """Triggers a sweep now."""
+        """Triggers an immediate sweep for handoffs that need an owner."""
         ...
 
 
@@ -477,8 +479,10 @@ class GossipAdapter:
     ) -> None:
         self._here, observer = here, here.observer
         visits = TemporaryLinks(lambda url, changed: PeerLink(url, side, observer, on_change=changed))
-        ways = GossipTransport(lines, visits, observer)
-        self._gossip = GossipRunner(self._told, here.config.peer_urls, ways, here.store, here.replication.now_ms)
+        transport = GossipTransport(lines, visits, observer)
+        self._gossip = GossipRunner(
+            self._told, here.config.peer_urls, transport, here.store, here.replication.now_ms
+        )
         self._gossip.on_moved.append(self._moved)
         self._gossip.on_owner.append(self._owner)
         self.heard, self.leave, self.run_forever = (
@@ -522,14 +526,14 @@ class GossipAdapter:
         return {
             "members": [
                 {
-                    "name": told.name, "state": str(state), "life": told.incarnation.life,
-                    "word": told.incarnation.word, "session": told.session, "role": str(told.role),
-                    "group": told.group, "ready": told.ready, "draining": told.draining,
-                    "capacity": told.capacity, "peer_url": told.peer_url,
+                    "name": record.name, "state": str(state), "life": record.incarnation.life,
+                    "word": record.incarnation.word, "session": record.session, "role": str(record.role),
+                    "group": record.group, "ready": record.ready, "draining": record.draining,
+                    "capacity": record.capacity, "peer_url": record.peer_url,
                     "accused_by": [*member.accused.by] if member.accused and member.suspected else [],
                 }
                 for member, state in self._gossip.members()[:KEPT_MAX]
-                for told in (member.told,)
+                for record in (member.told,)
             ],
             "owners": len(rules.owners.living()),
             "slowness": rules.slowness,

@@ -77,12 +77,12 @@ class LeaseTable:
         self._as_told_ms: int | None = None
 
     def renewed(self, renewal: Renewal, card: SessionCard) -> bool:
-        """Records a renewal and returns whether the local voter accepts it."""
+        """Records a lease renewal and returns whether the local voter accepts it."""
         now = self.now_ms()
-        stands = self._rules.renewed(renewal, now)
-        if stands:
+        accepted = self._rules.renewed(renewal, now)
+        if accepted:
             self._note(card, now)
-        return stands
+        return accepted
 
     def released(self, renewal: Renewal) -> None:
         """Records that a session has released its lease."""
@@ -99,7 +99,7 @@ class LeaseTable:
         return self._rules.blocks(holder, candidate, self.now_ms(), evidence)
 
     def refused(self, session: str) -> None:
-        """Records a refused connection to a session's address, which ends it if ``refused_is_dead`` is set."""
+        """Records a refused connection to a session's address, which ends the session if ``refused_is_dead``."""
         known = self._known.get(session)
         if known is not None and self._refused_is_dead and not known.refused:
             known.refused = True
@@ -121,7 +121,7 @@ class LeaseTable:
 
     @contextmanager
     def listening(self, session: str) -> Iterator[None]:
-        """Marks a session as subscribed here. While it is subscribed and idle, it need not renew."""
+        """Marks a session as subscribed to this host's notifications, so that it need not renew while idle."""
         self._listening[session] += 1
         try:
             yield
@@ -352,9 +352,9 @@ class ClusterSessions:
         return self.known()
 
     def known(self) -> Rows:
-        """Returns the same as ``list``, synchronously."""
-        mine = self._word.session
-        rows = [row for row in self._heard.rows() if row.session != mine]
+        """Returns all sessions, including ended ones; the synchronous form of ``list``."""
+        own_session = self._word.session
+        rows = [row for row in self._heard.rows() if row.session != own_session]
         return [*rows, *self._mine()]
 
     async def row(self, session: str) -> SessionRow | None:
@@ -370,18 +370,18 @@ class ClusterSessions:
         if session.session != self._word.session:
             return
         self._over = True
-        asking = [each.release(self._word) for each in list(self._voters.values())]
+        pending = [each.release(self._word) for each in list(self._voters.values())]
         with suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_S):
-                await asyncio.gather(*asking, return_exceptions=True)
+                await asyncio.gather(*pending, return_exceptions=True)
 
     async def close(self) -> None:
         """Stops renewing. A session that was not released looks as if its process had died."""
         self._over = True
-        asking = [*self._asking.values()]
-        for each in asking:
+        pending = [*self._asking.values()]
+        for each in pending:
             each.cancel()
-        await asyncio.gather(*asking, return_exceptions=True)
+        await asyncio.gather(*pending, return_exceptions=True)
 
     # --- SessionLease -----------------------------------------------------------------------------------------
 
@@ -390,7 +390,7 @@ class ClusterSessions:
         return not self._ended and self._own.may_write(sets, self._heard.now_ms())
 
     async def stands(self, sets: Sequence[Voters]) -> bool:
-        """Like ``may_write``, but first retries a lapsed lease, since this process may have been paused."""
+        """Returns whether the lease is valid for these voter sets, first trying once to renew a lapsed lease."""
         if not self._ended and not self.may_write(sets):
             self.wake()
             for voter, remote in list(self._voters.items()):
@@ -399,7 +399,7 @@ class ClusterSessions:
         return self.may_write(sets)
 
     def may_act(self, sets: Sequence[Voters], proven_ms: Mapping[str, int]) -> bool:
-        """Returns whether a handoff with these voters and ownership proofs may start effects and read fresh."""
+        """Returns whether a handoff's owner may start effects and trust reads, given these voters and proofs."""
         return not self._ended and self._own.may_act(sets, proven_ms, self._heard.now_ms())
 
     def on_contact(self, listener: Callable[[str], None]) -> None:
@@ -414,7 +414,7 @@ class ClusterSessions:
             self._renew_everywhere()
 
     def met(self, voter: str) -> None:
-        """Renews at once at a voter that has just connected."""
+        """Renews the lease immediately at a voter that has just connected."""
         self._knowing.discard(voter)
         if not self._ended and self._word.session and voter in self._voters:
             self._renew_at(voter, self._voters[voter])
@@ -438,9 +438,9 @@ class ClusterSessions:
 
     def _too_few(self, sets: Sequence[Voters]) -> str:
         voters = all_voters(sets)
-        stand = sum(voter in self._yes for voter in voters)
-        why = self._missing() or "the other members are connected but did not answer in time"
-        return f"{stand} of {len(voters)} members confirmed the lease, a majority is needed: {why}"
+        confirmed = sum(voter in self._yes for voter in voters)
+        reason = self._missing() or "the other members are connected but did not answer in time"
+        return f"{confirmed} of {len(voters)} members confirmed the lease, a majority is needed: {reason}"
 
     async def _answers(self, enough: Callable[[], bool], within_s: float) -> None:
         """Waits for pending renewals until ``enough`` is true, none is left, or the timeout expires."""
@@ -465,9 +465,9 @@ class ClusterSessions:
 
     def _renew_at(self, voter: str, remote: RemoteVoter) -> None:
         if voter not in self._asking:  # at most one renewal in flight per voter
-            asking = asyncio.get_running_loop().create_task(self._renewed(voter, remote))
-            self._asking[voter] = asking
-            asking.add_done_callback(lambda _: self._answered(voter))
+            pending = asyncio.get_running_loop().create_task(self._renewed(voter, remote))
+            self._asking[voter] = pending
+            pending.add_done_callback(lambda _: self._answered(voter))
 
     def _answered(self, voter: str) -> None:
         self._asking.pop(voter, None)
@@ -476,11 +476,11 @@ class ClusterSessions:
     async def _renewed(self, voter: str, remote: RemoteVoter) -> None:
         sent_ms, card = self._heard.now_ms(), self._card
         try:
-            stands = await remote.renew(self._word, card)
+            accepted = await remote.renew(self._word, card)
         except StoreError as error:
             log.debug("voter %s has not answered a renewal: %s", voter, error)
             return
-        if not stands:
+        if not accepted:
             self._no.add(voter)
             return
         self._yes.add(voter)

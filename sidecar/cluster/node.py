@@ -154,8 +154,8 @@ class Cluster:
         others = RemoteReads(replicas, self.members, self.links, self.reach.voter, config.name)
         self._guests = GuestLinks(self.links, self._living, session.session, self._dial, self._members)
         self.reach.guests = self._guests.links
-        what = "pair" if config.pair else "cluster"
-        startup = Startup(self.members, self.reach, self._sessions, config.agent.absent_timeout_s, what)
+        kind = "pair" if config.pair else "cluster"
+        startup = Startup(self.members, self.reach, self._sessions, config.agent.absent_timeout_s, kind)
         policy = self._read_policy(others)
         store.join(self._quorum, self._sessions, self.members, policy, guests=self._guests, startup=startup)
         store.on_change(self._written)
@@ -164,11 +164,11 @@ class Cluster:
         )
         self.change = refuse_on_pair if config.pair else refuse_on_nonvoter
         if isinstance(self.members, Members) and not config.join:
-            who = LiveSessions(self._living, (self.links, self._guests.links), self._patience_ms)
-            means = ReconfigureDeps(self.members, self._quorum, self.reach, store.local.reads, who)
-            self.change = Reconfigurer(means, self._guests).carry_out
+            live_sessions = LiveSessions(self._living, (self.links, self._guests.links), self._patience_ms)
+            deps = ReconfigureDeps(self.members, self._quorum, self.reach, store.local.reads, live_sessions)
+            self.change = Reconfigurer(deps, self._guests).carry_out
             self.rebalancer = self.report.rebalancer = Rebalancer(
-                self._of_list()[0], self.members, store.local.reads, who
+                self._of_list()[0], self.members, store.local.reads, live_sessions
             )
         if not config.pair:  # two hosts talk directly and need no gossip
             here = GossipDeps(config, replication, self._quorum, self._sessions, store, self._observer)
@@ -222,9 +222,9 @@ class Cluster:
         misconfig_detector = MisconfigurationDetector(
             self.store.voter_id, lambda: self.members.cluster, self._observer
         )
-        hearsay = ServiceSources(self._listeners.news, self.gossip.heard if self.gossip else None)
+        sources = ServiceSources(self._listeners.news, self.gossip.heard if self.gossip else None)
         service = PeerService(
-            self._local, self.store, deliver, misconfig_detector, self.erasing.orders(move), hearsay
+            self._local, self.store, deliver, misconfig_detector, self.erasing.orders(move), sources
         )
         port = PeerServer(service, self._side, self._observer, on_met=self._heard_from)
         async with asyncio.TaskGroup() as group:
@@ -243,7 +243,7 @@ class Cluster:
                 group.create_task(part)
 
     async def close(self) -> None:
-        """Stops all peer communication. Call it after releasing the session, so that peers learn of that."""
+        """Stops all peer communication. Release the session first, so that peers learn of the release."""
         self._quorum.close()
         if self._talking is not None:
             if self.gossip is not None:
@@ -296,8 +296,8 @@ class Cluster:
     def _side(self) -> HandshakeConfig:
         config, session = self._config, self.session
         role, voter, cluster = role_of(config) if config.join else "voter", self.reach.voter, self.members.cluster
-        who = config.name, session.session, session.boot, role, voter, cluster
-        identity = Identity(*who, self._url(), self.members.list.lost)
+        identity_fields = config.name, session.session, session.boot, role, voter, cluster
+        identity = Identity(*identity_fields, self._url(), self.members.list.lost)
         return HandshakeConfig(identity, config.cluster_secret.encode(), lives=self._lives, stops=self._lost.stops)
 
     def _url(self) -> str:
@@ -348,7 +348,7 @@ HEAR_MISSING_S, HEAR_TOLD_S = 0.1, 60.0
 
 
 class NonVoterNode(Cluster):
-    """A cluster node without a vote; see ``Cluster``."""
+    """A cluster node started with --join: it stores no journals and has no vote."""
 
     members: NonVoterMembers
     _policy: NonVoterReads
@@ -361,7 +361,7 @@ class NonVoterNode(Cluster):
         self._listening = NotificationSubscriber(self.links, self._told)
 
     async def begin(self, role: str) -> Session:
-        """See ``Cluster.begin``. Permanent links are kept to voters only."""
+        """Registers a new session and builds the parts that depend on it. Only voters get permanent links."""
         session = await super().begin(role)
         self._guests.keeps = lambda row: self.gossip is not None and self.gossip.votes(row.name)
         self._sessions.owns = lambda: bool(self._quorum.replicators)
@@ -406,20 +406,20 @@ class NonVoterNode(Cluster):
             pause = HEAR_MISSING_S
             self._news.clear()
             link = self._policy.others.replicas.link()
-            told = False
+            subscribed = False
             if link is not None:
                 try:
                     for card, age_ms, released, refused in await link.sessions():
                         self._heard.told(card, age_ms, released=released)
                         if refused:
                             self._heard.refused(card.session)
-                    told = link.voter in self._listening.voters
-                    pause = HEAR_TOLD_S if told else self._config.lease.ttl_ms / 4000
+                    subscribed = link.voter in self._listening.voters
+                    pause = HEAR_TOLD_S if subscribed else self._config.lease.ttl_ms / 4000
                 except PeerUnavailable as error:
                     log.debug("could not get the session list from %s: %s", link.name, error)
                     self._policy.others.replicas.leave(link)
-            self._heard.stands(told=told)
-            if told:
+            self._heard.stands(told=subscribed)
+            if subscribed:
                 self.store.look()  # the set of live sessions may have changed
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):

@@ -75,15 +75,17 @@ class MisconfigurationDetector:
     def foreign(self, peer: Peer, append: Append) -> asyncio.Future[Appended | Refused] | None:
         """Returns a failed future if the append starts another cluster's member list, otherwise None."""
         first = append.entries[0] if append.entries and append.task == MEMBERS else None
-        mine = self._cluster()
-        if first is None or first.seq != 1 or not mine or first.hash[:CLUSTER_ID] == mine:
+        own_cluster = self._cluster()
+        if first is None or first.seq != 1 or not own_cluster or first.hash[:CLUSTER_ID] == own_cluster:
             return None
-        theirs = first.hash[:ID_SHOWN]
+        peer_cluster = first.hash[:ID_SHOWN]
         self._tell(
-            peer, "cluster", f"sent the member list of cluster {theirs}, but this is cluster {mine[:ID_SHOWN]}"
+            peer,
+            "cluster",
+            f"sent the member list of cluster {peer_cluster}, but this is cluster {own_cluster[:ID_SHOWN]}",
         )
         answer: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
-        answer.set_exception(PeerUnavailable("it belongs to another cluster"))
+        answer.set_exception(PeerUnavailable("member list refused: it belongs to another cluster"))
         return answer
 
     def answered(self, peer: Peer, done: asyncio.Future[Appended | Refused]) -> None:
@@ -99,12 +101,12 @@ class MisconfigurationDetector:
 
     def _tell(self, peer: Peer, code: str, words: str) -> None:
         self._observer.count("peers.unfit", code=code)
-        told = peer.identity.session, code
-        if told in self._told:
+        log_key = peer.identity.session, code
+        if log_key in self._told:
             return
         if len(self._told) >= TOLD_MAX:
             self._told.clear()
-        self._told.add(told)
+        self._told.add(log_key)
         log.warning(
             "peer %s at %s %s; it is refused", peer.identity.member, peer.address, words, extra={"why": code}
         )
@@ -134,7 +136,7 @@ class ServiceSources(NamedTuple):
 
 
 class PeerService:
-    """The implementation of ``Handler``.
+    """Serves peers' requests from the local voter and store; implements ``rpc.server.Handler``.
 
     Args:
         voter: the local voter.
@@ -162,21 +164,21 @@ class PeerService:
         store.on_change(self._changed)
 
     async def pre_vote(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
-        """See ``LocalVoter``."""
+        """Returns the reply that the local voter would give to a claim, without changing any state."""
         return self._misconfig_detector.seen(peer, await self._voter.pre_vote(claim, asked=to))
 
     async def claim(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
-        """See ``LocalVoter``."""
+        """Passes a peer's claim to the local voter, which grants or refuses it."""
         return self._misconfig_detector.seen(peer, await self._voter.claim(claim, asked=to))
 
     async def read_prefix(self, peer: Peer, to: str, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
-        """See ``LocalVoter``."""
+        """Returns the next chunk of the journal prefix that ends at ``tip``, or None if this voter lacks it."""
         return await self._voter.read_prefix(task, tip, after, asked=to)
 
     def append_soon(
         self, peer: Peer, to: str, append: Append, append_metadata: AppendMetadata
     ) -> asyncio.Future[Appended | Refused]:
-        """See ``LocalVoter``. Another cluster's member list is rejected before it reaches the voter."""
+        """Queues a peer's append at the local voter, unless it carries another cluster's member list."""
         if (foreign := self._misconfig_detector.foreign(peer, append)) is not None:
             return foreign
         answer = self._voter.append_soon(append, append_metadata, asked=to)
@@ -184,13 +186,13 @@ class PeerService:
         return answer
 
     async def renew(self, peer: Peer, to: str, renewal: Renewal, card: SessionCard) -> bool:
-        """See ``LocalVoter``. A peer may renew only its own session."""
+        """Renews a lease and returns whether the local voter accepted. A peer may renew only its own session."""
         if not renewal.session == card.session == peer.identity.session:
             return False
         return await self._voter.renew(renewal, card, asked=to)
 
     async def release(self, peer: Peer, to: str, renewal: Renewal) -> None:
-        """See ``LocalVoter``."""
+        """Records at the local voter that a peer's session has released its lease."""
         if renewal.session == peer.identity.session:
             await self._voter.release(renewal)
 
@@ -199,27 +201,27 @@ class PeerService:
         return b"%d" % await self._deliver(task, kind, body)
 
     async def row(self, peer: Peer, task: str) -> HandoffRow | None:
-        """See ``Reads.handoff_row``."""
+        """Returns the local store's row for a handoff, or None if the handoff is unknown."""
         return await self._store.reads.handoff_row(task)
 
     async def view(self, peer: Peer, task: str) -> TaskView | None:
-        """See ``Reads.view``."""
+        """Returns the local store's view of a task, or None if there is none."""
         return await self._store.reads.view(task)
 
     async def keys(self, peer: Peer, key_hash: str) -> list[KeyRow]:
-        """See ``Reads.keys``."""
+        """Returns the dispatches that the local store has recorded under a message key."""
         return await self._store.reads.keys(key_hash)
 
     async def entries(self, peer: Peer, task: str, after: int, limit: int, bytes_max: int) -> Sequence[Entry]:
-        """See ``Reads.entries``."""
+        """Returns the local store's committed entries after a position."""
         return await self._store.reads.entries(task, after, limit, bytes_max)
 
     async def list_tasks(self, peer: Peer, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
-        """See ``Reads.list_tasks``."""
+        """Returns one page of a caller's tasks from the local store."""
         return await self._store.reads.list_tasks(query, caller, body_max)
 
     async def count(self, peer: Peer, asked: TaskCount) -> int:
-        """Returns this voter's share of the count, from the local store."""
+        """Returns the number of a caller's tasks that this voter is responsible for counting."""
         return await count(self._store.reads, asked, self._store.voter_id)
 
     async def card(self, peer: Peer, group: str, digest: bytes) -> bytes | None:
@@ -263,7 +265,7 @@ class PeerService:
                 self._waiting.pop(task, None)
 
     def news(self, peer: Peer) -> AsyncIterator[str]:
-        """See ``NotificationPublisher``."""
+        """Streams change notifications to a non-voter, starting with every topic."""
         return self._hearsay.news(peer.identity.session)
 
     def _changed(self, tasks: frozenset[str] | None, _: bool) -> None:
@@ -272,13 +274,13 @@ class PeerService:
                 changed.set()
 
     async def gossip(self, peer: Peer, payload: bytes) -> bytes:
-        """See ``GossipRunner.heard``."""
+        """Handles a peer's gossip message and returns the response, or b"" if there is none."""
         if self._hearsay.gossip is None:
             raise PeerUnavailable("this sidecar does not gossip")
         return self._hearsay.gossip(peer.identity.member, payload)
 
     async def other(self, peer: Peer, kind: str, payload: bytes) -> bytes:
-        """Runs the handler for a peer's order."""
+        """Runs the handler registered for an extension request of this ``kind``, such as an erasure."""
         if kind not in self._orders:
             raise PeerUnavailable(f"this sidecar does not support {kind}")
         await self._orders[kind](payload)

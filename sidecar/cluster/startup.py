@@ -24,7 +24,7 @@ LOOK_S = 0.05
 
 
 class Startup:
-    """The time between a sidecar's start and its first contact with a majority.
+    """Tracks start-up: the time between a sidecar's start and its first contact with a majority.
 
     Args:
         members: which voters there are.
@@ -93,8 +93,10 @@ class Startup:
         if not self._majority:
             # Clients read this, so it names no hosts.
             known = bool(self._members.list.members)
-            why = "no majority of its voters is reachable" if known else "its hosts have not connected"
-            text = f"This {self._what} takes no work yet: it has not formed within {self._timeout_s:g} s ({why})"
+            reason = "no majority of its voters is reachable" if known else "its hosts have not connected"
+            text = (
+                f"This {self._what} takes no work yet: it has not formed within {self._timeout_s:g} s ({reason})"
+            )
             raise StoreUnavailable(text, "ask again in a moment; /readyz names the missing hosts")
 
     async def _has_majority(self) -> bool:

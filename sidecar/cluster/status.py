@@ -74,15 +74,15 @@ class StatusReporter:
         """
         held, rows = await self._reach.lists(), self._sessions()
         itself = [self._itself()] if self._reach.voter else []
-        members = [*itself, *(self._peer(link, said) for link, said in held)]
+        members = [*itself, *(self._peer(link, peer_list) for link, peer_list in held)]
         named = {each["voter"] for each in members}
         strangers = [self._unknown(voter) for voter in self._members.list.members if voter not in named]
-        wrong = self._wrong(held)
+        problems = self._wrong(held)
         return {
             "at": f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}",
             "sidecar": self._name,
-            "well": not wrong,
-            "wrong": wrong,
+            "well": not problems,
+            "wrong": problems,
             "joined": not self._reach.voter,
             "formed": self._members.formed,
             "cluster": self._members.cluster,
@@ -136,8 +136,8 @@ class StatusReporter:
             ),
             ("sessions", "live sidecar sessions, this one included", self._living),
         )
-        heard = self.gossip.gauges() if self.gossip is not None else ()
-        return [*(Gauge(f"cluster_{name}", text, value) for name, text, value in rows), *heard]
+        gossip_gauges = self.gossip.gauges() if self.gossip is not None else ()
+        return [*(Gauge(f"cluster_{name}", text, value) for name, text, value in rows), *gossip_gauges]
 
     def _members_reached(self) -> int:
         return sum(voter in self._members.list.members for voter in self._voters_reached())
@@ -218,31 +218,33 @@ class StatusReporter:
 
     def _wrong(self, held: list[tuple[PeerLink, PeerMemberList]]) -> list[str]:
         members = self._members
-        wrong = [each for each in (members.problem, members.doubt) if each]
-        expected = [(link, said) for link, said in held if self._expected(link)]
-        wrong += [f"{link.name} {said.why}" for link, said in expected if said.why]
+        problems = [each for each in (members.problem, members.doubt) if each]
+        expected = [(link, peer_list) for link, peer_list in held if self._expected(link)]
+        problems += [f"{link.name} {peer_list.why}" for link, peer_list in expected if peer_list.why]
         version = members.list.version
         here = version, members.cluster if version else ""
-        for link, said in expected:
-            there = (said.list.version, said.cluster) if said.list is not None else here
+        for link, peer_list in expected:
+            there = (peer_list.list.version, peer_list.cluster) if peer_list.list is not None else here
             if there != here and not members.problem:
-                wrong.append(f"{link.name} holds {_named(*there)}, this sidecar {_named(*here)}")
+                problems.append(f"{link.name} holds {_named(*there)}, this sidecar {_named(*here)}")
         change = self._change()
         if not change["settled"]:
-            who = self._reach.labels_of(change["lacking"])
-            wrong.append(f"the last change of the member list is still in progress: {who} have not confirmed it")
+            labels = self._reach.labels_of(change["lacking"])
+            problems.append(
+                f"the last change of the member list is still in progress: {labels} have not confirmed it"
+            )
         if change["left"]:
-            wrong.append(
+            problems.append(
                 f"{change['left']} tasks have a voter that is no longer a member, and are being moved to other "
                 "voters"
             )
         reached, needed = self._members_reached(), len(members.list.members) // 2 + 1
         if members.list.members and reached < needed:
-            wrong.append(
+            problems.append(
                 f"{reached} of {len(members.list.members)} members are reachable and {needed} are needed: this "
                 "sidecar accepts no new task and delivers no new event"
             )
-        return wrong
+        return problems
 
 
 def _named(version: int, cluster: str) -> str:

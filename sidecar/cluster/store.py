@@ -160,27 +160,29 @@ class MemberReads:
         self._swept({*but_of, promised}, rows)
         if not self.others.scattered:
             return rows
-        there = self._work.rows(but_of, promised)
-        known = await committed(self._reads, [row.task for row in there])
-        return [*rows, *(row for row in there if row.task not in known)]
+        remote = self._work.rows(but_of, promised)
+        known = await committed(self._reads, [row.task for row in remote])
+        return [*rows, *(row for row in remote if row.task not in known)]
 
     def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:
-        """See ``Placement.keepers``."""
+        """Returns the names of the sidecars that replicate a handoff; empty if all do, unless ``all_too``."""
         return self.others.keepers(task) if all_too or self.others.scattered else ()
 
     async def check_reachable(self, task: str) -> None:
         """Raises StoreUnavailable if the policy needs a host that does not reply. A member needs none."""
 
     async def _piece(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
-        what = f"task {task}"
-        return await self.others.entries(task, what, after, lambda at: at.entries(task, after, limit, bytes_max))
+        subject = f"task {task}"
+        return await self.others.entries(
+            task, subject, after, lambda at: at.entries(task, after, limit, bytes_max)
+        )
 
     async def _own_view(self, task: str) -> TaskView | None:
         return await self._reads.view(task)
 
     async def _seen(self, task: str) -> TaskView | None:
         """Returns the first settled view from a peer, else the local owner's view, else any unsettled one."""
-        what, replicator = f"task {task}", self._quorum.owned(task)
+        subject, replicator = f"task {task}", self._quorum.owned(task)
         best: list[TaskView] = []
 
         async def ask(peer: PeerLink) -> TaskView | None:
@@ -190,10 +192,10 @@ class MemberReads:
             best.append(found)
             return None
 
-        found = await self.others.find(task, what, ask)
+        found = await self.others.find(task, subject, ask)
         # The voters learn of this owner's commits with a short delay.
-        of_hand = replicator.pending_metadata.view if replicator is not None else None
-        return found or of_hand or next(iter(best), None)
+        owner_view = replicator.pending_metadata.view if replicator is not None else None
+        return found or owner_view or next(iter(best), None)
 
     async def _heard_of(self, task: str) -> bool:
         """Returns whether the local voter has a row for the task."""
@@ -216,7 +218,7 @@ class MemberReads:
         self._local.wake.told(tasks, urgent=True)
 
     def look(self) -> None:
-        """Triggers a sweep now."""
+        """Triggers an immediate sweep for handoffs that need an owner."""
         self._due(frozenset())
 
     def refresh_released(self, task: str) -> None:
@@ -271,7 +273,7 @@ class ClusterStore:
         self.guests, self.startup = guests, startup
 
     async def close(self) -> None:
-        """See ``Maintenance.close``."""
+        """Closes the read policy, the local store and the sessions."""
         self.policy.close()
         await self.local.close()
         await self.sessions.close()
@@ -279,7 +281,7 @@ class ClusterStore:
     # --- placement --------------------------------------------------------------------------------------------
 
     def names(self, task: str) -> Json:
-        """See ``Members.names``."""
+        """Returns the fields of a task's ``dispatched`` entry that name its voters."""
         return self.members.names(task)
 
     def holds(self, task: str) -> bool:
@@ -287,20 +289,20 @@ class ClusterStore:
         return self.voter.owned(task) is not None
 
     def is_outbid(self, row: HandoffRow, fence: Fence) -> bool:
-        """See ``Placement.is_outbid``. A higher promise by the local voter alone does not end the ownership."""
+        """Returns whether the ownership under ``fence`` has ended. A higher local promise does not end it."""
         replicator = self.voter.owned(row.task)
         return replicator is None or replicator.fence != fence
 
     def step_back(self) -> Sequence[str]:
-        """See ``QuorumVoter.step_back``."""
+        """Drops the handoffs that must be claimed again and returns their task ids."""
         return [task for task in self.voter.step_back() if task != MEMBERS]
 
     def moving(self, task: str) -> Json | None:
-        """See ``Placement.moving``."""
+        """Returns the entry body that would move an owned handoff to other voters; None if no move is needed."""
         return next_voters_body(self.voter.owned(task), self.members)
 
     def let_go(self, task: str) -> None:
-        """See ``QuorumVoter.let_go``."""
+        """Marks an owned task as idle, so that its replicator is evicted until the next claim."""
         self.voter.let_go(task)
 
     # --- reads, by policy; these return the policy's coroutine, so they add no await --------------------------
@@ -308,98 +310,98 @@ class ClusterStore:
     def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> Coroutine[Any, Any, list[Entry]]:
-        """See ``TaskReader.entries``."""
+        """Returns a task's committed entries after a position, from the store that the read policy chooses."""
         return self.policy.entries(task, after, limit, bytes_max)
 
     def tailed(self, task: str, after: int, limit: int, bytes_max: int) -> Coroutine[Any, Any, list[Entry]]:
-        """See ``TaskReader.tailed``."""
+        """Returns committed entries for a task's subscribers, from memory where possible."""
         return self.policy.tailed(task, after, limit, bytes_max)
 
     def view(self, task: str) -> Coroutine[Any, Any, TaskView | None]:
-        """See ``TaskReader.view``."""
+        """Returns a task's view, or None if the task is unknown or purged."""
         return self.policy.view(task)
 
     def handoff_row(self, task: str) -> Coroutine[Any, Any, HandoffRow | None]:
-        """See ``TaskReader.handoff_row``."""
+        """Returns a handoff's summary row, or None if the handoff is unknown."""
         return self.policy.handoff_row(task)
 
     def keys(self, key_hash: str) -> Coroutine[Any, Any, list[KeyRow]]:
-        """See ``TaskReader.keys``."""
+        """Returns the dispatches recorded under a message key."""
         return self.policy.keys(key_hash)
 
     def list_tasks(
         self, query: ListQuery, caller: Caller, body_max: int | None = None
     ) -> Coroutine[Any, Any, Page]:
-        """See ``TaskReader.list_tasks``."""
+        """Returns one page of a caller's tasks, newest status first."""
         return self.policy.list_tasks(query, caller, body_max)
 
     def open_handoffs(self) -> Coroutine[Any, Any, list[HandoffRow]]:
-        """See ``TaskReader.open_handoffs``."""
+        """Returns the unfinished handoffs that this host stores."""
         return self.policy.open_handoffs()
 
     def handoffs_at_work(
         self, but_of: Collection[str] = (), promised: str = ""
     ) -> Coroutine[Any, Any, list[HandoffRow]]:
-        """See ``TaskReader.handoffs_at_work``."""
+        """Returns the handoffs that need an owner's attention, including those that other members store."""
         return self.policy.handoffs_at_work(but_of, promised)
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
-        """See ``ChangeFeed.watch``."""
+        """Returns a context in which listeners are reliably notified of a task's entries after a position."""
         return self.policy.watch(task, after)
 
     def keepers(self, task: str, *, all_too: bool = False) -> Collection[str]:
-        """See ``Placement.keepers``."""
+        """Returns the names of the sidecars that replicate a handoff; empty if all do, unless ``all_too``."""
         return self.policy.keepers(task, all_too=all_too)
 
     def look(self) -> None:
-        """See ``MemberReads.look``."""
+        """Triggers an immediate sweep for handoffs that need an owner."""
         self.policy.look()
 
     def refresh_released(self, task: str) -> None:
-        """See ``MemberReads.refresh_released``."""
+        """Queries a handoff's voters at once, because gossip says that its owner has released it."""
         self.policy.refresh_released(task)
 
     # --- the local store alone --------------------------------------------------------------------------------
 
     @property
     def commits(self) -> int:
-        """See ``Maintenance.commits``."""
+        """The number of transactions that this process has committed to the local store."""
         return self.local.commits
 
     def on_change(self, listener: OnChange) -> None:
-        """See ``ChangeFeed.on_change``."""
+        """Registers a callback that receives the ids of changed tasks."""
         self.local.on_change(listener)
 
     def inbox_take(self, task: str) -> Coroutine[Any, Any, list[InboxRow]]:
-        """See ``Inbox.inbox_take``."""
+        """Returns a handoff's items in the local inbox, oldest first, without removing them."""
         return self.local.inbox_take(task)
 
     def inbox_waiting(self) -> Coroutine[Any, Any, list[str]]:
-        """See ``Inbox.inbox_waiting``."""
+        """Returns the ids of the tasks that have items in the local inbox."""
         return self.local.inbox_waiting()
 
     def keep(self, name: str, value: str) -> Coroutine[Any, Any, None]:
-        """See ``KeyValue.keep``."""
+        """Durably stores a value under a name, on this host only."""
         return self.local.keep(name, value)
 
     def kept(self, name: str) -> Coroutine[Any, Any, str | None]:
-        """See ``KeyValue.kept``."""
+        """Returns the value stored under a name on this host, or None."""
         return self.local.kept(name)
 
     def kept_names(self, prefix: str) -> Coroutine[Any, Any, set[str]]:
-        """See ``KeyValue.kept_names``."""
+        """Returns the names stored on this host that start with a prefix, with the prefix removed."""
         return self.local.kept_names(prefix)
 
     def attempt(self) -> Coroutine[Any, Any, None]:
-        """See ``Maintenance.attempt``."""
+        """Makes a trial write. Raises StoreError if the local store cannot be written."""
         return self.local.attempt()
 
     def over(self, before_ms: int, limit: int) -> Coroutine[Any, Any, list[str]]:
-        """See ``Maintenance.over``."""
+        """Returns the local store's client tasks that ended before ``before_ms`` and can be purged."""
         return self.local.over(before_ms, limit)
 
     def purge(self, task: str) -> Coroutine[Any, Any, bool]:
-        """See ``Maintenance.purge``."""
+        """Replaces a finished task with a tombstone in the local store. Returns whether the task is purged."""
         return self.local.purge(task)
 
     def erase(self, stone: Tombstone) -> Coroutine[Any, Any, Sequence[str]]:
@@ -407,11 +409,11 @@ class ClusterStore:
         return self.local.erase(stone)
 
     def idling(self, before_ms: int, limit: int) -> Coroutine[Any, Any, tuple[int, list[IdleTask]]]:
-        """See ``Maintenance.idling``."""
+        """Returns the number of tasks idle since before ``before_ms``, and the unreported ones, oldest first."""
         return self.local.idling(before_ms, limit)
 
     def report_idle(self, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, list[IdleTask]]:
-        """See ``Maintenance.report_idle``."""
+        """Marks idle tasks as reported in the local store and returns those newly marked."""
         return self.local.report_idle(tasks)
 
     # --- handoffs owned elsewhere -----------------------------------------------------------------------------
@@ -421,8 +423,8 @@ class ClusterStore:
         return self._carry(task, kind, body)
 
     async def _carry(self, task: str, kind: str, body: bytes) -> int:
-        said = self.said_owner(task)
-        first = next((each for each in self.guests.lines if said and each.member == said), None)
+        owner_hint = self.said_owner(task)
+        first = next((each for each in self.guests.lines if owner_hint and each.member == owner_hint), None)
         if first is not None:
             with suppress(PeerUnavailable):  # the hint may be wrong; the voters know the owner
                 return int(await first.deliver(task, kind, body))
@@ -435,15 +437,15 @@ class ClusterStore:
         return position
 
     async def started(self) -> None:
-        """See ``Startup.wait``."""
+        """Waits until start-up is over. Raises StoreUnavailable if no majority is reached in time."""
         await self.startup.wait()
 
     def once_started(self, operation: Callable[[], Awaitable[T]]) -> Awaitable[T]:
-        """See ``Startup.retrying``."""
+        """Runs an idempotent operation, retrying it after start-up if it found too few voters."""
         return self.startup.retrying(operation)
 
     async def in_reach(self, task: str) -> None:
-        """See ``Placement.in_reach``. Either a majority of the task's voters or its owner must be reachable."""
+        """Raises StoreUnavailable unless a majority of the task's voters, or its owner, is reachable."""
         try:
             await self.voter.in_reach(task)
         except StoreUnavailable:
@@ -524,7 +526,7 @@ class NonVoterReads(MemberReads):
         self.look()
 
     def set_work_callbacks(self, told: Callable[[], bool], idle: Callable[[], bool]) -> None:
-        """Sets the ``told`` and ``idle`` callbacks of ``ActiveHandoffPoller``."""
+        """Sets the poller's checks: voters push changes (``told``); this session owns nothing (``idle``)."""
         self._work.told, self._work.idle = told, idle
 
     async def _own_view(self, task: str) -> TaskView | None:  # noqa: ARG002 - the local store holds no views
@@ -557,7 +559,7 @@ class PairReads(MemberReads):
         self._links, self._tails = links, PeerTails(links, self._news)
 
     def close(self) -> None:
-        """See ``MemberReads.close``."""
+        """Ends the subscriptions and queries at the other host."""
         self._tails.close()
         super().close()
 
@@ -615,12 +617,12 @@ class PairReads(MemberReads):
         rows: dict[int, KeyRow] = {}
         own = await self._reads.keys(key_hash)
         try:
-            there = await self._there("the outcome of this message", lambda peer: peer.keys(key_hash)) or []
+            remote = await self._there("the outcome of this message", lambda peer: peer.keys(key_hash)) or []
         except StoreUnavailable:
             if not own:
                 raise
-            there = []
-        for row in (*own, *there):
+            remote = []
+        for row in (*own, *remote):
             if row.generation not in rows or row.answered:
                 rows[row.generation] = row
         return [rows[generation] for generation in sorted(rows)]
@@ -662,14 +664,14 @@ class PairReads(MemberReads):
             return found
         try:
             async with asyncio.timeout(ASKED_S):
-                there = await asyncio.gather(*(self._taken_there(peer, row) for row in begun))
+                remote = await asyncio.gather(*(self._taken_there(peer, row) for row in begun))
                 found += await peer.at_work(sorted(but_of), promised)
         except (PeerUnavailable, TimeoutError):
             return found
-        kept = [row.task for row, taken in zip(begun, there, strict=True) if taken]
+        kept = [row.task for row, taken in zip(begun, remote, strict=True) if taken]
         if kept:
             await operations.mark_elsewhere(self._local.writer, kept)
-        return [*found, *(row for row, taken in zip(begun, there, strict=True) if not taken)]
+        return [*found, *(row for row, taken in zip(begun, remote, strict=True) if not taken)]
 
     async def _taken_there(self, peer: PeerLink, row: HandoffRow) -> bool:
         replicator = self._quorum.owned(row.task)
@@ -682,15 +684,15 @@ class PairReads(MemberReads):
             StoreUnavailable: the other host, which stores the tasks dispatched here, does not reply.
         """
         views, total, more = await self._reads.list_tasks(query, caller, body_max)
-        there = await self._there(
+        remote = await self._there(
             "the list of tasks started on this host", lambda peer: peer.list_tasks(query, caller, body_max)
         )
-        if there is None:
+        if remote is None:
             return views, total, more
-        both = sorted((*views, *there[0]), key=lambda view: (view.status_at, view.task_id), reverse=True)
+        both = sorted((*views, *remote[0]), key=lambda view: (view.status_at, view.task_id), reverse=True)
         page = both[: query.page_size]
-        rest = len(both) > len(page) or more is not None or there[2] is not None
-        return page, total + there[1], (page[-1].status_at, page[-1].task_id) if rest and page else None
+        rest = len(both) > len(page) or more is not None or remote[2] is not None
+        return page, total + remote[1], (page[-1].status_at, page[-1].task_id) if rest and page else None
 
     async def _there(self, what: str, ask: Callable[[PeerLink], Awaitable[T]]) -> T | None:
         """Returns the other host's reply to a request.

@@ -27,7 +27,7 @@ class SingleVoterPlacement:
         return row.voter.promised > fence
 
     def step_back(self) -> Sequence[str]:
-        """Drops the handoffs whose fence can no longer commit and returns them to be claimed again; here none."""
+        """Returns the handoffs that must be claimed again; always none, since a single store needs no majority."""
         return ()
 
     def moving(self, task: str) -> Json | None:  # noqa: ARG002
@@ -42,11 +42,11 @@ class SingleVoterPlacement:
         return ()
 
     async def started(self) -> None:
-        """Waits until a newly opened store can accept tasks. A single store always can."""
+        """Waits until the store can accept tasks; returns at once for a single store."""
 
     def once_started(self, operation: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         """Runs an idempotent operation for a client, retrying it after ``started`` if it came too early."""
         return operation()
 
     async def in_reach(self, task: str) -> None:
-        """Raises StoreUnavailable if a client's request for a handoff cannot be stored now; here it never does."""
+        """Checks that a handoff can be written now. A single store passes; others may raise StoreUnavailable."""

@@ -121,8 +121,8 @@ class Bootstrapper:
 
     async def due(self) -> Voters:
         """Returns the initial members if it is this host's turn to write the list, otherwise ()."""
-        met, now = self._reach.met(), self._clock.monotonic()
-        if met is None or self._reach.alone:
+        voter_ids, now = self._reach.met(), self._clock.monotonic()
+        if voter_ids is None or self._reach.alone:
             self._met_at = None
             # A newcomer to a cluster with a dead host never meets all peers, so check for an existing list.
             if now - self._asked_at > ELSEWHERE_S:
@@ -130,7 +130,7 @@ class Bootstrapper:
                 self.elsewhere = await self._settled_elsewhere()
             return ()
         self._met_at = now if self._met_at is None else self._met_at
-        ids = tuple(sorted(met))
+        ids = tuple(sorted(voter_ids))
         if now - self._met_at < ids.index(self._me) * TURN_S:
             return ()
         # Do not write to a list that excludes this voter: it would keep claiming the journal for ever.
@@ -139,15 +139,15 @@ class Bootstrapper:
 
     async def _settled_elsewhere(self) -> str:
         """Returns why the lists that peers hold prevent this host from forming one, or "" if they do not."""
-        held = [(link, said) for link, said in await self._reach.lists() if said.cluster]
-        clusters = {said.cluster: link for link, said in held}
+        held = [(link, peer_list) for link, peer_list in await self._reach.lists() if peer_list.cluster]
+        clusters = {peer_list.cluster: link for link, peer_list in held}
         if len(clusters) > 1:
             named = ", ".join(f"{link.name} to {each[:ID_SHOWN]}" for each, link in clusters.items())
             return (
                 f"the configured peers belong to different clusters ({named}): list the members of only one "
                 "cluster in --peers"
             )
-        if any(said.list is not None and self._me in said.list.members for _, said in held):
+        if any(peer_list.list is not None and self._me in peer_list.list.members for _, peer_list in held):
             return ""  # the host that formed the list died before this host received it
         return not_member_message(self._me, next(iter(clusters))) if clusters else ""
 
@@ -229,7 +229,7 @@ _Opened = tuple[Fence, Tip]
 
 
 class MemberListWriter:
-    """One sidecar's writer for the member list's journal.
+    """Writes the journal that holds the cluster's member list, on behalf of one sidecar.
 
     Args:
         name: this sidecar's name.
@@ -242,7 +242,7 @@ class MemberListWriter:
         self._n = 0
 
     async def form(self, voter: Voter, me: str, ids: Voters) -> None:
-        """Starts the journal with these members, or completes it if another member has started it.
+        """Starts the member list's journal with these members, or completes one that another member started.
 
         Raises:
             StoreError: the outcome is unknown.
@@ -295,7 +295,7 @@ class MemberListWriter:
     async def _open(self, voter: Voter, version: int) -> _Opened:
         """Takes ownership of the journal, provided that the list is still at ``version``."""
         loop = asyncio.get_running_loop()
-        end, why = loop.time() + WITHIN_S, "its journal is contended"
+        end, reason = loop.time() + WITHIN_S, "another sidecar is competing to write it"
         while loop.time() < end:
             try:
                 log = await self._claim(voter)
@@ -306,9 +306,9 @@ class MemberListWriter:
                     if entries:
                         return entries[-1].fence, tip_of(MEMBERS, entries)
             except StoreError as error:
-                why = str(error)
+                reason = str(error)
             await asyncio.sleep(AGAIN_S)
-        raise MembersUnchanged("no_majority", f"the member list cannot be written, nothing was changed: {why}")
+        raise MembersUnchanged("no_majority", f"the member list cannot be written, nothing was changed: {reason}")
 
     async def _is_outbid(self, change: Entry, read: Read) -> None:
         """Waits to learn whether the sidecar that took over the journal adopted this change; raises if not."""
@@ -390,7 +390,7 @@ class ActiveMemberLists:
 
     @property
     def lacking(self) -> Voters:
-        """Members of the previous list not known to hold the newest one; empty once that is in force."""
+        """Members of the previous list not known to hold the newest list; empty once the newest is in force."""
         if self.settled:
             return ()
         before, newest = self.lists[-2:]
@@ -428,7 +428,7 @@ class ActiveMemberLists:
         return {"voters": [*chosen(task, used.members)], "list": used.version}
 
     def placed(self, task: str) -> Sequence[Voters]:
-        """Returns the voter sets to claim at if no journal is known. ``dispatched`` names the last set."""
+        """Returns the voter sets for claiming a task with no known journal. ``dispatched`` names the last set."""
         order, lost = self._order(), self.lists[-1].lost
         named = chosen(task, order[-1].members)
         return (*(each for each in placed(task, order[:-1], lost) if each != named), named)
@@ -518,7 +518,7 @@ class Members:
 
     @property
     def formed(self) -> bool:
-        """Whether a list exists and this host's voter is on it."""
+        """Whether a member list exists and this host's voter is on it."""
         return self._me in self.list.members
 
     def names(self, task: str) -> Json:
@@ -531,7 +531,7 @@ class Members:
         return self.used.names(task)
 
     def placed(self, task: str) -> Sequence[Voters]:
-        """Returns the voter sets to claim at if no journal is known.
+        """Returns the voter sets to ask when claiming a task whose journal is not known here.
 
         Raises:
             StoreUnavailable: there is no list yet.
@@ -542,7 +542,7 @@ class Members:
         return self.used.placed(task)
 
     async def known(self, task: str) -> Sequence[Voters]:
-        """Returns the voter sets to claim at, according to a copy of the task's journal.
+        """Returns the voter sets to ask when claiming a task, according to a copy of its journal.
 
         It falls back to ``placed`` if there is no journal or the member list has never changed.
 
@@ -619,7 +619,7 @@ class Members:
         await self.look()
 
     async def look(self) -> None:
-        """Read this host's copy of the list.
+        """Reloads the member list from this host's copy of its journal.
 
         Raises:
             StoreError: it cannot be read.
@@ -641,13 +641,13 @@ class Members:
         """Asks every reachable peer which list it holds."""
         self._heard_at = self._clock.monotonic()
         best: Sequence[Entry] = ()
-        for link, said in await self._reach.lists():
-            if said.list is None or said.cluster != self.cluster:
+        for link, peer_list in await self._reach.lists():
+            if peer_list.list is None or peer_list.cluster != self.cluster:
                 continue
-            self.used.holds(link.voter, said.list.version)
-            told = link.voter in said.list.members and said.list.version > self.list.version
-            if told and (not best or said.entries[-1].seq > best[-1].seq):
-                best = said.entries
+            self.used.holds(link.voter, peer_list.list.version)
+            has_newer_list = link.voter in peer_list.list.members and peer_list.list.version > self.list.version
+            if has_newer_list and (not best or peer_list.entries[-1].seq > best[-1].seq):
+                best = peer_list.entries
         if best and self._me not in member_list(best, best[-1].seq).members:
             self._take(best)  # this host was removed, so the list is no longer replicated to it
             best = ()
@@ -712,9 +712,9 @@ class Members:
                 self._reach.labels_of(self.list.members),
                 extra={"cluster": self.cluster, "list": self.list.version, "members": [*self.list.members]},
             )  # fmt: skip
-        wrong = self.problem or self.doubt
-        if not wrong:
+        problem = self.problem or self.doubt
+        if not problem:
             if self._wrong.over(now) is not None:
                 log.info("the configured peers are the members of this cluster again")
-        elif self._wrong.wrong(wrong, now) is not None:
-            log.log(logging.ERROR if self.problem else logging.WARNING, "%s", wrong)
+        elif self._wrong.wrong(problem, now) is not None:
+            log.log(logging.ERROR if self.problem else logging.WARNING, "%s", problem)

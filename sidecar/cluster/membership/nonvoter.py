@@ -35,7 +35,7 @@ They are long because each poll fetches the whole list from every peer.
 
 
 class NonVoterMembers(Members):
-    """The member list as the voters report it; see ``Members``.
+    """A non-voter's view of the member list, fetched from the voters. It has the interface of ``Members``.
 
     Attributes:
         told: returns whether the voters push notifications of list changes (``NotificationSubscriber``).
@@ -57,25 +57,25 @@ class NonVoterMembers(Members):
                 self._tell()
             except StoreError as error:
                 log.debug("could not fetch the member list; will retry: %s", error)
-            well = self.formed and self.used.settled and not self.problem
+            healthy = self.formed and self.used.settled and not self.problem
             with suppress(TimeoutError):
-                async with asyncio.timeout((LOOK_TOLD_S if self.told() else LOOK_AGAIN_S) if well else LOOK_S):
+                async with asyncio.timeout((LOOK_TOLD_S if self.told() else LOOK_AGAIN_S) if healthy else LOOK_S):
                     await self._news.wait()
 
     async def refused(self) -> None:
-        """See ``Members.refused``."""
+        """Refreshes the member list after a voter refused a dispatch as placed by another list version."""
         await self.look()
 
     async def look(self) -> None:
-        """Fetches the list from the configured peers."""
+        """Fetches the member list from the configured peers."""
         held = [(link.name, link.voter, said) for link, said in await self._reach.lists()]
-        told = [said for _, voter, said in held if said.list is not None and voter in said.list.members]
-        clusters = {said.cluster for said in told} | ({self.cluster} if self.cluster else set())
+        member_lists = [said for _, voter, said in held if said.list is not None and voter in said.list.members]
+        clusters = {said.cluster for said in member_lists} | ({self.cluster} if self.cluster else set())
         if len(clusters) == 1:
             for _, voter, said in held:
                 if said.list is not None and said.cluster in clusters:
                     self.used.holds(voter, said.list.version)
-            newest = max(told, key=lambda said: said.entries[-1].seq, default=None)
+            newest = max(member_lists, key=lambda said: said.entries[-1].seq, default=None)
             if newest is not None and newest.entries[-1].seq >= self.list.version:
                 self._take(newest.entries)
             await self._use()
@@ -87,11 +87,13 @@ class NonVoterMembers(Members):
         strangers = [voter for _, voter, _ in held if voter and voter not in members]
         self.problem = self.doubt = ""
         if several:
-            which = "; ".join(
-                f"{name} belongs to {said.cluster[:ID_SHOWN]}" for name, _, said in held if said.cluster
+            details = "; ".join(
+                f"{name} belongs to {peer_list.cluster[:ID_SHOWN]}"
+                for name, _, peer_list in held
+                if peer_list.cluster
             )
             self.problem = (
-                f"--join names members of different clusters: {which}: give the addresses of only one cluster"
+                f"--join names members of different clusters: {details}: give the addresses of only one cluster"
             )
         elif not members:
             self.problem = self._why_unknown(held)
@@ -150,7 +152,7 @@ class SweepSource(Protocol):
 
 
 class NotificationPublisher:
-    """One voter's notification subscribers. Bound to one event loop.
+    """Publishes one voter's change notifications to subscribed non-voters. Bound to one event loop.
 
     Args:
         heard: this host's session table.
@@ -245,13 +247,13 @@ class NotificationSubscriber:
                 self._changed.clear()
                 for link in self._links:
                     if link.connected and link.voter and link not in self._hearing:
-                        hearing = asyncio.get_running_loop().create_task(self._hear(link.voter, link))
-                        self._hearing[link] = hearing
-                        hearing.add_done_callback(partial(self._ended, link))
+                        subscription = asyncio.get_running_loop().create_task(self._hear(link.voter, link))
+                        self._hearing[link] = subscription
+                        subscription.add_done_callback(partial(self._ended, link))
                 await self._changed.wait()
         finally:
-            for hearing in self._hearing.values():
-                hearing.cancel()
+            for subscription in self._hearing.values():
+                subscription.cancel()
 
     def _ended(self, link: PeerLink, _: object) -> None:
         del self._hearing[link]

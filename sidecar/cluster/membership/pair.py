@@ -87,7 +87,7 @@ class Pair:
         return {"voters": [*self.placed(task)[-1]]}
 
     def placed(self, task: str) -> Sequence[Voters]:  # noqa: ARG002 - all tasks are placed alike
-        """Returns the voter sets to claim at if no journal is known.
+        """Returns the voter sets to ask when claiming a task whose journal is not known here.
 
         Raises:
             StoreUnavailable: the other host is not known yet.
@@ -100,7 +100,7 @@ class Pair:
         return paired(self._me, (self._me, self._other))
 
     async def known(self, task: str) -> Sequence[Voters]:
-        """Returns the voter sets to claim at, according to the local copy of the journal.
+        """Returns the voter sets to ask when claiming a task, according to the local copy of its journal.
 
         A task that the other host dispatched is committed only here, so this host can take it over alone.
         """
@@ -108,11 +108,14 @@ class Pair:
         return VoterSets(self.placed(task)).follow(first).needed(len(first))
 
     def lost(self, task: str) -> Voters:  # noqa: ARG002 - a pair never declares a voter lost
-        """See ``Members.lost``."""
+        """Returns the voters declared lost: none, since a pair has no member list."""
         return ()
 
     def hides(self, said: Sequence[str]) -> bool:
-        """See ``Members.hides``. In a pair, either host may be a task's only voter."""
+        """Returns whether a journal could be committed although the voters in ``said`` do not know it.
+
+        In a pair, either host may be a task's only voter.
+        """
         return any(voter not in said for voter in self.list.members)
 
     async def refused(self) -> None:

@@ -48,13 +48,13 @@ _WORKING = frozenset(map(str, WORKING))
 
 
 class RebalanceMembers(Protocol):
-    """The part of the member list that migration uses."""
+    """The part of the member list that ``Rebalancer`` uses."""
 
     list: MemberList
 
     @property
     def formed(self) -> bool:
-        """Whether this host's voter is on the list."""
+        """Whether this host's voter is on the member list."""
         ...
 
 

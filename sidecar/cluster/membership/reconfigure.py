@@ -58,7 +58,7 @@ class ReconfigureDeps(NamedTuple):
 
 
 async def force_remove(means: ReconfigureDeps, order: MemberOrder, lost: Voters) -> Json:
-    """Removes the lost members by force or, for a plan, only reports what that would give up.
+    """Removes lost members without a majority or, in a dry run, only reports what removing them would give up.
 
     Returns:
         The names of the ``lost`` and ``left`` members, the number of ``tasks`` in the local store, and how many of
@@ -71,17 +71,17 @@ async def force_remove(means: ReconfigureDeps, order: MemberOrder, lost: Voters)
     """
     members, reach = means.members, means.reach
     held = members.list
-    why = objection(held.members, lost, await _heard(means, lost))
-    if why is not None:
-        raise _refused(why, reach, held.members, lost)
+    reason = objection(held.members, lost, await _heard(means, lost))
+    if reason is not None:
+        raise _refused(reason, reach, held.members, lost)
     left = tuple(each for each in held.members if each not in lost)
     tasks, unsure = await _at_stake(means.reads, lost)
-    told: Json = {
+    report: Json = {
         "lost": [reach.called(each) for each in lost], "left": [reach.called(each) for each in left],
         "tasks": tasks, "unsure": unsure, "scattered": len(held.members) > VOTERS_PER_HANDOFF,
     }  # fmt: skip
     if order.action == PLAN:
-        return told
+        return report
     body: Json = {"voters": [*left], "lost": [*lost], "forced": order.by}
     members.giving_up = (*held.lost, *lost)
     try:
@@ -90,9 +90,9 @@ async def force_remove(means: ReconfigureDeps, order: MemberOrder, lost: Voters)
         members.giving_up = ()
     log.warning(
         "the member list was forced by %s: %s declared lost, %s remaining; %d tasks may lack their last entries",
-        order.by, ", ".join(told["lost"]), ", ".join(told["left"]), unsure, extra={"lost": [*lost]},
+        order.by, ", ".join(report["lost"]), ", ".join(report["left"]), unsure, extra={"lost": [*lost]},
     )  # fmt: skip
-    return told
+    return report
 
 
 async def _heard(means: ReconfigureDeps, lost: Voters) -> set[str]:
@@ -106,18 +106,20 @@ async def _heard(means: ReconfigureDeps, lost: Voters) -> set[str]:
         for name in each
     }
     names |= {row.name for row in means.around.living()}
-    met = [link for link in reach.others if link.peer is not None]
-    return heard | {link.voter for link in met if link.peer is not None and link.peer.identity.member in names}
+    known_links = [link for link in reach.others if link.peer is not None]
+    return heard | {
+        link.voter for link in known_links if link.peer is not None and link.peer.identity.member in names
+    }
 
 
 async def _living_at(link: PeerLink, means: ReconfigureDeps) -> Sequence[str]:
     patience_ms = means.around.patience_ms
     try:
         async with asyncio.timeout(ASKED_S):
-            said = await link.sessions()
+            sessions = await link.sessions()
     except (PeerUnavailable, TimeoutError):
         return ()
-    return [each.card.name for each in said if each.age_ms < patience_ms and not each.released]
+    return [each.card.name for each in sessions if each.age_ms < patience_ms and not each.released]
 
 
 async def _at_stake(reads: Reads, lost: Voters) -> tuple[int, int]:
@@ -173,7 +175,7 @@ Change = Callable[[MemberOrder], Awaitable[Json]]
 
 
 async def refuse_on_nonvoter(order: MemberOrder) -> Json:  # noqa: ARG001
-    """Refuses a change on a sidecar that was started with --join and so has no vote.
+    """Refuses a member list change on a sidecar that was started with --join and so has no vote.
 
     Raises:
         MembersUnchanged: always.
@@ -184,7 +186,7 @@ async def refuse_on_nonvoter(order: MemberOrder) -> Json:  # noqa: ARG001
 
 
 async def refuse_on_pair(order: MemberOrder) -> Json:  # noqa: ARG001
-    """Refuses a change on a host of a pair, which has no member list.
+    """Refuses a member list change on a host of a pair, which has no member list.
 
     Raises:
         MembersUnchanged: always.
@@ -210,7 +212,7 @@ class Reconfigurer:
         self._busy = False
 
     async def carry_out(self, order: MemberOrder) -> Json:
-        """Changes the member list as ordered.
+        """Validates and applies an operator's change to the member list.
 
         Args:
             order: identifies the voter by its id, an id prefix, its sidecar's name or its address.
@@ -230,19 +232,19 @@ class Reconfigurer:
             await self._check(order.cluster, order.list)
             if order.action in (PLAN, FORCE):
                 lost = tuple(dict.fromkeys(self._known(each) for each in order.what.split(",")))
-                told = await force_remove(self._means, order, lost)
-                return told if order.action == PLAN else {**told, **await self._settled(order.list)}
+                report = await force_remove(self._means, order, lost)
+                return report if order.action == PLAN else {**report, **await self._settled(order.list)}
             await self._check_last()
             return await self._changed(order)
         finally:
             self._busy = False
 
     async def _changed(self, order: MemberOrder) -> Json:
-        action, what, means = order.action, order.what, self._means
+        action, what, deps = order.action, order.what, self._means
         wanted = await self._added(what) if action == "add" else self._without(what)
         self._check_majorities(wanted)
         body: Json = {"voters": [*wanted]}
-        await self._members.listing.change(means.voter, order.list, body, means.reads.entries)
+        await self._members.listing.change(deps.voter, order.list, body, deps.reads.entries)
         log.warning("an operator is changing the member list (%s %s): %s", action, what, ", ".join(wanted))
         return await self._settled(order.list)
 
@@ -266,9 +268,9 @@ class Reconfigurer:
         row = await self._means.reads.handoff_row(MEMBERS)
         if not members.used.settled or row is None or row.voter.committed < row.voter.tip.seq:
             lacking = self._reach.labels_of(members.used.lacking)
-            why = f": {lacking} have not confirmed it" if lacking else ""
+            reason = f": {lacking} have not confirmed it" if lacking else ""
             raise MembersUnchanged(
-                "change_under_way", f"the last change of the member list is still in progress{why}", _LATER
+                "change_under_way", f"the last change of the member list is still in progress{reason}", _LATER
             )
 
     async def _added(self, what: str) -> Voters:
@@ -298,8 +300,10 @@ class Reconfigurer:
         reached = self._reach.reached()
         for voters in (self._members.list.members, wanted):
             if not has_majority((voters,), [*reached]):
-                there = sum(voter in reached for voter in voters)
-                text = f"only {there} of {self._reach.labels_of(voters)} are reachable, and a majority is needed"
+                reachable = sum(voter in reached for voter in voters)
+                text = (
+                    f"only {reachable} of {self._reach.labels_of(voters)} are reachable, and a majority is needed"
+                )
                 raise MembersUnchanged(
                     "no_majority", f"{text}; nothing was changed", "start the other members first"
                 )

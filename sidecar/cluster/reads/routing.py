@@ -91,7 +91,7 @@ class ReplicaSelector:
         Raises:
             StoreUnavailable: no voter replies.
         """
-        why, last = "none of its voters is reachable" if task else "no voter is reachable", ""
+        reason, last = "none of its voters is reachable" if task else "no voter is reachable", ""
         tried: set[PeerLink] = set()
         asked: dict[asyncio.Future[T], PeerLink] = {}
         try:
@@ -113,7 +113,7 @@ class ReplicaSelector:
         finally:
             for answer in asked:
                 answer.cancel()
-        raise StoreUnavailable(f"{what} cannot be read: {why}{last}", "ask again in a moment")
+        raise StoreUnavailable(f"{what} cannot be read: {reason}{last}", "ask again in a moment")
 
     def _place(self, link: PeerLink) -> float:
         return self._order.setdefault(link, random.random())  # noqa: S311 - load spreading, not cryptography
@@ -166,7 +166,7 @@ def merge_keys(rows: Iterable[Sequence[KeyRow]]) -> list[KeyRow]:
 
 
 def counts(task: str, members: Sequence[str], at: Collection[str], voter: str) -> bool:
-    """Returns whether ``voter`` counts this task: it must be the first of the task's voters that is in ``at``."""
+    """Returns whether ``voter`` counts this task, being the first of the task's voters that is in ``at``."""
     return next((each for each in chosen(task, members) if each in at), "") == voter
 
 
@@ -241,7 +241,7 @@ class ActiveHandoffPoller:
         return self._told.get("", [])
 
     def rows(self, but_of: Collection[str], promised: str) -> list[HandoffRow]:
-        """Like ``poll_voter``, but merged from all voters' cached replies. Due polls start in the background."""
+        """Returns the active handoffs from all voters' cached replies, and starts due polls in the background."""
         but_of = self._others(but_of, promised)
         links = {link.voter: link for link in self._replicas.reached()}
         before = self._asked
@@ -290,9 +290,9 @@ class ActiveHandoffPoller:
 
     def _begin(self, link: PeerLink, but_of: Collection[str], promised: str) -> None:
         if link.voter not in self._asking:
-            asking = asyncio.get_running_loop().create_task(self._ask(link, sorted(but_of), promised))
-            self._asking[link.voter] = asking
-            asking.add_done_callback(partial(self._answered, link.voter))
+            request = asyncio.get_running_loop().create_task(self._ask(link, sorted(but_of), promised))
+            self._asking[link.voter] = request
+            request.add_done_callback(partial(self._answered, link.voter))
 
     def _answered(self, voter: str, _: object) -> None:
         del self._asking[voter]
@@ -370,8 +370,8 @@ class RemoteReads:
     def keepers(self, task: str) -> list[str]:
         """Returns the names of the sidecars that store a handoff, omitting those never met."""
         voters = all_voters(self._members.placed(task))
-        met = [(link.voter, link.peer.identity.member) for link in self._links if link.peer is not None]
-        return [name for voter, name in (*met, (self._own, self._name)) if voter in voters]
+        known_members = [(link.voter, link.peer.identity.member) for link in self._links if link.peer is not None]
+        return [name for voter, name in (*known_members, (self._own, self._name)) if voter in voters]
 
     async def find(self, task: str, what: str, ask: Callable[[PeerLink], Awaitable[T]]) -> T | None:
         """Returns a peer's data about a handoff that the local store lacks, or None if it does not exist.
@@ -400,8 +400,8 @@ class RemoteReads:
             await self._back()
         possible = all_voters(self._possible(task))
         silent = sum(voter not in said for voter in possible)
-        told = f"{what} is not known here, and {silent} of {len(possible)} voters do not answer"
-        raise StoreUnavailable(told, "ask again later")
+        message = f"{what} is not known here, and {silent} of {len(possible)} voters do not answer"
+        raise StoreUnavailable(message, "ask again later")
 
     def shown(self, task: str, entries: Sequence[Entry]) -> None:
         """Records how far a journal has been read here, so that no later read ends earlier."""
@@ -485,9 +485,9 @@ class RemoteReads:
                 wants_more = not asked or (clock() < until and not enough)
                 for link in self._reached(members) if wants_more else ():
                     if link.voter not in (*answers, *asked.values()):
-                        asking = asyncio.ensure_future(ask(link))
-                        waiting.add(asking)
-                        asked[asking] = link.voter
+                        request = asyncio.ensure_future(ask(link))
+                        waiting.add(request)
+                        asked[request] = link.voter
                 if not waiting:
                     break
                 done, waiting = await asyncio.wait(
@@ -510,8 +510,10 @@ class RemoteReads:
         A dispatch may be missed while members are down. That is safe, because its journal cannot be started twice.
         """
         missing = (len(self._members.list.members) - 1) // 2
-        there = await self.every("the outcome of this message", lambda peer: peer.keys(key_hash), missing=missing)
-        return merge_keys([own, *there.values()])
+        replies = await self.every(
+            "the outcome of this message", lambda peer: peer.keys(key_hash), missing=missing
+        )
+        return merge_keys([own, *replies.values()])
 
     async def list_tasks(
         self, query: ListQuery, caller: Caller, body_max: int | None, reads: Reads | None

@@ -59,7 +59,7 @@ class _Tail:
             if entry.seq <= self.head:
                 continue
             if entry.seq != self.head + 1:
-                raise PeerUnavailable(f"task {self.task}: entry {entry.seq} came after {self.head}")
+                raise PeerUnavailable(f"task {self.task}: entry {entry.seq} came after {self.head}, leaving a gap")
             self._entries.append(entry)
             self._size += len(entry.body or b"") + 256
             self.head = entry.seq
@@ -124,9 +124,9 @@ class VoterTails:
             for tail in waited_for:
                 for link in self._replicas.reached(tail.task):
                     asked.setdefault(link, []).append((tail.task, tail.head))
-            for link, stands in asked.items():
+            for link, positions in asked.items():
                 try:
-                    self._behind(link, await link.behind(stands))
+                    self._behind(link, await link.behind(positions))
                 except PeerUnavailable as error:
                     log.debug("could not get the journal positions of %s: %s", link.name, error)
 

@@ -44,11 +44,11 @@ class CatchUpStore(Protocol):
         ...
 
     async def kept(self, name: str) -> str | None:
-        """See ``kept.kept``."""
+        """Returns the value stored under a name, or None."""
         ...
 
     async def keep(self, name: str, value: str) -> None:
-        """See ``kept.keep``."""
+        """Durably stores a value under a name."""
         ...
 
 
@@ -80,11 +80,11 @@ class CatchUp:
         self._lacking: set[str] = set()
 
     def look(self, in_s: float = 0.0) -> None:
-        """Schedules a comparison in ``in_s`` seconds."""
+        """Schedules a comparison of this host's journal positions with its peers' in ``in_s`` seconds."""
         asyncio.get_running_loop().call_later(in_s, self._due.set)
 
     async def run_forever(self) -> None:
-        """Compares on request and repeats with backoff while any handoff is behind. Runs until cancelled."""
+        """Runs catch-up on request and repeats it with backoff while any handoff is behind, until cancelled."""
         while True:
             await self._due.wait()
             await asyncio.sleep(GATHER_S)  # several connections are made at once, and several sessions end
@@ -112,11 +112,11 @@ class CatchUp:
 
     async def _open_ones(self) -> set[str]:
         rows = await self._own.open_handoffs()
-        stands = [(row.task, row.voter.committed) for row in rows if row.owner != self._session]
+        positions = [(row.task, row.voter.committed) for row in rows if row.owner != self._session]
         found: set[str] = set()
         for link in self._links:
             with _answering(link):
-                for part in _parts(stands) if link.connected else ():
+                for part in _parts(positions) if link.connected else ():
                     found.update(await link.behind(part))
         return found
 

@@ -18,7 +18,7 @@ from sidecar.ports import RemoteVoter
 
 
 class Candidate(Protocol):
-    """The part of a replicator that an election uses. ``replicator`` describes each member."""
+    """The part of a ``Replicator`` that an election uses. The attributes are documented on that class."""
 
     task: str
     fence: Fence
@@ -38,7 +38,7 @@ class Candidate(Protocol):
         """Records a voter's reply."""
 
     def arm(self) -> None:
-        """Starts the retry timer if anything is outstanding."""
+        """Starts the retry timer if any request is outstanding."""
 
     def drop(self, refused: Refused) -> None:
         """Ends the candidacy."""
@@ -62,11 +62,11 @@ class SessionLease(Protocol):
         ...
 
     async def stands(self, sets: Sequence[Voters]) -> bool:
-        """Like ``may_write``, but first tries once more to renew a lapsed lease."""
+        """Returns whether the lease is valid for these voter sets, first trying once to renew a lapsed lease."""
         ...
 
     def may_act(self, sets: Sequence[Voters], proven_ms: Mapping[str, int]) -> bool:
-        """Returns whether a handoff with these voters and ownership proofs may start effects and read fresh."""
+        """Returns whether a handoff's owner may start effects and trust reads, given these voters and proofs."""
         ...
 
     def wake(self) -> None:
@@ -193,10 +193,10 @@ def candidacy_timeout_s(replicator: Candidate, replication: ReplicationContext) 
     """Returns how long a candidate may go without progress before it gives up."""
     if replicator.proposer.stage is Stage.ADOPTED:
         return ADOPTED_S + replicator.transfer_s
-    there = has_majority(replicator.proposer.sets, [*replication.reached()])
-    if there and replicator.proposer.stage is Stage.READING:
+    majority_reachable = has_majority(replicator.proposer.sets, [*replication.reached()])
+    if majority_reachable and replicator.proposer.stage is Stage.READING:
         return READING_S
-    return max(replication.candidacy_s, SLOW_S) if there else replication.candidacy_s
+    return max(replication.candidacy_s, SLOW_S) if majority_reachable else replication.candidacy_s
 
 
 def drop_if_outvoted(replicator: Candidate, replication: ReplicationContext) -> bool:
@@ -215,8 +215,8 @@ def drop_if_outvoted(replicator: Candidate, replication: ReplicationContext) -> 
 
 def drop_if_exists(replicator: Candidate) -> bool:
     """Drops a candidacy that wanted a new journal but found an existing one; returns whether it is over."""
-    heard = replicator.progress.tip
-    if replicator.only_new and heard is not None and heard.tip.seq:
+    known_tip = replicator.progress.tip
+    if replicator.only_new and known_tip is not None and known_tip.tip.seq:
         replicator.drop(replicator.progress.refusal("fenced", replicator.fence))
     return replicator.lost is not None
 
@@ -238,7 +238,7 @@ def remote_of(replication: ReplicationContext, voter: str) -> RemoteVoter:
     """
     remote = replication.voters.get(voter)
     if remote is None:
-        raise PeerUnavailable(f"voter {voter} is not known here yet")
+        raise PeerUnavailable(f"voter {voter} is not known here yet: this sidecar has not connected to it")
     return remote
 
 
@@ -255,18 +255,18 @@ async def ask_voter(replication: ReplicationContext, replicator: Candidate, ques
         return PrefixRead(voter, question.tip, entries, question.after)
     if isinstance(question, SendPreVote):
         answer = await remote.pre_vote(question.claim)
-        news: Event = PreVoted(voter, replicator.fence, answer)
+        event: Event = PreVoted(voter, replicator.fence, answer)
     else:
         answer = await remote.claim(question.claim)
-        news = ClaimAnswered(voter, replicator.fence, answer)
+        event = ClaimAnswered(voter, replicator.fence, answer)
     replicator.heard(voter, sent_ms, answer)
     if isinstance(answer, Refused):
         forward_tombstone(replication, replicator.task, answer)
-    return news
+    return event
 
 
 def forward_tombstone(replication: ReplicationContext, task: str, answer: Refused) -> None:
-    """Pass on the tombstone in a refusal, if there is one."""
-    stone = tombstone_in(task, answer)
-    if stone is not None:
-        replication.buried(stone)
+    """Reports a task as deleted to ``replication.buried`` if a voter's refusal carries its tombstone."""
+    tombstone = tombstone_in(task, answer)
+    if tombstone is not None:
+        replication.buried(tombstone)

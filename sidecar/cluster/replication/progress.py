@@ -86,13 +86,15 @@ class VoterProgress:
         After the handoff was given up, a voter that has promised a higher fence need not know: it refuses this
         owner's commit notices and will learn from the next owner.
         """
-        untold = [voter for voter in voters if self._knows.get(voter, 0) < end]
-        return not self.behind(voters, end) and all(self.given_up and voter in self.fenced for voter in untold)
+        uninformed = [voter for voter in voters if self._knows.get(voter, 0) < end]
+        return not self.behind(voters, end) and all(self.given_up and voter in self.fenced for voter in uninformed)
 
     def refusal(self, reason: str, promised: Fence) -> Refused:
         """Builds the ``Refused`` that ends this fence, with the most advanced known tip."""
-        heard = self.tip
-        tip, committed = (heard.tip, heard.committed) if heard is not None else (genesis(self._task), 0)
+        known_tip = self.tip
+        tip, committed = (
+            (known_tip.tip, known_tip.committed) if known_tip is not None else (genesis(self._task), 0)
+        )
         # Other reasons count as fenced: a vanished prefix was truncated for a rival, so try a new fence.
         return Refused(_REASONS.get(reason, Refusal.FENCED), promised, tip, committed)
 
@@ -165,7 +167,7 @@ class InflightWindow:
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is in flight."""
+        """Whether no request to this voter is in flight."""
         return not self.appends and not self.asked and self.kept is None
 
     @property
@@ -175,11 +177,11 @@ class InflightWindow:
 
     @property
     def wants(self) -> bool:
-        """Whether the voter needs a retry or a proof and nothing is in flight."""
+        """Whether the voter needs a retry or a proof of ownership, and no request is in flight."""
         return (self.stale or self.failing or self.proving) and self.idle
 
     def has_room_for(self, append: Append) -> bool:
-        """Returns whether an append can be merged into the held-back one."""
+        """Returns whether an append can be merged into the append that is being held back."""
         kept = self.kept
         follows = kept is not None and kept.after_seq + len(kept.entries) == append.after_seq
         return follows and self._kept_bytes + size_of(append) <= KEPT_BYTES

@@ -43,7 +43,7 @@ class VoterPlacement(Protocol):
     """The placement of handoffs on voters."""
 
     def placed(self, task: str) -> Sequence[Voters]:
-        """Returns the voter sets to claim at if no journal is known (``placement.placed``, ``paired``)."""
+        """Returns the voter sets to ask when claiming a task with no known journal (``bridge.placement``)."""
         ...
 
     async def known(self, task: str) -> Sequence[Voters]:
@@ -148,7 +148,7 @@ class QuorumVoter:
         *,
         may_wait: bool = False,  # noqa: ARG002 - voters batch their disk writes anyway
     ) -> asyncio.Future[Appended | Refused]:
-        """See ``ports.Voter``. The append is queued before this returns."""
+        """Queues an append for replication before returning, and returns a future for the result."""
         replicator = self.replicators.get(append.task)
         if replicator is not None and replicator.fence == append.fence:
             return replicator.offer(append, view, keys, inbox)
@@ -164,7 +164,7 @@ class QuorumVoter:
         keys: Sequence[KeyRow] = (),
         inbox: Sequence[int] = (),
     ) -> Appended | Refused:
-        """See ``ports.Voter``."""
+        """Appends entries to a journal and returns once a majority has committed them or the append is refused."""
         return await self.append_soon(append, view, keys, inbox)
 
     async def read(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
@@ -258,7 +258,9 @@ class QuorumVoter:
         try:
             return await asyncio.shield(replicator.adopted)
         except asyncio.CancelledError:
-            replicator.give_up(StoreUnavailable("the claim was abandoned by its caller"))
+            replicator.give_up(
+                StoreUnavailable("cannot take ownership of the task: the claim was abandoned by its caller")
+            )
             replicator.adopted.exception()
             raise
 

@@ -65,10 +65,10 @@ def missing_entries(task: str, log: Sequence[Entry], append: Append) -> Sequence
     after, entries = append.after_seq, append.entries
     if after > len(log) or (log[after - 1].hash if after else genesis(task).hash) != append.after_hash:
         return None
-    there = log[after : after + len(entries)]
-    if any(mine.hash != other.hash for mine, other in zip(there, entries, strict=False)):
+    existing = log[after : after + len(entries)]
+    if any(mine.hash != other.hash for mine, other in zip(existing, entries, strict=False)):
         return None
-    return entries[len(there) :]
+    return entries[len(existing) :]
 
 
 def commit_reply(append: Append) -> Appended:
@@ -303,11 +303,11 @@ class RequestSender:
 
     def due_in(self, settled: bool) -> float | None:
         """Returns the seconds until a background retry is due, or None. ``contact`` handles absent voters."""
-        now, life = self._loop.time(), self._replication.life
+        now, lease = self._loop.time(), self._replication.life
         due = [
             max(window.again_at - now, WORD_S)
             for voter, window in self._windows.items()
-            if window.wants and (not settled or life.may_write(((voter,),)))
+            if window.wants and (not settled or lease.may_write(((voter,),)))
         ]
         return min(due, default=None)
 
@@ -456,9 +456,12 @@ class RequestSender:
     def _failed(self, window: InflightWindow, error: BaseException | None = None) -> None:
         if error is not None and not isinstance(error, StoreError):
             replicator = self._replicator
-            told = "task %s: could not process a voter's reply"
+            message = "task %s: could not process a voter's reply"
             log.error(
-                told, replicator.task, exc_info=error, extra={"task": replicator.task, "fence": replicator.fence.n}
+                message,
+                replicator.task,
+                exc_info=error,
+                extra={"task": replicator.task, "fence": replicator.fence.n},
             )
         window.failed(self._loop.time(), needed=not self._replicator.settled)
         self._replicator.arm()
@@ -467,25 +470,25 @@ class RequestSender:
 
     def _ask(self, window: InflightWindow, question: Question) -> None:
         window.asked += 1
-        asking = self._loop.create_task(self._asked(window, question))
-        self._asking.add(asking)
-        asking.add_done_callback(self._asking.discard)
+        request_task = self._loop.create_task(self._asked(window, question))
+        self._asking.add(request_task)
+        request_task.add_done_callback(self._asking.discard)
 
     async def _asked(self, window: InflightWindow, question: Question) -> None:
         replicator = self._replicator  # strong reference: the reply may drop the replicator
-        news: Event | None = None
+        event: Event | None = None
         try:
-            news = await ask_voter(self._replication, replicator, question)
+            event = await ask_voter(self._replication, replicator, question)
             window.answered()
         except StoreError as error:
             self._failed(window, error)
             if isinstance(question, ReadPrefix):
                 # Another voter may have granted the same journal; if not, the proposer gives up the fence.
-                news = PrefixRead(question.voter, question.tip, None, question.after)
+                event = PrefixRead(question.voter, question.tip, None, question.after)
         finally:
             window.asked -= 1
-        if news is not None:
-            replicator.tell(news)
+        if event is not None:
+            replicator.tell(event)
         if window.gap is not None and replicator.lost is None:  # a gap refusal was deferred until this reply
             self._look(question.voter, window)
 
@@ -591,10 +594,10 @@ class Replicator:
 
     def needs_new_fence(self) -> bool:
         """Returns whether to claim the handoff again with a higher fence (``VoterProgress.needs_new_fence``)."""
-        proposer, life = self.proposer, self._replication.life
-        fresh = life.may_act(proposer.sets, self.progress.proven_ms) or not life.may_write(proposer.sets)
-        well = fresh and self.settled and not self.progress.behind(proposer.voters, len(proposer.log))
-        return self.owner and self.progress.needs_new_fence(self._replication.now_ms(), well=well)
+        proposer, lease = self.proposer, self._replication.life
+        fresh = lease.may_act(proposer.sets, self.progress.proven_ms) or not lease.may_write(proposer.sets)
+        healthy = fresh and self.settled and not self.progress.behind(proposer.voters, len(proposer.log))
+        return self.owner and self.progress.needs_new_fence(self._replication.now_ms(), well=healthy)
 
     # --- requests ---------------------------------------------------------------------------------------------
 

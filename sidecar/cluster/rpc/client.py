@@ -123,7 +123,7 @@ class PendingCalls:
 
     @property
     def part_bytes(self) -> int:
-        """See ``Channel.part_bytes``."""
+        """Number of bytes received on this connection as parts of large messages."""
         return self._channel.part_bytes
 
     def ask(self, kind: RpcMethod[A, B], asked: A, timeout_s: float = TIMEOUT_S) -> asyncio.Future[B]:
@@ -136,7 +136,9 @@ class PendingCalls:
             return failed_future(PeerUnavailable(f"{self._who}: {kind.name} cannot be sent: {error}"))
         size = len(data)
         if size > MESSAGE_BYTES_MAX:
-            return failed_future(PeerUnavailable(f"{self._who}: {kind.name} of {size} bytes cannot be sent"))
+            return failed_future(
+                PeerUnavailable(f"{self._who}: {kind.name} of {size} bytes cannot be sent: too large")
+            )
         if len(self._pending) >= UNANSWERED_MAX or self._bytes >= UNANSWERED_BYTES_MAX:
             return failed_future(PeerUnavailable(f"{self._who} has too many unanswered requests"))
         self._last_id += 1
@@ -274,8 +276,8 @@ class PendingCalls:
             self._bytes -= pending.size
             if pending.kind.bulky:
                 self._grown = min(2 * self._growth(), BULKY_GROWTH_MAX), now + BULKY_GROWTH_S
-            told = f"{self._who} does not answer {pending.kind.name} within {pending.timeout_s:g} s"
-            fail(pending.future, PeerUnavailable(told))
+            message = f"{self._who} does not answer {pending.kind.name} within {pending.timeout_s:g} s"
+            fail(pending.future, PeerUnavailable(message))
         if self._pending:
             self._looking = self._loop.call_later(LOOK_S, self._look)
 
@@ -368,13 +370,13 @@ _DETAILED = (Rejection.VERSION, Rejection.CLUSTER, Rejection.LOOPBACK_ONLY, Reje
 
 def reason(why: Rejected) -> str:
     """Returns a human-readable reason for a refusal, with details that only one side may know."""
-    words, _ = _WORDS.get(why.code, ("", ""))
-    if not words:
+    text, _ = _WORDS.get(why.code, ("", ""))
+    if not text:
         return str(why)
     detail = why.detail if why.code in _DETAILED else ""
     if detail and why.told:
         detail = f"the peer reports: {detail}"
-    return f"{words} ({why.code}{': ' if detail else ''}{detail})"
+    return f"{text} ({why.code}{': ' if detail else ''}{detail})"
 
 
 def remedy(why: Rejected) -> str:
@@ -399,12 +401,14 @@ class OutageLog:
 
     def up(self, name: str, now: float, *, anew: bool) -> None:
         """Logs a connection. ``anew`` means that the peer has restarted since the last one."""
-        life = ": it has restarted" if anew else ""
+        restart_note = ": it has restarted" if anew else ""
         if self._told:
             again = "again " if self._met else ""
-            self._say(logging.INFO, "up", f"connected to {name} {again}after {now - self._since:.1f} s{life}")
+            self._say(
+                logging.INFO, "up", f"connected to {name} {again}after {now - self._since:.1f} s{restart_note}"
+            )
         elif self._lost:
-            self._say(logging.INFO, "up", f"{name} {self._lost}, and reconnected at once{life}")
+            self._say(logging.INFO, "up", f"{name} {self._lost}, and reconnected at once{restart_note}")
         else:
             self._say(logging.INFO, "up", f"connected to {name}")
         self._met, self._lost, self._told = True, "", ""
@@ -540,7 +544,7 @@ class RpcClient:
 
     async def run_forever(self) -> None:
         """Keeps the connection up, redialling as needed, until cancelled."""
-        failures = brief = 0
+        failures = short_connections = 0
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_WITHIN_S)
         connector = aiohttp.TCPConnector(ttl_dns_cache=1, resolver=FallbackResolver())
         async with aiohttp.ClientSession(connector=connector, timeout=timeout, trust_env=False) as session:
@@ -549,8 +553,8 @@ class RpcClient:
                 lasted_s = await self._attempt(session)
                 # A stable connection resets the backoff: takeover may be waiting for a refused connection as
                 # evidence. A flapping peer is dialled less and less often.
-                brief = 0 if lasted_s is None or lasted_s > LASTED_S else brief + 1
-                failures = failures + 1 if lasted_s is None else brief
+                short_connections = 0 if lasted_s is None or lasted_s > LASTED_S else short_connections + 1
+                failures = failures + 1 if lasted_s is None else short_connections
                 self._pausing_since = time.monotonic()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(ITSELF_AGAIN_S if self.itself else reconnect_delay_s(failures)):
@@ -558,7 +562,7 @@ class RpcClient:
                 self._pausing_since = math.inf
 
     def ask(self, kind: RpcMethod[A, B], asked: A, timeout_s: float | None = None) -> asyncio.Future[B]:
-        """Queues a request before returning.
+        """Queues a request to the peer before returning, and returns a future for the reply.
 
         Args:
             kind: the RPC method.
@@ -666,8 +670,8 @@ class RpcClient:
             self._outage.itself(time.monotonic())
             return
         self._observer.count("peers.refused", side="dialling", code=str(why.code))
-        by = "refuses this sidecar" if why.told else "is refused"
-        self._down(LinkFault(str(why.code), f"{by}: {reason(why)}", remedy(why)), refused=True)
+        verb = "refuses this sidecar" if why.told else "is refused"
+        self._down(LinkFault(str(why.code), f"{verb}: {reason(why)}", remedy(why)), refused=True)
 
     def _down(self, fault: LinkFault, *, refused: bool = False) -> None:
         self.problem, self.refused = fault.problem, refused

@@ -547,8 +547,8 @@ class _ReportedSession(Packed):
 
 def sessions_to_report(rows: Sequence[SessionRow]) -> list[ReportedSession]:
     """Returns the list to send: at most ``SESSIONS_MAX`` sessions that were heard from recently."""
-    heard = [row for row in rows if row.age_ms < SILENT_MS][:SESSIONS_MAX]
-    return [ReportedSession(_card(row), row.age_ms, row.released, row.refused) for row in heard]
+    recent = [row for row in rows if row.age_ms < SILENT_MS][:SESSIONS_MAX]
+    return [ReportedSession(_card(row), row.age_ms, row.released, row.refused) for row in recent]
 
 
 def _card(row: SessionRow) -> SessionCard:

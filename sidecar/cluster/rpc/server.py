@@ -462,7 +462,7 @@ class PeerServer:
         return [peer for peer in self._sockets.values() if peer is not None]
 
     def part(self, voters: Collection[str]) -> None:
-        """Close the connections of sidecars with these voters."""
+        """Closes the connections of the sidecars that have these voter ids."""
         for ws in [ws for ws, peer in self._sockets.items() if peer and peer.identity.voter in voters]:
             self._eviction.add(eviction := asyncio.get_running_loop().create_task(self._say_goodbye(ws)))
             eviction.add_done_callback(self._eviction.discard)
@@ -537,8 +537,8 @@ class PeerServer:
                 self._strangers -= 1
             limit_unsent_bytes(ws.get_extra_info("socket"))
             self._sockets[ws] = peer
-            news = partial(self._news, f"requests from {address}")
-            serving = ServerConnection(channel, peer, self._handler, self._observer, self._stop, news)
+            should_log = partial(self._news, f"requests from {address}")
+            serving = ServerConnection(channel, peer, self._handler, self._observer, self._stop, should_log)
             if self._on_met is not None:
                 self._on_met(peer)
             await channel.run(serving.take, self._observer)
@@ -568,10 +568,16 @@ class PeerServer:
         if not self._news(address, why.code):
             return
         who = f", which calls itself {why.member}," if why.member else ""
-        by = "refuses this sidecar" if why.told else "is refused at the peer port"
+        verb = "refuses this sidecar" if why.told else "is refused at the peer port"
         todo = f"; {remedy(why)}" if remedy(why) else ""
         log.warning(
-            "%s%s %s: %s%s", address, who, by, reason(why), todo, extra={"why": str(why.code), "address": address}
+            "%s%s %s: %s%s",
+            address,
+            who,
+            verb,
+            reason(why),
+            todo,
+            extra={"why": str(why.code), "address": address},
         )
 
     def _stop(self, error: BaseException) -> None:

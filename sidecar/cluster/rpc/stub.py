@@ -113,7 +113,7 @@ class PeerLink(RpcClient):
         return self.subscribe(methods.TAIL, methods.TailRequest(task, after))
 
     def news(self) -> AsyncIterator[str]:
-        """Streams change notifications, starting with every topic. It ends like ``tail``."""
+        """Streams the peer's change notifications, starting with every topic, until the subscription ends."""
         return self.subscribe(methods.NEWS, None)
 
     async def gossip(self, payload: bytes, timeout_s: float | None = None) -> bytes:

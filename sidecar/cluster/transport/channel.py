@@ -176,7 +176,7 @@ def read_hello(data: bytes) -> Hello:
         Rejected: the data is too large or not a valid hello.
     """
     if len(data) > HELLO_BYTES_MAX:
-        raise Rejected(Rejection.MALFORMED, f"a hello of {len(data)} bytes")
+        raise Rejected(Rejection.MALFORMED, f"a hello of {len(data)} bytes exceeds the size limit")
     try:
         return decode_or_raise(_hello_decoder, data)
     except Malformed as error:
@@ -191,8 +191,8 @@ def negotiate_version(mine: Hello, other: Hello) -> int:
     """
     version = min(mine.newest, other.newest)
     if version < max(mine.oldest, other.oldest):
-        spoken = f"versions {other.oldest} to {other.newest} there, {mine.oldest} to {mine.newest} here"
-        raise Rejected(Rejection.VERSION, spoken)
+        detail = f"versions {other.oldest} to {other.newest} there, {mine.oldest} to {mine.newest} here"
+        raise Rejected(Rejection.VERSION, detail)
     if mine.cluster and other.cluster and mine.cluster != other.cluster:
         raise Rejected(Rejection.CLUSTER, f"{other.cluster[:8]} there, {mine.cluster[:8]} here")
     if mine.session == other.session:
@@ -217,7 +217,7 @@ class _Macs:
 
 
 class Sealer:
-    """Seals the frames of one direction of one connection."""
+    """Adds a MAC and a counter to each outgoing frame of one connection."""
 
     def __init__(self, key: bytes) -> None:
         self._macs, self._counter = _Macs(key), 0
@@ -230,7 +230,7 @@ class Sealer:
 
 
 class Opener:
-    """Opens the frames of one direction of one connection, each once and in order."""
+    """Verifies the incoming frames of one connection, accepting each only once and in order."""
 
     def __init__(self, key: bytes) -> None:
         self._macs, self._counter = _Macs(key), 0
@@ -272,7 +272,7 @@ class Transcript:
         return self._derived(b"proof of the client" if of_client else b"proof of the server")
 
     def check(self, proof: bytes, *, of_client: bool) -> None:
-        """Verifies a proof.
+        """Verifies the other side's proof that it knows the cluster secret.
 
         Raises:
             Rejected: the proof was made with another secret or over other hellos.
@@ -359,7 +359,7 @@ class Channel:
         return self._inbox.part_bytes
 
     def send(self, data: bytes, *, urgent: bool = False, sent: Callable[[], None] | None = None) -> None:
-        """Queue a message; see ``SendQueue.put``."""
+        """Queues a message for sending on this connection (``SendQueue.put``)."""
         self._outbox.put(data, urgent=urgent, sent=sent)
         self._wake.set()
 

@@ -71,7 +71,7 @@ class IncarnationStore(Protocol):
 
 
 class Incarnations:
-    """The newest incarnation in which this sidecar has met each voter.
+    """Records the newest incarnation (start count) that this sidecar has seen of each voter.
 
     Args:
         keeping: the local store.
@@ -90,9 +90,9 @@ class Incarnations:
             StoreError: the store cannot be read.
         """
         for voter in await self._keeping.kept_names(PREFIX):
-            life, _, session = (await self._keeping.kept(PREFIX + voter) or "").partition(" ")
-            if life.isdecimal():
-                self._newest[voter] = int(life), session
+            incarnation, _, session = (await self._keeping.kept(PREFIX + voter) or "").partition(" ")
+            if incarnation.isdecimal():
+                self._newest[voter] = int(incarnation), session
 
     def met(self, peer: Identity) -> None:
         """Records an authenticated peer's incarnation.
@@ -101,14 +101,14 @@ class Incarnations:
             Rejected: the peer's store was rolled back.
         """
         known = self._newest.get(peer.voter)
-        life = peer.incarnation, peer.session
-        if not peer.voter or life == known:
+        incarnation = peer.incarnation, peer.session
+        if not peer.voter or incarnation == known:
             return
         if known is not None and peer.incarnation <= known[0]:
             raise Rejected(
                 Rejection.OLD_COPY, f"the store of {peer.member}, which was already seen with a later incarnation"
             )
-        self._newest[peer.voter] = life
+        self._newest[peer.voter] = incarnation
         self._unkept.add(peer.voter)
         self._news.set()
 
@@ -118,15 +118,15 @@ class Incarnations:
             await self._news.wait()
             self._news.clear()
             for voter in sorted(self._unkept):
-                life, session = self._newest[voter]
+                incarnation, session = self._newest[voter]
                 try:
-                    await self._keeping.keep(PREFIX + voter, f"{life} {session}")
+                    await self._keeping.keep(PREFIX + voter, f"{incarnation} {session}")
                 except StoreError as error:
                     log.debug("could not store the incarnation of voter %s yet: %s", voter, error)
                     self._news.set()
                     await asyncio.sleep(AGAIN_S)
                     continue
-                if self._newest[voter] == (life, session):
+                if self._newest[voter] == (incarnation, session):
                     self._unkept.discard(voter)
                 else:
                     self._news.set()
@@ -252,13 +252,13 @@ async def _dialled(ws: Socket, side: HandshakeConfig) -> tuple[Peer, Channel]:
     address = host_of(ws.get_extra_info("peername"))
     _only_loopback(side, address)
     mine = Hello.of(side.identity, secrets.token_bytes(NONCE_BYTES), side.versions)
-    said = hello_bytes(mine)
-    await send(ws, said)
+    sent_hello = hello_bytes(mine)
+    await send(ws, sent_hello)
     offer = decode_or_raise(_offer, await receive_binary(ws))
     other = read_hello(offer.hello)
     with _by(other):
         version = negotiate_version(mine, other)
-        transcript = Transcript(side.secret, said, offer.hello)
+        transcript = Transcript(side.secret, sent_hello, offer.hello)
         transcript.check(offer.proof, of_client=False)
         await send(ws, _encode(_Proof(transcript.proof(of_client=True))))
         side.hears(other)
@@ -271,13 +271,13 @@ async def _dialled(ws: Socket, side: HandshakeConfig) -> tuple[Peer, Channel]:
 async def _accepted(ws: Socket, side: HandshakeConfig, address: str) -> tuple[Peer, Channel]:
     _only_loopback(side, address)
     mine = Hello.of(side.identity, secrets.token_bytes(NONCE_BYTES), side.versions)
-    heard = await receive_binary(ws)
-    other = read_hello(heard)
+    received_hello = await receive_binary(ws)
+    other = read_hello(received_hello)
     with _by(other):
         version = negotiate_version(mine, other)
-        said = hello_bytes(mine)
-        transcript = Transcript(side.secret, heard, said)
-        await send(ws, _encode(_Offer(said, transcript.proof(of_client=False))))
+        sent_hello = hello_bytes(mine)
+        transcript = Transcript(side.secret, received_hello, sent_hello)
+        await send(ws, _encode(_Offer(sent_hello, transcript.proof(of_client=False))))
         transcript.check(decode_or_raise(_proof, await receive_binary(ws)).proof, of_client=True)
         side.hears(other)
         side.meets(other)

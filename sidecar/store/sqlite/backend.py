@@ -22,33 +22,33 @@ class SqliteBackend:
     async def open(
         self, url: str | Path, *, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS
     ) -> Store:
-        """See ``Backend.open``."""
+        """Opens a SQLite store for a sidecar, creating or migrating it."""
         return await SqliteStore.open(url, ttl_ms=ttl_ms, margin_ms=margin_ms)
 
     def open_blocking(self, url: str | Path, *, ttl_ms: int = TTL_MS) -> BlockingStore:
-        """See ``Backend.open_blocking``."""
+        """Opens a SQLite store for a worker or a command, creating or migrating it, and starts a session."""
         return DirectVoter.open(url, ttl_ms=ttl_ms)
 
     def open_monitor(self, url: str | Path, name: str) -> StoreMonitor:
-        """See ``Backend.open_monitor``."""
+        """Opens an existing SQLite store for the supervisor called ``name``."""
         return SqliteMonitor(url, name)
 
     def open_inspector(self, url: str | Path) -> StoreInspector:
-        """See ``Backend.open_inspector``."""
+        """Opens an existing SQLite store read-only."""
         return SqliteInspector(readable_path(url))
 
 
 class SqliteInspector(Reads):
-    """``Reads`` with the queries that only commands need."""
+    """Read-only access to a store: ``Reads`` plus the queries that only CLI commands need."""
 
     async def callers(self) -> list[Caller]:
-        """See ``StoreInspector.callers``."""
+        """Returns every caller that has a task in the store."""
         return await callers(self)
 
     async def ended_work(self) -> list[str]:
-        """See ``StoreInspector.ended_work``."""
+        """Returns the ids of finished worker handoffs, newest first."""
         return await ended_work(self)
 
     async def erased_entries(self, task: str) -> Sequence[Entry]:
-        """See ``StoreInspector.erased_entries``."""
+        """Returns the entries of an erased journal, most of which have no body."""
         return await remaining_entries(self, task)

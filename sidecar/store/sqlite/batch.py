@@ -139,21 +139,21 @@ def flatten(base: int, add: Sequence[Entry]) -> tuple[list[Any], list[tuple[int,
         ValueError, AttributeError: an entry is malformed.
     """
     flat: list[Any] = []
-    telling: list[tuple[int, Kind]] = []
+    gist_entries: list[tuple[int, Kind]] = []
     for seq, fence, kind, at, body_hash, prev, digest, body in add:
         flat += (
             base + seq, fence.n, fence.session, kind.value, at,
             bytes.fromhex(body_hash), bytes.fromhex(prev), bytes.fromhex(digest), body,
         )  # fmt: skip
         if kind in TELLING:
-            telling.append((seq, kind))
-    return flat, telling
+            gist_entries.append((seq, kind))
+    return flat, gist_entries
 
 
 def advance_gist(
     gist: HandoffSummary, terminal_seq: int, telling: Sequence[tuple[int, Kind]]
 ) -> tuple[HandoffSummary, int]:
-    """Returns the gist and the terminal position after applying more entries."""
+    """Returns a journal's summary (its gist) and terminal position after applying more entries."""
     ends = (seq for seq, kind in telling if kind in TERMINAL)
     return folded(gist, [kind for _, kind in telling]), terminal_seq or next(ends, 0)
 
@@ -193,7 +193,7 @@ class DeferredWrite(NamedTuple):
 
 
 class DeferredWrites:
-    """The buffered items of all tasks."""
+    """Buffers the ``DeferredWrite`` items of all tasks until their journal positions are committed."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, tuple[Fence, list[DeferredWrite]]] = {}
@@ -203,7 +203,7 @@ class DeferredWrites:
         return len(self._waiting)
 
     def add(self, task: str, fence: Fence, later: DeferredWrite) -> None:
-        """Buffers an item that arrived under a fence.
+        """Buffers a deferred write that arrived under a fence.
 
         If a task's view changes faster than its entries commit, the buffer keeps the oldest views, which are due
         next, and the newest one.
@@ -439,13 +439,13 @@ class RowCache:
             ValueError, AttributeError: an entry is malformed; nothing was changed.
         """
         id_ = held.id or self._free_id()
-        flat, telling = flatten(first_position(id_), add)
+        flat, gist_entries = flatten(first_position(id_), add)
         gist, terminal_seq = held.gist, held.terminal_seq
         if cut_from is not None:
             self._cut(held, cut_from)
             gist, terminal_seq = advance_gist(NOTHING, 0, self._telling(held))
-        if telling:
-            gist, terminal_seq = advance_gist(gist, terminal_seq, telling)
+        if gist_entries:
+            gist, terminal_seq = advance_gist(gist, terminal_seq, gist_entries)
         if held.id == 0:
             held.id = id_
             self._next_id = id_ + 1

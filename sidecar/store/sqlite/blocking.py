@@ -200,8 +200,8 @@ class DirectVoter:
         if self._closed:
             raise StoreUnavailable(f"{self._path}: the store is closed", "open it again")
         if os.getpid() != self._pid:
-            told = f"{self._path} was opened by process {self._pid}, of which this one is a fork"
-            raise StoreUnavailable(told, "open the store in the process that uses it")
+            message = f"{self._path} was opened by process {self._pid}, of which this one is a fork"
+            raise StoreUnavailable(message, "open the store in the process that uses it")
 
     def _run(self, operation: Runnable) -> Appended | Refused:
         asked = _Request(operation)
@@ -223,8 +223,8 @@ class DirectVoter:
         try:
             self._check()
             if transactions.halted is not None:
-                told = f"{self._path}: this voter has halted: {transactions.halted}"
-                raise StoreCorrupt(told, "verify the store")
+                message = f"{self._path}: this voter has halted: {transactions.halted}"
+                raise StoreCorrupt(message, "verify the store")
             with transactions.turn():
                 outcomes = transactions.commit(operations)
             transactions.changes = Changes()  # workers have no subscribers; do not accumulate changes

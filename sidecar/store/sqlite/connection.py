@@ -71,7 +71,7 @@ def stat_file(path: Path | bytes) -> FileStat:
 
 
 def file_identity(path: Path | bytes) -> tuple[int, int]:
-    """Returns (device, inode) of the file at a path. Raises the same errors as ``look``."""
+    """Returns (device, inode) of the file at a path. Raises the same errors as ``stat_file``."""
     return stat_file(path).place
 
 
@@ -404,8 +404,8 @@ class FileIdentityGuard:
         if place == self._database:
             return False
         if self._database is not None and not self._replaceable:
-            told = f"{self._path} was replaced under a running voter: the new file lacks the voter's promises"
-            raise StoreUnavailable(told, "start the sidecar again")
+            message = f"{self._path} was replaced under a running voter: the new file lacks the voter's promises"
+            raise StoreUnavailable(message, "start the sidecar again")
         self._database, self._opened, self._lost = place, None, None
         return True
 
@@ -430,9 +430,9 @@ class FileIdentityGuard:
             StoreUnavailable: the WAL was removed. Every later call raises too, until the database is replaced.
         """
         if self._lost is None and self._opened is not None and self._opened != self._there():
-            told = f"{self._log} was removed under a running sidecar: nothing more is written to {self._path}"
+            message = f"{self._log} was removed under a running sidecar: nothing more is written to {self._path}"
             self._lost = StoreUnavailable(
-                told, "restart every sidecar that uses this store, and do not delete its WAL file"
+                message, "restart every sidecar that uses this store, and do not delete its WAL file"
             )
             if connection is not None and self._there() is None:
                 with suppress(sqlite3.Error):

@@ -109,9 +109,9 @@ class StoreLock:
             fcntl.flock(self._descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
         except BlockingIOError:
             self.end()
-            told = "a running sidecar with peers is using it" if shared else "another process has it open"
+            reason = "a running sidecar with peers is using it" if shared else "another process has it open"
             hint = "a sidecar with peers needs a store of its own: give --store another file, or stop that process"
-            raise StoreUnavailable(f"{path}: {told}", hint) from None
+            raise StoreUnavailable(f"{path}: {reason}", hint) from None
 
     def end(self) -> None:
         """Releases the lock."""
@@ -193,7 +193,10 @@ def recognise(path: Path) -> None:
         try:
             with engine.connect() as connection:
                 if check_schema(connection, path) != SCHEMA_HEAD:
-                    raise StoreError(f"{path} has an older schema", "start a sidecar on it once, or use a copy")
+                    raise StoreError(
+                        f"{path} has an older schema than this release reads",
+                        "start a sidecar on it once, or use a copy",
+                    )
         finally:
             engine.dispose()
 
@@ -229,7 +232,7 @@ def check_format(path: Path) -> None:
         StoreCorrupt: the path is a directory or another kind of file.
     """
     if path.is_dir():
-        raise StoreCorrupt(f"{path} is a directory", "give the path of a file")
+        raise StoreCorrupt(f"{path} is a directory, not a store file", "give the path of a file")
     if path.exists():
         head = with_descriptor(path, lambda descriptor: os.pread(descriptor, len(_MAGIC), 0))
         if head and head != _MAGIC:

@@ -145,7 +145,7 @@ def _read(
             ]
         return [_entry(row) for row in rows]
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise StoreCorrupt(f"task {task}: an entry after {after} is damaged: {error}") from error
+        raise StoreCorrupt(f"task {task}: an entry after position {after} is damaged: {error}") from error
 
 
 def _entry(row: Sequence[Any]) -> Entry:

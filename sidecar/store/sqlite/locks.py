@@ -284,7 +284,7 @@ class DeathWatch:
         self._listeners: list[OnDeath] = []
 
     def on_death(self, listener: OnDeath) -> None:
-        """Adds a listener."""
+        """Registers a callback for when a watched session's process dies."""
         self._listeners.append(listener)
 
     def watch(self, sessions: Iterable[str]) -> None:

@@ -96,9 +96,9 @@ class NotifySocket:
         if self._directory is None:
             return
         for name in os.listdir(self._directory):  # noqa: PTH208 - lists a descriptor, not a path
-            with suppress(OSError), _datagrams() as asking:
+            with suppress(OSError), _datagrams() as probe:
                 try:
-                    asking.connect(self._path(name))
+                    probe.connect(self._path(name))
                 except ConnectionRefusedError:
                     if stat.S_ISSOCK(os.stat(name, dir_fd=self._directory).st_mode):
                         os.unlink(name, dir_fd=self._directory)
@@ -145,7 +145,7 @@ class ChangeNotifier:
         self._loop.add_reader(self._mailbox.fileno(), self._receive)
 
     def on_change(self, listener: OnChange) -> None:
-        """Adds a listener."""
+        """Registers a callback that receives the ids of changed tasks."""
         self._listeners.append(listener)
 
     @contextmanager
@@ -210,7 +210,7 @@ class ChangeNotifier:
 
     def _receive(self) -> None:
         changed: set[str] = set()
-        anything = urgent = False
+        received = urgent = False
         while (message := self._mailbox.take(DATAGRAM_BYTES_MAX)) is not None:
             text = message.decode("utf-8", "replace")
             if text.startswith(_GREETING):
@@ -221,8 +221,8 @@ class ChangeNotifier:
             if text:
                 changed.update(text.split("\n"))
             else:
-                anything = True
-        if anything:
+                received = True
+        if received:
             self._tell_listeners(None, urgent)
         elif changed:
             self._tell_listeners(frozenset(changed), urgent)

@@ -221,7 +221,7 @@ def _idle(connection: Connection, before_ms: int, limit: int) -> tuple[int, list
 
 
 class _MarkElsewhereOp:
-    """The writer operation that sets ``Held.elsewhere``."""
+    """The writer operation that marks handoffs as continuing on another host (``HandoffState.elsewhere``)."""
 
     __slots__ = ("_tasks", "future", "size")
 
@@ -231,7 +231,7 @@ class _MarkElsewhereOp:
         self._tasks = tasks
 
     def run(self, rows: RowCache) -> None:
-        """Marks the rows."""
+        """Sets ``elsewhere`` on the handoffs' rows."""
         for task in self._tasks:
             held = rows.held(task)
             if held.id and not held.elsewhere:
@@ -240,7 +240,7 @@ class _MarkElsewhereOp:
 
 
 async def mark_elsewhere(writer: Writer, tasks: Sequence[str]) -> None:
-    """Marks these handoffs so that sweeps skip them.
+    """Marks handoffs as continuing on another host, so that sweeps skip them.
 
     Raises:
         StoreError: the write failed or its outcome is unknown.

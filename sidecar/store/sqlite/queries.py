@@ -35,8 +35,8 @@ async def callers(reads: Reads) -> list[Caller]:
 
 async def ended_work(reads: Reads) -> list[str]:
     """Returns the ids of finished worker handoffs, newest first. No client's task list includes them."""
-    theirs = (tasks.c.principal == PRINCIPAL) & (tasks.c.listed == 0) & tasks.c.state.in_(map(str, FINAL))
-    statement = select(tasks.c.task).where(theirs).order_by(tasks.c.status_at.desc(), tasks.c.task)
+    condition = (tasks.c.principal == PRINCIPAL) & (tasks.c.listed == 0) & tasks.c.state.in_(map(str, FINAL))
+    statement = select(tasks.c.task).where(condition).order_by(tasks.c.status_at.desc(), tasks.c.task)
     return await reads.run(lambda connection: list(connection.execute(statement).scalars()))
 
 

@@ -235,9 +235,9 @@ class Reads:
 
         With ``told``, returns only tasks that have or had a push notification receiver.
         """
-        there = (handoffs.c.task > after) & (handoffs.c.committed > 0) & (handoffs.c.push >= int(told))
-        there &= handoffs.c.purged == 0 if told else text(HAS_JOURNAL)
-        statement = select(handoffs.c.task).where(there).order_by(handoffs.c.task).limit(limit)
+        condition = (handoffs.c.task > after) & (handoffs.c.committed > 0) & (handoffs.c.push >= int(told))
+        condition &= handoffs.c.purged == 0 if told else text(HAS_JOURNAL)
+        statement = select(handoffs.c.task).where(condition).order_by(handoffs.c.task).limit(limit)
         return await self.run(lambda connection: list(connection.execute(statement).scalars()))
 
     async def close(self) -> None:

@@ -172,7 +172,7 @@ class PurgeOp:
         self._task = task
 
     def run(self, rows: RowCache) -> bool:
-        """See ``delete``."""
+        """Deletes the handoff unless it has pending push notifications. Returns whether it is purged."""
         return delete(rows, self._task)
 
 

@@ -297,7 +297,7 @@ class Sessions:
         self._mine: set[str] = set()
 
     async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
-        """See ``SessionFile.register``."""
+        """Starts a session and fences all older sessions of the same name."""
         address = self._wake.address
         session = await self._run(self._files.register, name, group=group, role=role, url=url, address=address)
         self._mine.add(session.session)
@@ -308,7 +308,7 @@ class Sessions:
         self, session: Session, *, ready: bool = True, draining: bool = False, capacity: int = 0,
         group: str | None = None,
     ) -> RenewalResult:  # fmt: skip
-        """See ``SessionFile.renew``."""
+        """Renews a session's lease and records its sidecar's status."""
         renewal = await self._run(
             self._files.renew, session.session, ready=ready, draining=draining, capacity=capacity, group=group
         )
@@ -333,7 +333,7 @@ class Sessions:
         return rows[0] if rows else None
 
     async def release(self, session: Session) -> None:
-        """See ``SessionFile.release``."""
+        """Ends a session, so that other processes may take over its handoffs at once."""
         await self._run(self._files.release, session.session)
 
     async def close(self) -> None:

@@ -121,35 +121,35 @@ class SqliteStore(SingleVoterPlacement):
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
-        """See ``Reads.entries``."""
+        """Returns a task's committed entries after a position, in order."""
         return await self.reads.entries(task, after, limit, bytes_max)
 
     async def view(self, task: str) -> TaskView | None:
-        """See ``Reads.view``."""
+        """Returns a task's view, including the final Task once it has finished; None if there is none."""
         return await self.reads.view(task)
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
-        """See ``Reads.handoff_row``."""
+        """Returns a handoff's summary row, or None if the handoff is unknown."""
         return await self.reads.handoff_row(task)
 
     async def open_handoffs(self) -> list[HandoffRow]:
-        """See ``Reads.open_handoffs``."""
+        """Returns all handoffs that have entries but no committed end."""
         return await self.reads.open_handoffs()
 
     async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
-        """See ``Reads.handoffs_at_work``."""
+        """Returns the handoffs that need an owner's attention, skipping those that are waiting."""
         return await self.reads.handoffs_at_work(but_of, promised)
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
-        """See ``Reads.list_tasks``."""
+        """Returns one page of a caller's tasks, newest status first."""
         return await self.reads.list_tasks(query, caller, body_max)
 
     async def keys(self, key_hash: str) -> list[KeyRow]:
-        """See ``Reads.keys``."""
+        """Returns the most recent dispatches under a message key, oldest generation first."""
         return await self.reads.keys(key_hash)
 
     def inbox_put(self, task: str, kind: str, body: bytes) -> Coroutine[Any, Any, int]:
-        """See ``operations.put``.
+        """Durably adds an item to a handoff's inbox.
 
         Returns:
             The item's journal position if the owner has already consumed it; 0 while it waits.
@@ -157,31 +157,31 @@ class SqliteStore(SingleVoterPlacement):
         return operations.put(self.writer, task, kind, body)
 
     def attempt(self) -> Coroutine[Any, Any, None]:
-        """See ``operations.attempt``."""
+        """Makes a trial write. Raises StoreError if the store cannot be written."""
         return operations.attempt(self.writer)
 
     def keep(self, name: str, value: str) -> Coroutine[Any, Any, None]:
-        """See ``operations.keep``."""
+        """Durably stores a value under a name."""
         return operations.keep(self.writer, name, value)
 
     async def kept(self, name: str) -> str | None:
-        """See ``operations.kept``."""
+        """Returns the value stored under a name, or None."""
         return await operations.kept(self.reads, name)
 
     async def over(self, before_ms: int, limit: int) -> list[str]:
-        """See ``retention.purgeable_tasks``."""
+        """Returns client tasks that ended before ``before_ms`` and have no pending push notifications."""
         return await retention.purgeable_tasks(self.reads, before_ms, limit)
 
     async def idling(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
-        """See ``operations.idle``."""
+        """Returns the number of tasks idle since before ``before_ms``, and the unreported ones, oldest first."""
         return await operations.idle(self.reads, before_ms, limit)
 
     def report_idle(self, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, list[IdleTask]]:
-        """See ``operations.report``."""
+        """Marks idle tasks as reported and returns those newly marked, which the caller must then report."""
         return operations.report(self.writer, tasks)
 
     def purge(self, task: str) -> Coroutine[Any, Any, bool]:
-        """See ``retention.purge``."""
+        """Replaces a finished task with a tombstone. Returns whether the task is purged."""
         return retention.purge(self.writer, task)
 
     def _committed(self, changes: Changes) -> None:
@@ -198,19 +198,19 @@ class SqliteStore(SingleVoterPlacement):
         return ()
 
     async def kept_names(self, prefix: str) -> set[str]:
-        """See ``operations.kept_names``."""
+        """Returns the stored names that start with a prefix, with the prefix removed."""
         return await operations.kept_names(self.reads, prefix)
 
     async def inbox_take(self, task: str) -> list[InboxRow]:
-        """See ``Reads.inbox_take``."""
+        """Returns a handoff's inbox items, oldest first. They stay until an append names their ids."""
         return await self.reads.inbox_take(task)
 
     async def inbox_waiting(self) -> list[str]:
-        """See ``Reads.inbox_waiting``."""
+        """Returns the ids of the tasks whose inbox is not empty."""
         return await self.reads.inbox_waiting()
 
     def on_change(self, listener: OnChange) -> None:
-        """See ``ChangeNotifier.on_change``."""
+        """Registers a callback that receives the ids of changed tasks."""
         self.wake.on_change(listener)
 
     async def latest(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
@@ -261,8 +261,8 @@ def readable_path(url: str | Path) -> Path:
     """
     path = path_of(url)
     with translated(f"reading the store {path}"):
-        there = path.exists()
-    if not there:
+        exists = path.exists()
+    if not exists:
         raise StoreUnavailable(
             f"{path}: no such store", "no sidecar has run with this store; give --store or DHP_SIDECAR_STORE"
         )

@@ -257,7 +257,7 @@ class LeaseView(Protocol):
         ...
 
     def blocks(self, holder: str, candidate: str) -> bool:
-        """Implements ``HolderBlocks``. Called in the writer thread."""
+        """Returns whether the lease of a handoff's holder blocks a claim. Called in the writer thread."""
         ...
 
 
@@ -345,8 +345,8 @@ class LocalVoter:
 
     async def renew(self, renewal: Renewal, card: SessionCard, *, asked: str | None = None) -> bool:
         """Records a session's renewal and returns whether this voter accepts the session."""
-        stands = self._heard.renewed(renewal, card)
-        return stands and asked in (None, self.voter)
+        accepted = self._heard.renewed(renewal, card)
+        return accepted and asked in (None, self.voter)
 
     async def release(self, renewal: Renewal) -> None:
         """Records that a session has released all its handoffs."""

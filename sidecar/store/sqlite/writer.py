@@ -82,7 +82,7 @@ class OperationBuffer(Generic[T]):
             self._timer = self._loop.call_later(due_s, self.pass_on)
 
     def pass_on(self) -> None:
-        """Flushes the buffer now."""
+        """Sends the buffered operations to the writer now."""
         self._forget_timer()
         self._soon = False
         if self._gathered:
@@ -150,9 +150,9 @@ class PendingOperations:
 
     def refusal(self) -> StoreUnavailable:
         """Returns the error for pending and new operations while the writer is stuck."""
-        told = f"{self._path}: a write has not completed for {STUCK_S:g} s"
+        message = f"{self._path}: a write has not completed for {STUCK_S:g} s"
         return StoreUnavailable(
-            told, "the disk may be hung; the outcome is unknown, so repeat the same request later"
+            message, "the disk may be hung; the outcome is unknown, so repeat the same request later"
         )
 
     def _look_later(self) -> None:

@@ -43,12 +43,12 @@ def upgrade() -> None:
 
 
 def _rows(connection: sa.Connection) -> Iterator[dict[str, object]]:
-    telling = sorted(kind.value for kind in TELLING)
+    gist_kinds = sorted(kind.value for kind in TELLING)
     for id_, terminal_seq in connection.exec_driver_sql(_HANDOFFS):
         base = id_ << _SEQ_BITS
         # A terminal entry alone determines the state. In the previous schema every stored entry is committed.
         first, last = (base + terminal_seq,) * 2 if terminal_seq else (base, base + (1 << _SEQ_BITS) - 1)
-        found = connection.execute(_KINDS, {"first": first, "last": last, "telling": telling}).scalars()
+        found = connection.execute(_KINDS, {"first": first, "last": last, "telling": gist_kinds}).scalars()
         gist = folded(
             HandoffSummary(State.CLAIMED if terminal_seq else State.ABSENT), [Kind(kind) for kind in found]
         )

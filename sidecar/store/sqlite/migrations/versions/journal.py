@@ -94,10 +94,10 @@ def _tasks() -> None:
         sa.Column("status_at", sa.Integer, nullable=False),
         sa.Column("listed", sa.Boolean(create_constraint=False), nullable=False),
     )
-    whose, order = ["tenant", "principal"], ["status_at", "task"]
+    caller_columns, order = ["tenant", "principal"], ["status_at", "task"]
     listed = sa.text("listed")
-    op.create_index("tasks_by_status", "tasks", [*whose, *order], sqlite_where=listed)
-    op.create_index("tasks_by_context", "tasks", [*whose, "context_id", *order], sqlite_where=listed)
+    op.create_index("tasks_by_status", "tasks", [*caller_columns, *order], sqlite_where=listed)
+    op.create_index("tasks_by_context", "tasks", [*caller_columns, "context_id", *order], sqlite_where=listed)
     at_work = sa.text("state IN ('dispatched', 'claimed', 'running', 'orphaned')")
     op.create_index("tasks_at_work", "tasks", ["handoff"], sqlite_where=at_work)
     op.create_table(
