@@ -90,10 +90,12 @@ class GrpcPort:
         host, port = self._settings.grpc_host, self._settings.grpc_port
         bind(host, port, "the gRPC side").close()  # gives the cause of a failure, which grpcio does not
         # Import in a thread: the first import can take as long as several lease renewal intervals.
-        library = await asyncio.to_thread(import_module, "sidecar.front.bindings.grpc.server")
+        await asyncio.to_thread(import_module, "sidecar.front.bindings.grpc.server")
+        from sidecar.front.bindings.grpc.server import start_server  # noqa: PLC0415 - imported above, in a thread
+
         bare = host.strip("[]")
         address = f"[{bare}]:{port}" if ":" in bare else f"{bare}:{port}"
-        return await library.started(self._parts, self._settings, address)
+        return await start_server(self._parts, self._settings, address)
 
     @property
     def _wanted(self) -> bool:
