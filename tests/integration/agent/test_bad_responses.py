@@ -54,7 +54,8 @@ async def test_an_invalid_answer_is_reported_to_every_kind_of_client(stage: Stag
                 assert error is not None, script.__name__
                 assert error["code"] == code, (script.__name__, error)
                 assert script is not bad.http_500 or "500" in error["message"]
-        agent.script = bad.good
+        # No stream has worked and one got a bare 500, so the blocking call now reaches the agent as it is.
+        agent.script = answer(task(COMPLETED))
         done = await stage.rpc(sidecar, "SendMessage", message("hello"))
         assert done["task"]["status"]["state"] == COMPLETED
         tasks = (await stage.rpc(sidecar, "ListTasks", {}))["tasks"]

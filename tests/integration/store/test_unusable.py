@@ -24,8 +24,8 @@ RUN = "import sys; from sidecar.cli import main; sys.exit(main(['run']))"
 ON_NFS = """
 import sys
 from pathlib import Path
-from sidecar.store import engine
-engine.check_filesystem.__defaults__ = (Path(sys.argv[1]),)
+from sidecar.store.sqlite import database
+database.check_filesystem.__defaults__ = (Path(sys.argv[1]),)
 from sidecar.cli import main
 sys.exit(main(["run"]))
 """

@@ -137,7 +137,7 @@ def _one_supervisor_acts(at: Fixture) -> None:
         each.hear()
     looks = [[each for each in both if each.answers("look")] for _ in range(3)]
     if wrong := [len(acting) for acting in looks if len(acting) != 1]:
-        raise Broken(f"of two supervisors with the same name {wrong[0]} act at once")
+        raise Broken(f"{wrong[0]} of two supervisors with the same name act at once; expected exactly one")
     (acts,) = looks[-1]
     acts.kill()
     (other,) = {*both} - {acts}
