@@ -462,6 +462,9 @@ class AgentDriver:
         relay, stored = self.relay, None
         try:
             stored = await stored_task(self.agent, relay.ids.agent_task, last, has_result=turn.has_result)
+        except AgentTooLarge as error:
+            self._too_large(error.message)
+            return
         except AgentError as error:
             if self._endings.result_unread(relay, error, may_rerun=bool(self._requests.again(self._journal))):
                 self._interrupt = lambda: self._endings.orphan("agent_gone")

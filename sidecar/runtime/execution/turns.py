@@ -12,7 +12,14 @@ from bridge.a2a.dialect import COMPLETED, TERMINAL_STATES, state_of, task_id_of
 from bridge.a2a.ids import IdMap
 from bridge.a2a.notices import AGENT_RESTARTED, OTHER_AGENT
 from bridge.a2a.turn_end import TurnEnd
-from sidecar.errors import AgentError, AgentLacksOperation, AgentRefuses, AgentUnavailable, StoreError
+from sidecar.errors import (
+    AgentError,
+    AgentLacksOperation,
+    AgentRefuses,
+    AgentTooLarge,
+    AgentUnavailable,
+    StoreError,
+)
 from sidecar.ports import AgentRun, EndKind
 from sidecar.records import Json, TaskView
 from sidecar.runtime.execution.calls import LOOK_S, TaskAgentClient, context_of
@@ -118,7 +125,7 @@ async def stored_task(agent: TaskAgentClient, agent_task: str, end: Json, *, has
         try:
             task = await agent.get(agent_task)
         except AgentError as error:
-            permanent = isinstance(error, AgentUnavailable | AgentLacksOperation | AgentRefuses)
+            permanent = isinstance(error, AgentUnavailable | AgentLacksOperation | AgentRefuses | AgentTooLarge)
             if needed and (pause is None or permanent):
                 raise
         else:
