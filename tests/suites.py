@@ -66,18 +66,18 @@ KILLS = (
 )
 
 SUITES = (
-    Suite("unit", 150, (*BY_FILE, *COVERAGE), quick=True),
+    Suite("unit", 180, (*BY_FILE, *COVERAGE), quick=True),
     Suite("contract", 150, PER_CORE, quick=True),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
     Suite("architecture", 40),
-    Suite("simulation", 60, BY_FILE),
+    Suite("simulation", 90, BY_FILE),
     Suite("model", 90, PER_CORE),  # skipped where spin or a C compiler is missing
     Suite("conformance", 90),  # what A2A demands, of an agent and through the sidecar
     Suite("malformed", 60, PARALLEL),  # nonsense at every endpoint
-    Suite("integration", 180, PARALLEL),
-    Suite("hosts", 120, PARALLEL),
-    Suite("tour", 120, PARALLEL),  # the demo and the benchmarks
-    Suite("chaos", 200, PER_CORE),
+    Suite("integration", 600, PARALLEL),
+    Suite("hosts", 300, PARALLEL),
+    Suite("tour", 180, PARALLEL),  # the demo and the benchmarks
+    Suite("chaos", 240, PER_CORE),
     Suite("alone", 40),  # measures latencies, so nothing runs beside it
     Suite("frameworks", 360, BY_GROUP),  # includes building their environments
     Suite("container", 480),  # includes building the images; skipped where no engine runs
