@@ -89,8 +89,6 @@ class ProcessGroup:
                 {"record": routes, "record_port": port, "record__idempotent": "bank"} if stage.upstreams else {}
             )
             options = record | ({"queue__running_max": stage.max_running} if stage.max_running else {})
-            # Otherwise a kill between the agent's last event and the read of its Task needs an operator's review.
-            options |= {"agent__streams_everything": True}
             self.processes[agent] = actor = self._agent(agent, port)
             self.processes[sidecar] = self._sidecar(sidecar, agent=actor.url, drain_s=stage.drain_s, **options)
         for gate in topology.gates:

@@ -25,6 +25,7 @@ from sidecar.tools.chaos.injector import World
 from sidecar.tools.chaos.network import HERE_ADDRESS, Hosts
 from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.processes import BANK, ProcessEnvironment
+from sidecar.tools.chaos.reviews import accept_reviews
 from sidecar.tools.chaos.rounds import Json, verify_store
 from sidecar.tools.chaos.schedule import DRAIN_S
 from sidecar.tools.chaos.script import payments
@@ -71,6 +72,7 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         world.gates, history, plan.seed, until=plan.seconds, steps=plan.steps, receipts=plan.declared,
         recorded=plan.recorded,
     )  # fmt: skip
+    stores: Sequence[Path | str] = [database.url] if database else world.stores
     problems: list[str] = []
     background: list[asyncio.Task[None]] = []
     running: dict[asyncio.Task[None], StormClient] = {}
@@ -79,7 +81,7 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         await world.ready()
         history.restart()
         history.note("topology", **asdict(plan.topology))
-        background.append(asyncio.create_task(world.sample()))
+        background += map(asyncio.create_task, (world.sample(), accept_reviews(world, plan.topology, stores)))
         if verbose:
             background.append(asyncio.create_task(_print_progress(board, world)))
         clients = [StormClient(number, board) for number in range(plan.clients)]
@@ -106,7 +108,6 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         history.close()
         if hosts is not None:
             hosts.close()
-    stores: Sequence[Path | str] = [database.url] if database else world.stores
     for store in stores:
         url = f"sqlite:///{store}" if isinstance(store, Path) else store
         problems += await asyncio.to_thread(verify_store, url, name_of(store))
