@@ -31,6 +31,9 @@ from typing import Final, NamedTuple
 VARIABLE: Final = "DHP_PORTABLE"
 PORTABLE: Final = sys.platform != "linux" or os.environ.get(VARIABLE, "") not in ("", "0")
 
+_TCP_OPTIONS: Final = {"TCP_NOTSENT_LOWAT": 25} if sys.platform == "linux" else {}
+"""Options that a Python built against an old C library, such as conda's, has no name for."""
+
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 # The tests of ``sys.platform`` below let ``mypy --platform darwin`` prove that no Linux-only name is reached.
@@ -315,7 +318,7 @@ def set_tcp_options(connection: socket.socket, **options: int) -> None:
     """Sets those of the ``TCP_*`` options that the system has."""
     for name, value in options.items():
         other_name = "TCP_KEEPALIVE" if name == "TCP_KEEPIDLE" else name  # on macOS
-        if (option := getattr(socket, name, getattr(socket, other_name, None))) is not None:
+        if (option := getattr(socket, name, getattr(socket, other_name, _TCP_OPTIONS.get(name)))) is not None:
             connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
 

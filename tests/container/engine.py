@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from sidecar.errors import ConfigError
 from sidecar.testing.postgres import find_binaries
 from tests.overlay import overlay
+from tests.pidfd import pidfd_open
 
 ROOT = Path(__file__).resolve().parents[2]
 COMPOSE = Path(__file__).with_name("podman_compose.txt")
@@ -251,7 +252,7 @@ class Project:
 
     def kill(self, service: str) -> tuple[float, float]:
         """``docker kill``; monotonic seconds of the command and of the process's death."""
-        process = os.pidfd_open(self.inspect(service)["State"]["Pid"])
+        process = pidfd_open(self.inspect(service)["State"]["Pid"])
         try:
             said = time.monotonic()
             command = subprocess.Popen(

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tests.frameworks.catalog import AGENTS, NO_TELEMETRY, PRELOADED
 from tests.frameworks.environments import python_of
+from tests.pidfd import pidfd_open
 
 
 class Launcher:
@@ -84,7 +85,7 @@ class Forked:
         self._ends_within(None)
 
     def _ends_within(self, seconds):
-        handle = os.pidfd_open(self._pid)
+        handle = pidfd_open(self._pid)
         try:
             return bool(select.select([handle], [], [], seconds)[0])
         finally:

@@ -121,6 +121,15 @@ def test_sockets_in_a_deep_directory_get_a_short_path_that_only_their_user_can_c
         host.socket_directory(deep, -1)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="the number is Linux's")
+def test_unsent_bytes_are_limited_where_python_has_no_name_for_the_option(monkeypatch):
+    option = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
+    with socket.socket() as connection:
+        host.set_tcp_options(connection, TCP_NOTSENT_LOWAT=4096)
+        assert connection.getsockopt(socket.IPPROTO_TCP, option) == 4096
+
+
 def test_tcp_options_go_by_the_systems_names(monkeypatch):
     calls = []
     monkeypatch.setattr(host, "socket", SimpleNamespace(IPPROTO_TCP=socket.IPPROTO_TCP, TCP_KEEPALIVE=16))
