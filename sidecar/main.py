@@ -26,8 +26,8 @@ import uvloop
 from bridge.jsontext import parse
 from bridge.lifecycle.handoff import Handoff
 from sidecar.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
+from sidecar.agent.gate import AgentGate
 from sidecar.agent.listeners import runs_as_this_user
-from sidecar.agent.passthrough import AgentGate
 from sidecar.agent.siblings import SiblingClient
 from sidecar.api.http import WorkerApi
 from sidecar.cluster.node import Cluster, open_store_and_session
@@ -325,10 +325,9 @@ class Sidecar:
         if config.gateway:
             settings = replace(settings, vouch=gateway_tokens.vouch)
             return GroupLink(self._group_view, settings, self._agent_changed)
-        changed = self._agent_changed
         if config.command:
-            return LaunchedLink(config, changed)
-        return HttpAgentLink(config.agent.url, settings, on_ready=changed, on_lost=changed)
+            return LaunchedLink(config, self._agent_changed)
+        return HttpAgentLink(config.agent.url, settings, self._agent_changed)
 
     def reasons_not_ready(self) -> list[NotReady]:
         """Returns the reasons why clients should not be routed here (``ops.control.HealthSource``)."""

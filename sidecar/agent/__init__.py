@@ -13,7 +13,7 @@ It finds the agent's card, picks a binding and version, and presents every agent
     stream, poll                streamed runs and polled runs
     sse, responses              parsing of streams and answers; classification of failures
     client, headers             HTTP connections and header filtering
-    passthrough                 proxying of requests that are not A2A
+    passthrough, gate           proxying of requests that are not A2A; the front's view of the agent
 """
 
 from sidecar.agent.client import AgentSettings

@@ -17,7 +17,7 @@ from bridge.a2a.cards.source import WELL_KNOWN, WELL_KNOWN_OLD, digest
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.extension import URI as DURABILITY
 from bridge.a2a.protocol.interfaces import Interface, interfaces
-from bridge.jsontext import write
+from bridge.jsontext import objects_in, write
 from sidecar.errors import ConfigError
 from sidecar.records import Json
 
@@ -202,7 +202,7 @@ def _view(card: Json, interface: Interface) -> CardView:
         _ = split_address(interface.url).port  # validates the port, which only gRPC takes from the card
     capabilities = card.get("capabilities")
     capabilities = capabilities if isinstance(capabilities, dict) else {}
-    declared = [each.get("uri") for each in _list(capabilities, "extensions") if isinstance(each, dict)]
+    declared = [each.get("uri") for each in objects_in(capabilities.get("extensions"))]
     extensions = tuple(uri for uri in declared if isinstance(uri, str))
     return CardView(
         interface=interface,
@@ -212,11 +212,6 @@ def _view(card: Json, interface: Interface) -> CardView:
         durable=DURABILITY in extensions,
         extensions=extensions,
     )
-
-
-def _list(holder: Json, name: str) -> list[Any]:
-    value = holder.get(name)
-    return value if isinstance(value, list) else []
 
 
 # -----------------------------------------------------------------------------------------------------------------

@@ -50,8 +50,8 @@ class Binding(Protocol):
 
     async def is_reachable(self) -> bool:
         """Returns whether the interface accepts connections. The card may have come from another port."""
-        ...
+        return True
 
     async def close(self) -> None:
-        """Closes the binding's connections. Close its runs first."""
-        ...
+        """Closes the binding's own connections, if it has any. Close its runs first."""
+        return

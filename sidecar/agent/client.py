@@ -163,9 +163,6 @@ class Pool(aiohttp.TCPConnector):
 class AgentHttpClient:
     """The HTTP client for one agent.
 
-    Args:
-        credentials: the sidecar's own headers, used if a client sent no ``Authorization``.
-
     Attributes:
         pool: the connection pool; None until first used.
         redirects: the agent's other known addresses.
@@ -173,13 +170,10 @@ class AgentHttpClient:
         suspended: new connections are refused, because the address is not the agent's at the moment.
     """
 
-    def __init__(
-        self, address: AgentAddress, settings: AgentSettings, credentials: Mapping[str, str] | None = None
-    ) -> None:
+    def __init__(self, address: AgentAddress, settings: AgentSettings) -> None:
         self.address = address
         self.settings = settings
         self.redirects = Redirects(address.origin, settings.public_url)
-        self._credentials = dict(credentials or {})
         self._session: aiohttp.ClientSession | None = None
         self._names: FallbackResolver | None = None
         self._tls = client_context(settings.tls) if settings.tls.paths else True
@@ -215,9 +209,14 @@ class AgentHttpClient:
         return {"ttl_dns_cache": 1, "resolver": self._names, "socket_factory": self._new_socket, "ssl": self._tls}
 
     def _new_socket(self, address: Any) -> socket.socket:
+        """Creates a socket whose TCP keep-alives detect a dead host within seconds, even on a silent stream."""
         if self.suspended:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the agent is not running")
-        return _socket(address)
+        family, kind, protocol, _, _ = address
+        sock = socket.socket(family, kind, protocol)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        set_tcp_options(sock, TCP_KEEPIDLE=2, TCP_KEEPINTVL=1, TCP_KEEPCNT=2)
+        return sock
 
     def url(self, path: str) -> URL:
         """Returns the agent's URL for a path and query, without re-encoding them."""
@@ -289,15 +288,15 @@ class AgentHttpClient:
         Those of the authorization file go only with the requests of a caller that the sidecar has authenticated.
         """
         if not (principal := headers.get(CALLER)):
-            return self._credentials
+            return {}
         if self.settings.vouch is not None:
             return self.settings.vouch(principal)
         try:
             value = read_authorization(self.settings.authorization_file)
         except AgentRefuses as error:
             log.warning("calling the agent without the sidecar's credentials: %s", error)
-            return self._credentials
-        return {"Authorization": value} if value else self._credentials
+            return {}
+        return {"Authorization": value} if value else {}
 
     async def close(self) -> None:
         """Closes every connection."""
@@ -410,12 +409,3 @@ def _session(connector: aiohttp.TCPConnector, settings: AgentSettings) -> aiohtt
         max_field_size=2**16,
         trust_env=False,
     )
-
-
-def _socket(address: Any) -> socket.socket:
-    """Creates a socket whose TCP keep-alives detect a dead host within seconds, even on a silent stream."""
-    family, kind, protocol, _, _ = address
-    sock = socket.socket(family, kind, protocol)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    set_tcp_options(sock, TCP_KEEPIDLE=2, TCP_KEEPINTVL=1, TCP_KEEPCNT=2)
-    return sock

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from bridge.a2a.protocol import legacy as names
@@ -27,10 +28,6 @@ from sidecar.agent.responses import (
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
-if TYPE_CHECKING:
-    from types import ModuleType
-
-
 # -----------------------------------------------------------------------------------------------------------------
 # Encoding of A2A requests and decoding of answers over HTTP, with one ``WireFormat`` per binding and version.
 #
@@ -42,6 +39,7 @@ CARD = "GetExtendedAgentCard"
 
 RECEIVERS = "ListTaskPushNotificationConfigs"
 LIST = "ListTasks"
+_AS_WRITTEN = frozenset({CARD, RECEIVERS, LIST})
 
 LARGE_BYTES = 1 << 20
 
@@ -63,43 +61,39 @@ class Request(NamedTuple):
     body: bytes | None
 
 
-class WireFormat(Protocol):
+class WireFormat(ABC):
     """The encoding of one binding in one version.
 
     Attributes:
         version: the A2A version that is sent to the agent.
+        layout: that of the agent's JSON.
     """
 
-    @property
-    def version(self) -> str: ...  # noqa: D102
+    version = V10
+    layout = Layout.V10
 
+    @abstractmethod
     def request(self, operation: str, params: Json) -> Request:
         """Encodes an A2A 1.0 operation for this binding."""
-        ...
 
-    def result(self, value: Any) -> Json | RunEnd:
+    @abstractmethod
+    def answer(self, operation: str, value: Any) -> Json | RunEnd:
         """Decodes a unary answer to a Task or ``{"message": …}`` in 1.0 JSON, or to a ``RunEnd``.
 
+        A card or a list stays as the agent wrote it.
+
         Args:
+            operation: the operation's name.
             value: the result of ``decode``: a JSON value, or a ``RunEnd`` if the answer is not JSON.
         """
-        ...
 
-    def card(self, value: Any) -> Json | RunEnd:
-        """Returns the card in an answer, as the agent wrote it, or a ``RunEnd``."""
-        ...
-
-    def receivers(self, value: Any) -> Json | RunEnd:
-        """Returns a webhook list as an object with the agent's ``configs`` unchanged, or a ``RunEnd``."""
-        ...
-
+    @abstractmethod
     def refusal(self, status: int, value: Any) -> RunEnd | None:
         """Returns the A2A error in an answer with a failure status, or None if it holds none."""
-        ...
 
     def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
         """Decodes a stream's frames to events in 1.0 JSON, plus a ``RunEnd`` if an error follows them."""
-        ...
+        return parse_events(payloads, self.layout)
 
 
 async def run_decoder(meaning: Callable[[Source], Target], params: Source, size: int) -> Target:
@@ -114,11 +108,8 @@ def path_of(template: str, params: Json) -> str:
     return f"{path}?pageToken={quote(params['pageToken'], safe='')}" if paged else path
 
 
-class JsonRpc:
+class JsonRpc(WireFormat):
     """JSON-RPC of A2A 1.0."""
-
-    version = V10
-    layout = Layout.V10
 
     def __init__(self) -> None:
         self._ids = itertools.count(1)
@@ -128,22 +119,14 @@ class JsonRpc:
         body = write({"jsonrpc": "2.0", "id": next(self._ids), "method": operation, "params": params})
         return Request(("POST",), "", body)
 
-    def result(self, value: Any) -> Json | RunEnd:
-        """Decodes the ``result`` member, or the answer itself if it has no envelope."""
-        bare = isinstance(value, dict) and not value.keys() & {"result", "error"}
-        found = value if bare else self.card(value)
-        return found if isinstance(found, RunEnd) else task_or_message(found, self.layout)
-
-    def card(self, value: Any) -> Json | RunEnd:
-        """Returns the ``result`` member."""
-        found: Json | RunEnd = rpc_result(value)
-        return found
-
-    def receivers(self, value: Any) -> Json | RunEnd:
-        """Returns the ``result`` member, wrapping the bare list that 0.3 sends."""
-        if isinstance(value, dict) and isinstance(value.get("result"), list):
-            return {"configs": value["result"]}
-        return self.card(value)
+    def answer(self, operation: str, value: Any) -> Json | RunEnd:
+        """Decodes the ``result`` member. A Task or Message may lack the envelope."""
+        if operation == RECEIVERS and isinstance(value, dict) and isinstance(value.get("result"), list):
+            return {"configs": value["result"]}  # 0.3 sends a bare list
+        is_task = operation not in _AS_WRITTEN
+        bare = is_task and isinstance(value, dict) and not value.keys() & {"result", "error"}
+        found: Json | RunEnd = value if bare else rpc_result(value)
+        return task_or_message(found, self.layout) if is_task and not isinstance(found, RunEnd) else found
 
     def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
         """Returns the error in the body. Some servers send JSON-RPC errors with a status other than 200."""
@@ -153,16 +136,9 @@ class JsonRpc:
         error = rpc_error(value) if "jsonrpc" in value else value.get("error")
         return run_end_for_refusal(error) if isinstance(error, dict) else None
 
-    def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        """Decodes the ``result`` member of each frame as a StreamResponse."""
-        return parse_events(payloads, self.layout)
 
-
-class HttpJson:
+class HttpJson(WireFormat):
     """HTTP+JSON of A2A 1.0 (§11)."""
-
-    version = V10
-    layout = Layout.V10
 
     def request(self, operation: str, params: Json) -> Request:
         """Encodes the operation's path, below the tenant's. GET and DELETE carry all parameters in the URL."""
@@ -171,25 +147,14 @@ class HttpJson:
         path = path_of(row.path, params)
         return Request(row.verbs, tenant + path, None if {"GET", "DELETE"} & {*row.verbs} else write(params))
 
-    def result(self, value: Any) -> Json | RunEnd:
-        """Decodes the body as a Task, a Message or an error."""
-        found = self.card(value)
-        if isinstance(found, RunEnd):
-            return found
-        error = self._error_in(found)
-        return task_or_message(found, self.layout) if error is None else run_end_for_refusal(error)
-
-    def card(self, value: Any) -> Json | RunEnd:
-        """Returns the body, which must be a JSON object."""
-        if isinstance(value, RunEnd):
-            return value
-        if not isinstance(value, dict):
+    def answer(self, operation: str, value: Any) -> Json | RunEnd:
+        """Decodes the body, which must be a JSON object. It may hold an error in place of a Task or Message."""
+        if not isinstance(value, dict | RunEnd):
             return RunEnd(EndKind.MALFORMED, "the answer is not a JSON object")
-        return value
-
-    def receivers(self, value: Any) -> Json | RunEnd:
-        """Returns the body, which must be a JSON object."""
-        return self.card(value)
+        if isinstance(value, RunEnd) or operation in _AS_WRITTEN:
+            return value
+        error = self._error_in(value)
+        return task_or_message(value, self.layout) if error is None else run_end_for_refusal(error)
 
     def refusal(self, status: int, value: Any) -> RunEnd | None:  # noqa: ARG002 - the body says more
         """Decodes the body as a ``google.rpc.Status``."""
@@ -217,51 +182,38 @@ async def wire_format_for(interface: Interface) -> WireFormat:
     if interface.version != V03:
         return JsonRpc() if over_rpc else HttpJson()
     await legacy.prepare()
-    from sidecar.legacy import agents  # noqa: PLC0415 - the SDK
-
-    return LegacyJsonRpc(agents) if over_rpc else LegacyHttpJson(agents)
+    return LegacyJsonRpc() if over_rpc else LegacyHttpJson()
 
 
 class LegacyJsonRpc(JsonRpc):
-    """JSON-RPC of A2A 0.3.
-
-    Args:
-        agents: ``sidecar.legacy.agents``, which is imported only where it is needed.
-    """
+    """JSON-RPC of A2A 0.3."""
 
     version = V03
     layout = Layout.V03_RPC
 
-    def __init__(self, agents: ModuleType) -> None:
-        super().__init__()
-        self._agents = agents
-
     def request(self, operation: str, params: Json) -> Request:
         """Encodes a POST to the interface's own path."""
-        request = _convert_request(self._agents.for_rpc, operation, params)
+        from sidecar.legacy import agents  # noqa: PLC0415 - the SDK
+
+        request = _convert_request(agents.for_rpc, operation, params)
         return Request(("POST",), "", write({"jsonrpc": "2.0", "id": next(self._ids), **request}))
 
 
 class LegacyHttpJson(HttpJson):
-    """HTTP+JSON of A2A 0.3.
-
-    Args:
-        agents: see ``LegacyJsonRpc``.
-    """
+    """HTTP+JSON of A2A 0.3."""
 
     version = V03
     layout = Layout.V03_REST
 
-    def __init__(self, agents: ModuleType) -> None:
-        self._agents = agents
-
     def request(self, operation: str, params: Json) -> Request:
         """Encodes a request with the paths of 0.3, which have a prefix and no tenant."""
+        from sidecar.legacy import agents  # noqa: PLC0415 - the SDK
+
         row = _ROWS.get(operation)
         if row is None:
             raise UnsupportedRequest(f"The agent supports only HTTP+JSON of A2A 0.3, which has no {operation}")
         path = path_of(row.path, params)
-        body = write(_convert_request(self._agents.for_rest, params)) if row.kind == "send" else None
+        body = write(_convert_request(agents.for_rest, params)) if row.kind == "send" else None
         return Request(row.verbs, path, body)
 
     def refusal(self, status: int, value: Any) -> RunEnd | None:

@@ -46,7 +46,7 @@ def is_unrecognised(end: RunEnd | None, binding: str = JSONRPC) -> bool:
     return end.status in _UNKNOWN_STATUSES and code is None
 
 
-class FallbackBinding:
+class FallbackBinding(Binding):
     """A ``Binding`` for an interface that has not answered yet.
 
     Args:
@@ -77,13 +77,6 @@ class FallbackBinding:
         """Starts a streaming request that falls back to other interfaces if the first does not recognise it."""
         first = self._binding.stream(operation, params, headers, on_end)
         return _FallbackRun(self, first, (operation, params, headers, on_end))
-
-    async def is_reachable(self) -> bool:
-        """Returns whether the wrapped binding accepts connections."""
-        return await self._binding.is_reachable()
-
-    async def close(self) -> None:
-        """Does nothing: the agent link closes the wrapped binding."""
 
     async def alternatives(self, operation: str, end: RunEnd | None, headers: Mapping[str, str]) -> list[CardView]:
         """Returns the interfaces to try, given how the request over the first interface ended."""

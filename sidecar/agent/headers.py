@@ -12,22 +12,9 @@ from urllib.parse import unquote_plus
 from bridge.a2a.protocol import legacy
 from bridge.a2a.protocol.dialect import EXTENSIONS_HEADER, V03, V10, VERSION_HEADER
 from bridge.a2a.protocol.extension import URI as DURABILITY
+from sidecar.net.headers import HOP_BY_HOP, end_to_end
 from sidecar.responses import QUERY, HeaderPairs
 
-_HOP_BY_HOP = frozenset(
-    {
-        "connection",
-        "keep-alive",
-        "proxy-connection",
-        "proxy-authenticate",
-        "proxy-authorization",
-        "te",
-        "trailer",
-        "transfer-encoding",
-        "upgrade",
-        "http2-settings",
-    }
-)
 #: Request headers that the sidecar sets itself or that apply only to the client's request to the sidecar.
 _NOT_FORWARDED = frozenset(
     {
@@ -51,7 +38,7 @@ _NOT_FORWARDED = frozenset(
     }
 )
 #: Describe the agent's server or its copy of the body; the sidecar's response has its own.
-_OF_THE_SERVER = _HOP_BY_HOP | {
+_OF_THE_SERVER = HOP_BY_HOP | {
     "date",
     "server",
     "x-powered-by",
@@ -141,19 +128,6 @@ def query_for(endpoint: str, headers: Mapping[str, str]) -> str:
     names = {unquote_plus(each.partition("=")[0]) for each in query.split("&")}
     rest = [each for each in endpoint.split("&") if each and unquote_plus(each.partition("=")[0]) not in names]
     return "&".join([*rest, query])
-
-
-def end_to_end(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Removes the hop-by-hop headers (RFC 9110 §7.6.1)."""
-    pairs = list(headers)
-    connection_options = {
-        each.strip().lower() for name, value in pairs if name.lower() == "connection" for each in value.split(",")
-    }
-    return [
-        (name, value)
-        for name, value in pairs
-        if (low := name.lower()) not in _HOP_BY_HOP and low not in connection_options
-    ]
 
 
 def printable(value: str) -> bool:

@@ -35,9 +35,9 @@ class AgentMonitor:
     """Keeps one agent's card and readiness current.
 
     Args:
-        on_ready: called when the card is read after the agent was absent, and when the card changes.
-        on_lost: called when a ready agent refuses or breaks connections, is unreachable, or serves an unusable
-            card. Not called for a slow agent; probes and the progress limit handle that.
+        on_change: called when the agent becomes ready, changes its card or is lost. It is lost if it refuses or
+            breaks connections, is unreachable, or serves an unusable card. A slow agent is not lost; probes and
+            the progress limit handle that.
 
     Attributes:
         card: the last card that was read (see ``Endpoint.card``); it is kept when the agent is lost.
@@ -48,13 +48,7 @@ class AgentMonitor:
         chosen: the endpoint chosen from the card; None before any card was read.
     """
 
-    def __init__(
-        self,
-        http: AgentHttpClient,
-        *,
-        on_ready: Callable[[], None] | None = None,
-        on_lost: Callable[[], None] | None = None,
-    ) -> None:
+    def __init__(self, http: AgentHttpClient, on_change: Callable[[], None]) -> None:
         self.card: Json | None = None
         self.ready = False
         self.refused_at = 0
@@ -66,7 +60,7 @@ class AgentMonitor:
         self._view: CardView | None = None
         self._last_logged = ""
         self._unreached = False
-        self._on_ready, self._on_lost = on_ready, on_lost
+        self._on_change = on_change
         self._recheck = asyncio.Event()
         self._read_lock = asyncio.Lock()
 
@@ -170,8 +164,8 @@ class AgentMonitor:
         if self.chosen is not None:
             changed, self._view = self.chosen.card != self.card, self.chosen.view
             self.card = self.chosen.card
-            if changed and self.ready and self._on_ready is not None:
-                self._on_ready()
+            if changed and self.ready:
+                self._on_change()
 
     def _gain(self, chosen: Endpoint) -> None:
         self.chosen, self.fault, card, view = chosen, None, chosen.card, chosen.view
@@ -180,8 +174,8 @@ class AgentMonitor:
             self._report_gain()
         self._last_logged, self._unreached = "", False
         self.card, self._view, self.ready, self.reason = card, view, True, ""
-        if changed and self._on_ready is not None:
-            self._on_ready()
+        if changed:
+            self._on_change()
 
     def _lose(self, reason: str, kind: str = "silent") -> None:
         lost, self.ready, self.reason = self.ready, False, reason
@@ -192,8 +186,8 @@ class AgentMonitor:
         if kind != self._last_logged:  # log once per kind of failure
             self._last_logged = kind
             self._report_loss(reason, kind)
-        if lost and self._on_lost is not None:
-            self._on_lost()
+        if lost:
+            self._on_change()
 
     def _report_gain(self) -> None:
         again = " again" if self._view is not None else ""

@@ -7,13 +7,14 @@ binding and version.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 import aiohttp
 
 from sidecar.agent.address import CardView
-from sidecar.agent.binding import RunEndCallback
+from sidecar.agent.binding import Binding, RunEndCallback
 from sidecar.agent.client import AgentHttpClient, read_body
-from sidecar.agent.dialects import CARD, LIST, RECEIVERS, WireFormat, run_decoder
+from sidecar.agent.dialects import WireFormat, run_decoder
 from sidecar.agent.headers import response_headers
 from sidecar.agent.responses import FAULTS, decode, run_end_for_error
 from sidecar.agent.stream import StreamRun
@@ -23,7 +24,7 @@ from sidecar.resources import memory
 from sidecar.responses import AgentResponse, TaskHeaders
 
 
-class HttpBinding:
+class HttpBinding(Binding):
     """Calls the agent over JSON-RPC or HTTP+JSON.
 
     Args:
@@ -47,13 +48,7 @@ class HttpBinding:
             body = await read_body(response, self._http.settings.answer_bytes_max, self._wire_format.refusal)
             if isinstance(body, RunEnd):
                 return body
-            others = {
-                CARD: self._wire_format.card,
-                RECEIVERS: self._wire_format.receivers,
-                LIST: self._wire_format.card,
-            }
-            meaning = others.get(operation, self._wire_format.result)
-            return await run_decoder(meaning, decode(body), len(body))
+            return await run_decoder(partial(self._wire_format.answer, operation), decode(body), len(body))
         finally:
             reservation.release(keep=reserved)
             response.close()  # a fully read answer has already released its connection
@@ -64,13 +59,6 @@ class HttpBinding:
         """Starts an HTTP request whose response is a stream of events."""
         opening = self._send(operation, params, headers)
         return StreamRun(opening, self._wire_format, self._http.settings.sizes, on_end, self._http.pacer)
-
-    async def is_reachable(self) -> bool:
-        """Returns True, since the card was fetched over HTTP too."""
-        return True
-
-    async def close(self) -> None:
-        """Does nothing: the shared HTTP client owns the connections."""
 
     async def _send(self, operation: str, params: Json, headers: Mapping[str, str]) -> aiohttp.ClientResponse:
         """Sends a request and returns when the response headers arrive. Raises ``FAULTS``."""

@@ -195,26 +195,17 @@ class HttpAgentLink(AgentMonitor):
 
     Args:
         url: the agent's configured URL; the card is read below it.
-        credentials: headers for requests whose client sent no ``Authorization``.
-        on_ready: see ``AgentMonitor``.
-        on_lost: see ``AgentMonitor``.
+        on_change: see ``AgentMonitor``.
 
     Raises:
         ConfigError: the URL is invalid.
     """
 
     def __init__(
-        self,
-        url: str,
-        settings: AgentSettings | None = None,
-        *,
-        credentials: Mapping[str, str] | None = None,
-        on_ready: Callable[[], None] | None = None,
-        on_lost: Callable[[], None] | None = None,
+        self, url: str, settings: AgentSettings | None = None, on_change: Callable[[], None] = lambda: None
     ) -> None:
         settings = settings or AgentSettings()
-        http = AgentHttpClient(self._address_of(url, settings), settings, credentials)
-        super().__init__(http, on_ready=on_ready, on_lost=on_lost)
+        super().__init__(AgentHttpClient(self._address_of(url, settings), settings), on_change)
         self._settings = settings
         self._deadlines = AdaptiveTimeouts(settings.call_timeout_s)
         self._bindings: dict[CardView, Binding] = {}
@@ -225,16 +216,6 @@ class HttpAgentLink(AgentMonitor):
     def _address_of(url: str, settings: AgentSettings) -> AgentAddress:
         # Only the port of a gRPC endpoint is used; HTTP requests still go to the card's origin.
         return AgentAddress.parse(url, "" if settings.binding == "GRPC" else settings.endpoint)
-
-    @property
-    def streaming(self) -> bool:
-        """Whether runs are streamed; False too while no card was read."""
-        return self._view is not None and self._view.streaming
-
-    @property
-    def durable(self) -> bool:
-        """Whether the agent declares the durability extension."""
-        return self._view is not None and self._view.durable
 
     async def start(
         self, params: Json, headers: Mapping[str, str] | None = None, unary: Json | None = None
@@ -370,15 +351,10 @@ class HttpAgentLink(AgentMonitor):
             raise rpc_error.with_response(answer.response)
         raise AgentError(f"{CARD}: {answer.kind}: {answer.detail}").with_response(answer.response)
 
-    async def probe(self, timeout: float | None = None) -> Probe:  # noqa: ASYNC109
-        """Checks on a new connection whether the agent answers HTTP at all. Any status counts as alive.
-
-        Args:
-            timeout: seconds to wait for the answer; the configured probe timeout by default.
-        """
+    async def probe(self) -> Probe:
+        """Checks on a new connection whether the agent answers HTTP at all. Any status counts as alive."""
         path = self.chosen.found.source.path if self.chosen else self._http.address.card_paths()[0]
-        limit = self._settings.probe_timeout_s if timeout is None else timeout
-        session = self._http.fresh_session()
+        limit, session = self._settings.probe_timeout_s, self._http.fresh_session()
         try:
             async with asyncio.timeout(limit), session.get(self._http.url(path), allow_redirects=False):
                 return Probe.ALIVE

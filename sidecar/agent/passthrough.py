@@ -6,27 +6,19 @@ limited in time.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, MutableMapping
+from collections.abc import AsyncIterable, AsyncIterator, Iterable
 from dataclasses import dataclass
-from typing import Any, Protocol
 
 import aiohttp
 import orjson
 from multidict import CIMultiDict
 
-from bridge.a2a.cards.source import CardSource, split
-from bridge.a2a.protocol.dialect import V10
-from bridge.a2a.protocol.interfaces import interfaces
 from sidecar.agent.client import AgentHttpClient
-from sidecar.agent.headers import end_to_end, printable
+from sidecar.agent.headers import printable
 from sidecar.agent.responses import FAULTS, run_end_for_error
 from sidecar.errors import AgentError
-from sidecar.records import Json
+from sidecar.net.headers import end_to_end, header_text
 from sidecar.responses import CALLER
-
-# -----------------------------------------------------------------------------------------------------------------
-# Forwarding of one request to the agent.
-
 
 RawHeaders = list[tuple[bytes, bytes]]
 
@@ -78,8 +70,8 @@ async def forward(
     Returns:
         The agent's response, or problem details (RFC 9457) if there is none.
     """
-    pairs = [(_text(name), _text(value)) for name, value in headers]
-    sent = CIMultiDict(pair for pair in end_to_end(pairs) if pair[0].lower() not in {"host", "expect"})
+    pairs = [(header_text(name), header_text(value)) for name, value in headers]
+    sent = CIMultiDict(end_to_end(pairs, "host", "expect"))
     if CALLER in sent:
         for name, value in http.credentials_for(sent).items():
             sent.setdefault(name, value)
@@ -97,12 +89,12 @@ async def forward(
     if response.status not in _STATUSES:
         response.close()
         return _problem(502, "Bad Gateway", f"the agent answered with the invalid HTTP status {response.status}")
-    pairs = [(_text(name), _text(value)) for name, value in response.raw_headers]
+    pairs = [(header_text(name), header_text(value)) for name, value in response.raw_headers]
     answered = end_to_end(pair for pair in pairs if printable(pair[1]))
     passed_names = {name.lower() for name, _ in answered}
     if response.status in _BODILESS:  # no body follows, so drop its length
         passed_names.discard("content-length")
-    raw = [(name, value) for name, value in response.raw_headers if _text(name).lower() in passed_names]
+    raw = [(name, value) for name, value in response.raw_headers if header_text(name).lower() in passed_names]
     return ProxiedResponse(response.status, raw, _body(response), response, http.address.origin)
 
 
@@ -134,123 +126,3 @@ def _problem(status: int, title: str, detail: str) -> ProxiedResponse:
 def unavailable(detail: str) -> ProxiedResponse:
     """Returns the 503 response for a request that has no agent to go to."""
     return _problem(503, "Service Unavailable", detail)
-
-
-def _text(raw: bytes) -> str:
-    """Decodes header bytes for the HTTP library, which encodes them as UTF-8."""
-    try:
-        return raw.decode()
-    except UnicodeDecodeError:
-        return raw.decode("latin-1")
-
-
-# -----------------------------------------------------------------------------------------------------------------
-# The ASGI proxy to the agent for requests that are not A2A.
-#
-# It does not inspect the traffic. When a client disconnects, the connection to the agent is closed, and a response
-# that the agent breaks off never looks complete.
-
-
-Scope = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
-Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
-
-
-class ClientLeft(Exception):
-    """The client went away before its request body was complete."""
-
-
-class ProxiedAgent(Protocol):
-    """The part of the agent link that ``AgentGate`` uses."""
-
-    card: Json | None
-
-    async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:
-        """Fetches the extended card."""
-        ...
-
-    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probes for versions of a binding that the card does not offer."""
-        ...
-
-    async def raw(
-        self,
-        method: str,
-        path: str,
-        headers: Iterable[tuple[bytes, bytes]],
-        body: AsyncIterable[bytes] | bytes | None = None,
-    ) -> ProxiedResponse:
-        """Forwards a request."""
-        ...
-
-
-class AgentGate:
-    """The front's view of the agent: its card, and a proxy to it."""
-
-    def __init__(self, link: ProxiedAgent) -> None:
-        self._link = link
-        self._last_card: Json | None = None
-        self._split: tuple[Json | None, CardSource] = (None, CardSource())
-
-    @property
-    def card(self) -> Json | None:
-        """The last card that was read."""
-        return self._current()[0]
-
-    @property
-    def source(self) -> CardSource:
-        """Where the agent's card was found, and whether fetching it needed credentials."""
-        return self._current()[1]
-
-    def _current(self) -> tuple[Json | None, CardSource]:
-        card = self._link.card
-        if card is not self._last_card and card is not None:
-            self._last_card, self._split = card, split(card)
-        return self._split
-
-    def supports_binding(self, binding: str) -> bool:
-        """Returns whether the agent supports this binding in version 1.0, according to a probe or its card."""
-        offered = self.source.speaks or [(each.binding, each.version) for each in interfaces(self.card or {})]
-        return (binding, V10) in offered
-
-    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probes the agent for versions of a binding that its card does not declare."""
-        await self._link.verify(binding, headers)
-
-    async def extended_card(self, headers: Mapping[str, str], tenant: str) -> Json | None:
-        """Fetches the extended card over the interface that the link uses."""
-        return await self._link.extended_card(headers, tenant=tenant)
-
-    async def forward(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Proxies a request to the agent unchanged and relays its answer; see ``AgentSide``."""
-        path = (scope.get("raw_path") or scope["path"].encode()).decode("latin-1")
-        query = scope["query_string"].decode("latin-1")
-        names = {name for name, _ in scope["headers"]}
-        has_body = b"content-length" in names or b"transfer-encoding" in names
-        body = _request_body(receive) if has_body else None
-        try:
-            passed = await self._link.raw(
-                scope["method"], f"{path}?{query}" if query else path, scope["headers"], body
-            )
-        except ClientLeft:
-            return
-        try:
-            start = {"type": "http.response.start", "status": passed.status, "headers": passed.headers}
-            await send({**start, "agent_origin": passed.origin})
-            async for chunk in passed.body:
-                await send({"type": "http.response.body", "body": chunk, "more_body": True})
-            await send({"type": "http.response.body", "body": b""})
-        finally:
-            await passed.close()
-
-
-async def _request_body(receive: Receive) -> AsyncIterator[bytes]:
-    while True:
-        message = await receive()
-        if message["type"] != "http.request":
-            # Abort the request to the agent too, so that a truncated body does not look complete.
-            raise ClientLeft
-        if message.get("body"):
-            yield message["body"]
-        if not message.get("more_body"):
-            return

@@ -20,28 +20,17 @@ class SseParser:
     """Turns chunks of an event stream into the data of its events.
 
     Args:
-        event_bytes_max: limit of one event's lines. Above it ``too_large`` is set and the stream cannot go on.
+        event_bytes_max: limit of one event's lines. Above it ``excess`` is set and the stream cannot go on.
         task_bytes_max: the limit instead, if the event is a whole Task; by default the same.
 
     Attributes:
-        too_large: the limit was passed; events before that were still returned.
-        excess: describes the limit that was passed.
+        excess: describes the limit that was passed, or is "". Events before that were still returned.
     """
 
-    __slots__ = (
-        "_at_start",
-        "_data",
-        "_data_bytes",
-        "_limit",
-        "_pending",
-        "_sizes",
-        "_skip_lf",
-        "excess",
-        "too_large",
-    )  # fmt: skip
+    __slots__ = ("_at_start", "_data", "_data_bytes", "_limit", "_pending", "_sizes", "_skip_lf", "excess")
 
     def __init__(self, event_bytes_max: int, task_bytes_max: int = 0) -> None:
-        self.too_large, self.excess = False, ""
+        self.excess = ""
         self._sizes = SizeLimits(event_bytes_max, task_bytes_max or event_bytes_max)
         self._limit = self._sizes.least
         self._pending = bytearray()  # a line without its end
@@ -103,7 +92,7 @@ class SseParser:
         excess = self._sizes.excess(self.buffered, chain(self._data, [self._pending]))
         if not excess:
             return False
-        self.too_large, self.excess = True, excess
+        self.excess = excess
         self._pending.clear()
         self._data.clear()
         self._data_bytes = 0

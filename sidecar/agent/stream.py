@@ -7,7 +7,7 @@ request is still connecting, is streaming, or was never read.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Coroutine
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
@@ -50,20 +50,11 @@ class Run:
         self._closed = False
         self._ended = RunEnd(EndKind.CLOSED)
 
-    def batches(self) -> AsyncIterator[list[Json]]:
+    async def batches(self) -> AsyncIterator[list[Json]]:
         """Yields StreamResponse objects in order of arrival, one batch per read.
 
         ``end`` is set afterwards. Nothing that the agent does causes an exception. Iterate only once.
         """
-        return self._iterate()
-
-    async def close(self) -> None:
-        """Ends the request and releases its connection. May be called at any time and repeatedly."""
-        self._abandon()
-        if not self._pending.done():
-            await asyncio.wait({self._pending})
-
-    async def _iterate(self) -> AsyncIterator[list[Json]]:
         end = RunEnd(EndKind.CLOSED)
         try:
             async with aclosing(self._receive()) as received:
@@ -80,6 +71,12 @@ class Run:
                 if end.kind is not EndKind.CLOSED:
                     self._on_end(end)
             self._abandon()
+
+    async def close(self) -> None:
+        """Ends the request and releases its connection. May be called at any time and repeatedly."""
+        self._abandon()
+        if not self._pending.done():
+            await asyncio.wait({self._pending})
 
     def _receive(self) -> AsyncGenerator[list[Json]]:
         """Yields batches until the agent's answer ends, and then sets ``_ended``. Raises ``Closed``."""
@@ -163,7 +160,7 @@ class StreamRun(Run):
             self._ended = run_end_for_error(fault)
             return
         if not 200 <= response.status < 300:
-            self._ended = await self._until_closed(failure_of(response, self._wire_format.refusal))
+            self._ended = await failure_of(response, self._wire_format.refusal)
             return
         if (problem := encoding_problem(response)) is not None:
             self._ended = problem
@@ -190,15 +187,6 @@ class StreamRun(Run):
                 self._ended, detail=self._ended.detail or "the agent's stream had no event", empty=True
             )
 
-    async def _decode(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        return await run_decoder(self._wire_format.events, payloads, sum(map(len, payloads)))
-
-    async def _until_closed(self, reading: Awaitable[T]) -> T:
-        result = await reading
-        if self._closed:
-            raise Closed
-        return result
-
     async def _stream(self, content: aiohttp.StreamReader) -> AsyncGenerator[list[Json]]:
         # The first bytes decide how the body is framed: agents get the content type wrong in both directions.
         parser, reservation = BodyParser(self._sizes), memory.current()
@@ -216,7 +204,7 @@ class StreamRun(Run):
                 payloads.append(cut_off)
             cost = parser.buffered + sum([memory.json_cost(each, memory.REQUEST_COPIES) for each in payloads])
             await reservation.grow(cost)  # meanwhile the stream is not read, so the agent gets back-pressure
-            events, refusal = await self._decode(payloads)
+            events, refusal = await run_decoder(self._wire_format.events, payloads, sum(map(len, payloads)))
             if payloads and not self._first_frame:
                 self._first_frame = excerpt(payloads[0])
             del payloads  # they may be large, and so may the events

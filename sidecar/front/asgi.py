@@ -11,6 +11,7 @@ from typing import Any
 
 import orjson
 
+from sidecar.net.headers import HOP_BY_HOP, header_text
 from sidecar.responses import HeaderPairs
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -26,29 +27,18 @@ Headers = list[tuple[bytes, bytes]]
 JSON = (b"content-type", b"application/json")
 
 #: Headers that belong to one connection or to one body, not to the request (RFC 9110 §7.6.1).
-_NOT_END_TO_END: frozenset[bytes] = frozenset(
-    {
-        b"connection",
-        b"keep-alive",
-        b"proxy-connection",
-        b"proxy-authenticate",
-        b"proxy-authorization",
-        b"te",
-        b"trailer",
-        b"transfer-encoding",
-        b"upgrade",
-        b"host",
-        b"expect",
-        b"content-length",
-        b"content-type",
-        b"content-encoding",
-        b"accept",
-        b"accept-encoding",
-        b"cache-control",
-        b"last-event-id",
-        b"a2a-version",
-    }
-)
+_NOT_END_TO_END = frozenset(map(str.encode, HOP_BY_HOP)) | {
+    b"host",
+    b"expect",
+    b"content-length",
+    b"content-type",
+    b"content-encoding",
+    b"accept",
+    b"accept-encoding",
+    b"cache-control",
+    b"last-event-id",
+    b"a2a-version",
+}
 
 
 def header(scope: Scope, name: bytes) -> str | None:
@@ -80,16 +70,9 @@ def end_to_end(scope: Scope) -> dict[str, str]:
     for key, value in scope["headers"]:
         if key in _NOT_END_TO_END or key in dropped:
             continue
-        name, text = key.decode("latin-1"), _text(value)
+        name, text = key.decode("latin-1"), header_text(value)
         found[name] = f"{found[name]}{';' if name == 'cookie' else ','} {text}" if name in found else text
     return found
-
-
-def _text(value: bytes) -> str:
-    try:
-        return value.decode()
-    except UnicodeDecodeError:
-        return value.decode("latin-1")
 
 
 async def respond(send: Send, status: int, body: bytes, headers: Iterable[tuple[bytes, bytes]] = (JSON,)) -> None:

@@ -24,9 +24,7 @@ class LaunchedLink(HttpAgentLink):
     """
 
     def __init__(self, config: Config, changed: Callable[[], None]) -> None:
-        super().__init__(
-            config.agent.url or _UNKNOWN_URL, AgentSettings.from_config(config), on_ready=changed, on_lost=changed
-        )
+        super().__init__(config.agent.url or _UNKNOWN_URL, AgentSettings.from_config(config), changed)
         self._name = super().endpoint if config.agent.url else f"command:{config.name}/{config.program}"
         self.reason, self.is_hung = _STARTING, False
         self._http.suspended = True

@@ -14,6 +14,7 @@ from http.client import responses
 
 import h11
 
+from sidecar.net.headers import end_to_end
 from sidecar.proxy.messages import Headers, Request, Response
 from sidecar.proxy.routes import Origin, Refusal
 
@@ -24,22 +25,11 @@ TRUST_HEADER = "dhp-trust"
 """The hook sends it when it hands the proxy a call that its client would have verified with other CAs."""
 
 _UPGRADES = re.compile(r"websocket|spdy/|tcp\Z", re.IGNORECASE)
-_HOP_BY_HOP = frozenset({
-    "connection", "keep-alive", "proxy-authenticate", "proxy-authorization", "proxy-connection", "te", "trailer",
-    "transfer-encoding", "upgrade", "http2-settings",
-})  # fmt: skip
 
 
 def decoded(headers: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
     """Returns headers as text, with lower-case names."""
     return [(name.decode().lower(), value.decode("latin-1")) for name, value in headers]
-
-
-def end_to_end(headers: Headers, *others: str) -> list[tuple[str, str]]:
-    """Returns headers without ``others`` and those that concern only one connection."""
-    named = {each.strip() for name, value in headers if name == "connection" for each in value.lower().split(",")}
-    dropped = _HOP_BY_HOP.union(named, others)
-    return [(name, value) for name, value in headers if name not in dropped]
 
 
 class Envelope:

@@ -76,17 +76,17 @@ async def test_a_streamed_run_a_reply_and_an_execution_log(tmp_path: Path) -> No
 
 async def test_a_stopped_agent_hangs_and_is_alive_again_when_it_goes_on() -> None:
     lost: list[str] = []
-    settings = AgentSettings(call_timeout_s=0.3, card_timeout_s=0.2, watch_s=0.1)
+    settings = AgentSettings(call_timeout_s=0.3, card_timeout_s=0.2, probe_timeout_s=0.3, watch_s=0.1)
     with agent_process("long") as (process, url):
-        link = HttpAgentLink(url, settings, on_lost=lambda: lost.append("lost"))
+        link = HttpAgentLink(url, settings, lambda: None if link.ready else lost.append("lost"))
         watching = asyncio.create_task(link.run_forever())
         run = await link.start(params("steps=20 pace=0.02"), {})
         batches, task = await first_task(run)
         assert await link.probe() is Probe.ALIVE
         os.kill(process.pid, signal.SIGSTOP)
         begun = time.perf_counter()
-        assert await link.probe(0.3) is Probe.HANGING
-        assert 0.25 < time.perf_counter() - begun < settings.probe_timeout_s
+        assert await link.probe() is Probe.HANGING
+        assert 0.25 < time.perf_counter() - begun < 1
         with pytest.raises(AgentTimeout):
             await link.get(task)
         await asyncio.sleep(0.5)  # several readings of the card fail in this time
@@ -103,7 +103,7 @@ async def test_readiness_follows_an_agent_that_comes_goes_and_returns() -> None:
     heard: list[str] = []
     with agent_process("long") as (_, url):
         port = int(url.rsplit(":", 1)[1])
-    link = HttpAgentLink(url, on_ready=lambda: heard.append("ready"), on_lost=lambda: heard.append("lost"))
+    link = HttpAgentLink(url, on_change=lambda: heard.append("ready" if link.ready else "lost"))
     watching = asyncio.create_task(link.run_forever())
     await until(lambda: "connection refused" in link.reason)
     assert (link.ready, link.card, heard) == (False, None, [])

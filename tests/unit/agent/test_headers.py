@@ -1,7 +1,8 @@
 from __future__ import annotations
 
 from bridge.a2a.protocol.extension import URI as DURABILITY
-from sidecar.agent.headers import end_to_end, request_headers
+from sidecar.agent.headers import request_headers
+from sidecar.net.headers import end_to_end
 
 OWN = {"Authorization": "Bearer own"}
 

@@ -83,7 +83,7 @@ def test_an_endless_line_is_bounded_and_events_before_it_are_returned() -> None:
     parser = SseParser(10_000)
     assert parser.feed(b"data: 1\n\ndata: ") == [b"1"]
     fed = 0
-    while not parser.too_large:
+    while not parser.excess:
         assert parser.feed(b"x" * 1000) == []
         fed += 1000
     assert fed == 10_000
@@ -92,7 +92,7 @@ def test_an_endless_line_is_bounded_and_events_before_it_are_returned() -> None:
 
 def test_an_endless_event_of_short_lines_is_bounded() -> None:
     parser = SseParser(1000)
-    while not parser.too_large:
+    while not parser.excess:
         assert parser.feed(b"data: x\n" * 10) == []
     assert not parser._data
 
@@ -104,14 +104,14 @@ def test_one_chunk_may_hold_more_than_the_limit_in_events_that_are_below_it() ->
 def test_too_large_inside_a_chunk_keeps_the_events_before() -> None:
     parser = SseParser(20)
     assert parser.feed(b"data: 1\n\ndata: " + b"x" * 30 + b"\n\ndata: 2\n\n") == [b"1"]
-    assert parser.too_large
+    assert parser.excess
 
 
 def test_endless_comments_are_dropped_as_they_come() -> None:
     parser = SseParser(1000)
     for _ in range(1000):
         assert parser.feed(b": keep-alive\n") == []
-    assert not parser.too_large
+    assert not parser.excess
 
 
 @pytest.mark.parametrize(

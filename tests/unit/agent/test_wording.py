@@ -61,7 +61,7 @@ async def test_an_answer_is_a_task_an_event_or_an_end(way: tuple[str, str]) -> N
     state = ("working" if rpc else "TASK_STATE_WORKING") if older else "TASK_STATE_WORKING"
     task = {"id": "t", "contextId": "c", "status": {"state": state}}
     newer = {"id": "t", "contextId": "c", "status": {"state": "TASK_STATE_WORKING"}}
-    assert spoken.result(answer(task)) == newer
+    assert spoken.answer("GetTask", answer(task)) == newer
     event = answer(task | {"kind": "task"} if rpc and older else {"task": task})
     events, end = spoken.events([json.dumps(event).encode(), b'{"x":1}', b'{"broken', b"never seen"])
     assert events == [{"task": newer}]
@@ -69,7 +69,7 @@ async def test_an_answer_is_a_task_an_event_or_an_end(way: tuple[str, str]) -> N
     assert end.kind is EndKind.MALFORMED
     wrongs: list[Any] = [[], None, "text", RunEnd(EndKind.MALFORMED, "x")]
     for wrong in wrongs:
-        assert isinstance(spoken.result(wrong), RunEnd)
+        assert isinstance(spoken.answer("GetTask", wrong), RunEnd)
 
 
 @pytest.mark.parametrize("way", WAYS)

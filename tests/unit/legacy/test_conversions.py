@@ -89,7 +89,7 @@ def test_a_number_that_0_3_cannot_carry_causes_no_crash() -> None:
         )
     assert fault.value.name == "InvalidParams"
     params = {"message": {"messageId": "m", "role": "ROLE_USER", "parts": [part]}}
-    for wire_format in (LegacyJsonRpc(agents), LegacyHttpJson(agents)):
+    for wire_format in (LegacyJsonRpc(), LegacyHttpJson()):
         with pytest.raises(UnsupportedRequest) as unsayable:
             wire_format.request("SendMessage", params)
         error = run_end_for_error(unsayable.value).error
