@@ -42,14 +42,13 @@ from sidecar.front.auth import authenticator_of
 from sidecar.front.auth.authenticator import Authenticator
 from sidecar.front.auth.gateways import GatewayTokens
 from sidecar.front.exposure import ExposureGuard
-from sidecar.front.inquiries import App, with_inquiries
-from sidecar.front.parents import with_parent_probes
+from sidecar.front.sidecars import with_inquiries, with_parent_probes
 from sidecar.front.signing import STRIPPED, SignaturePolicy, signatures_of
 from sidecar.launch.launcher import Launcher
 from sidecar.launch.link import LaunchedLink
 from sidecar.net.egress import AllowList
 from sidecar.net.hosts import only_known_hosts
-from sidecar.net.server import REUSE_S, ClientLimits, Server, bind, server
+from sidecar.net.server import REUSE_S, App, ClientLimits, Server, bind, server
 from sidecar.ops import readiness
 from sidecar.ops.control import ClusterEndpointDeps, control_app
 from sidecar.ops.drain import DrainOrder

@@ -11,7 +11,6 @@ from sidecar.errors import Overloaded, RpcError
 from sidecar.front.admission import Admission
 from sidecar.front.asgi import Headers, Receive, Scope, Send, header, problem, respond
 from sidecar.front.bindings import envelope
-from sidecar.front.bindings.fasta2a import Fasta2aRpc
 from sidecar.front.bindings.grpc.port import GrpcPort
 from sidecar.front.bindings.jsonrpc import JsonRpc
 from sidecar.front.bindings.legacy import LegacyRest
@@ -48,15 +47,14 @@ class Front:
         self._cards = CardCache(agent, settings)
         self._origins = CorsCache(agent)
         answers = Responder(self._operations, self._response_tracker, settings, observer)
-        fasta2a = Fasta2aRpc(self._operations, answers, observer, self._cards)
-        self._rpc = JsonRpc(answers, settings, observer, self._cards, fasta2a)
+        self._rpc = JsonRpc(answers, settings, self._cards, self._operations)
         self._reverse_proxy = ReverseProxy(agent, self._cards, settings)
         self._bypass = BypassGate(tasks, agent, self._reverse_proxy, settings.request_bytes_max)
-        self._rest = Rest(answers, settings, observer, self._cards)
+        self._rest = Rest(answers, settings, self._cards)
         self.grpc = GrpcPort(
             self._operations, self._admission, self._response_tracker, self._cards, settings, observer
         )
-        self._legacy_rest = LegacyRest(answers, settings, observer, self._cards)
+        self._legacy_rest = LegacyRest(answers, settings, self._cards)
 
     @property
     def problem(self) -> str | None:
@@ -78,16 +76,12 @@ class Front:
         await self._operations.close()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handles one ASGI connection."""
-        if scope["type"] == "http" and (tracing := self._settings.tracing) is not None:
+        """Handles one HTTP request. The server (``net.server``) passes no other kind of ASGI scope."""
+        if (tracing := self._settings.tracing) is None:
+            await self._http(scope, receive, send)
+        else:
             with tracing.request(header(scope, b"traceparent"), scope.get("server")):
                 await self._http(scope, receive, send)
-        elif scope["type"] == "http":
-            await self._http(scope, receive, send)
-        elif scope["type"] == "lifespan":
-            await self._lifespan(receive, send)
-        else:
-            await send({"type": "websocket.close", "code": 1011, "reason": "WebSocket is not served here"})
 
     async def _http(self, scope: Scope, receive: Receive, send: Send) -> None:
         places = self._cards.paths
@@ -174,11 +168,3 @@ class Front:
         for_card = places.is_card_request(scope)
         place = self._agent.source.path if for_card else places.base_of(scope["path"])
         return await self._origins.headers_for(places.at_agent(scope), place, card=for_card)
-
-    async def _lifespan(self, receive: Receive, send: Send) -> None:
-        while True:
-            message = await receive()
-            await send({"type": f"{message['type']}.complete"})
-            if message["type"] == "lifespan.shutdown":
-                await self.close()
-                return

@@ -25,7 +25,7 @@ from bridge.a2a.protocol.interfaces import interfaces
 from bridge.errors import MalformedJson
 from sidecar.errors import AgentError, AgentTimeout, RpcError
 from sidecar.front.asgi import JSON, Headers, Message, Receive, Scope, Send, header, respond
-from sidecar.front.keepalive import end, wait_for_disconnect
+from sidecar.front.keepalive import wait_for_disconnect
 from sidecar.front.ports import AgentSide
 from sidecar.front.request import headers_for_agent
 from sidecar.front.routes import A2APaths
@@ -33,6 +33,7 @@ from sidecar.front.settings import FrontSettings
 from sidecar.net.bodies import ClientGone
 from sidecar.records import Json
 from sidecar.responses import AgentResponse
+from sidecar.util.background import finishes_before
 
 log = logging.getLogger(__name__)
 
@@ -360,20 +361,13 @@ async def _proxy_request(
         "method": method,
         "headers": [pair for pair in scope["headers"] if pair[0] != b"accept-encoding"],
     }
-    request_task = asyncio.ensure_future(proxy())
-    disconnect = asyncio.ensure_future(wait_for_disconnect(receive))
     try:
-        await asyncio.wait(
-            (request_task, disconnect), timeout=EXTENDED_WITHIN_S, return_when=asyncio.FIRST_COMPLETED
-        )
-        if request_task.done():
-            request_task.result()
-            return _parse_response(AgentResponse(status, tuple(headers), bytes(answer)))
-        if disconnect.done():
-            raise ClientGone
-        raise AgentTimeout(f"the agent's extended card is not complete after {EXTENDED_WITHIN_S:g} s")
-    finally:
-        await end(request_task, disconnect)
+        async with asyncio.timeout(EXTENDED_WITHIN_S):
+            if not await finishes_before(proxy(), wait_for_disconnect(receive)):
+                raise ClientGone
+    except TimeoutError:
+        raise AgentTimeout(f"the agent's extended card is not complete after {EXTENDED_WITHIN_S:g} s") from None
+    return _parse_response(AgentResponse(status, tuple(headers), bytes(answer)))
 
 
 def _parse_response(answer: AgentResponse) -> tuple[AgentResponse, Any]:

@@ -16,6 +16,7 @@ from hashlib import sha256
 from sidecar.config import AUTHENTICATE, Config
 from sidecar.errors import ConfigError, StoreError
 from sidecar.ports import KeyValue
+from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -72,9 +73,7 @@ class ExposureGuard:
                 )
             if refuses is not None:
                 await self._record_protection(refuses=refuses)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RETRY_S if self.problem == _UNKNOWN else RECHECK_S):
-                    await self._changed.wait()
+            await wait_for_event(self._changed, RETRY_S if self.problem == _UNKNOWN else RECHECK_S)
 
     async def _record_protection(self, *, refuses: bool) -> None:
         if not refuses and not self.problem:

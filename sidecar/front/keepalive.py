@@ -12,6 +12,7 @@ from enum import Enum
 from typing import Any
 
 from sidecar.front.asgi import JSON, Message, Receive, Scope, Send, has_body, merge_headers
+from sidecar.util.background import cancel_and_wait, finishes_before
 
 
 class Outcome(Enum):
@@ -120,7 +121,7 @@ class ResponseTracker:
                     return Outcome.CLIENT_LEFT
         finally:
             self._open.discard(working)
-            await end(working, disconnect)
+            await cancel_and_wait(working, disconnect)
 
 
 async def until_disconnect(
@@ -147,25 +148,10 @@ async def until_disconnect(
 
     if not has_body(scope):
         read.set()
-    answering, disconnect = asyncio.ensure_future(answer(body)), asyncio.ensure_future(leaves())
-    try:
-        await asyncio.wait((answering, disconnect), return_when=asyncio.FIRST_COMPLETED)
-        if answering.done():
-            answering.result()
-    finally:
-        await end(answering, disconnect)
+    await finishes_before(answer(body), leaves())
 
 
 async def wait_for_disconnect(receive: Receive) -> None:
     """Waits until the client disconnects. The request's body must have been read."""
     while (await receive())["type"] != "http.disconnect":
         pass
-
-
-async def end(*tasks: asyncio.Future[Any]) -> None:
-    """Cancels the unfinished tasks and waits for their cleanup."""
-    pending = [each for each in tasks if not each.done()]
-    for each in pending:
-        each.cancel()
-    if pending:
-        await asyncio.wait(pending)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
@@ -241,7 +241,6 @@ class Operations:
             "ListTaskPushNotificationConfigs": self.page_receivers,
             "DeleteTaskPushNotificationConfig": self.delete_receiver,
         }
-        self.blocking: dict[str, Callable[[Call], Awaitable[bytes]]] = {"CancelTask": self.cancel}
 
     @property
     def stale(self) -> bool:
@@ -288,7 +287,7 @@ class Operations:
         task_id, task = await self._call_or_follow(
             task_id, call, Use.READ, lambda found, caller: self._tasks.get(found, caller, length)
         )
-        return await self._streamer(task_id, call).task(task)
+        return await TaskStreamer(self._tasks, task_id, call.extensions).task(task)
 
     async def page(self, call: Call) -> bytes:
         """Handles ListTasks (§3.1.4) and returns a ListTasksResponse."""
@@ -309,7 +308,7 @@ class Operations:
         cancel = partial(self._tasks.cancel, params=call.params, headers=call.headers)
         memory.current().accepted = True  # a cancel frees memory, and its answer must not be refused afterwards
         task_id, task = await self._run_detached(self._call_or_follow(task_id, call, Use.CHANGE, cancel))
-        return await self._streamer(task_id, call).task(task)
+        return await TaskStreamer(self._tasks, task_id, call.extensions).task(task)
 
     async def put_receiver(self, call: Call) -> bytes:
         """Handles CreateTaskPushNotificationConfig (§3.1.7) and returns the configuration."""
@@ -340,28 +339,34 @@ class Operations:
         return b""
 
     async def send(self, call: Call, *, unary: bool = False) -> AcceptedMessage:
-        """Accepts a message. Pass the result to ``follow``, or to ``conclude`` if ``unary``."""
+        """Accepts a message. Pass the result to ``events``, or to ``result`` if ``unary``."""
         check.check_send(call.params)
         accepted = SendCall(
             call.params, call.caller, call.extensions, call.headers, call.size, call.protocol, unary=unary
         )
         task_id = call.params["message"].get("taskId")
         if not task_id:
-            return await self._run_detached(
-                self._new(partial(self._send_counted, accepted, call.quota), call.quota)
-            )
+            return await self._run_detached(self._send_first(accepted, call.quota))
 
         async def send(caller: Caller) -> AcceptedMessage:
             return replace(await self._send_counted(replace(accepted, caller=caller), call.quota), caller=caller)
 
         return await self._run_detached(self._call_or_adopt(task_id, call, Use.CHANGE, send))
 
+    def events(self, sent: AcceptedMessage | None, call: Call) -> AsyncGenerator[list[Frame], None]:
+        """Returns the stream of an accepted message, or without one that of SubscribeToTask."""
+        return self.subscribe(call) if sent is None else self.follow(sent, call)
+
+    def result(self, sent: AcceptedMessage | None, call: Call) -> Awaitable[bytes]:
+        """Returns the blocking result of an accepted message, or without one that of CancelTask."""
+        return self.cancel(call) if sent is None else self.conclude(sent, call)
+
     async def follow(self, sent: AcceptedMessage, call: Call) -> AsyncGenerator[list[Frame], None]:
         """Yields the events that follow a message (§3.1.2), until its stream ends."""
         length = check.history_length(check.section(call.params, "configuration"))
-        streamer = self._streamer(sent.task_id, call)
-        async with AsyncExitStack() as stack:
-            async for batch in _closing(stack, self._tasks.tail(sent.task_id, sent.after, since=sent.since)):
+        streamer = TaskStreamer(self._tasks, sent.task_id, call.extensions)
+        async with aclosing(self._tasks.tail(sent.task_id, sent.after, since=sent.since)) as tail:
+            async for batch in tail:
                 if batch[0].headers:
                     call.response_headers.relay(batch[0].headers)
                     continue
@@ -383,7 +388,7 @@ class Operations:
         if message is not None:
             return message
         task = await self._tasks.get(task_id, sent.caller or call.caller, length)
-        return b"%b%b}" % (TASK, await self._streamer(task_id, call).task(task))
+        return b"%b%b}" % (TASK, await TaskStreamer(self._tasks, task_id, call.extensions).task(task))
 
     async def subscribe(self, call: Call) -> AsyncGenerator[list[Frame], None]:
         """Handles SubscribeToTask (§3.1.6): yields the Task and then its events, until the task ends.
@@ -394,15 +399,15 @@ class Operations:
         task_id = check.required(call.params, "id")
         memory.current().accepted = True  # a stream has keep-alives, so it can wait for its turn
         task_id, (seq, task) = await self._call_or_follow(task_id, call, Use.READ, self._tasks.snapshot)
-        streamer, after = self._streamer(task_id, call), _position(call.last_event_id)
+        streamer, after = TaskStreamer(self._tasks, task_id, call.extensions), _position(call.last_event_id)
         first = [Frame(seq, b"%b%b}" % (TASK, task), False)]
         del task  # it may be large, and a subscription lives long
         if after is None or after > seq:
             after = seq
             yield await streamer.frames(first)
         del first
-        async with AsyncExitStack() as stack:
-            async for batch in _closing(stack, self._tasks.tail(task_id, after, past_questions=True)):
+        async with aclosing(self._tasks.tail(task_id, after, past_questions=True)) as tail:
+            async for batch in tail:
                 yield await streamer.frames(batch)
 
     def answered(self, sent: AcceptedMessage) -> None:
@@ -414,13 +419,13 @@ class Operations:
         while self._running:
             await asyncio.wait(tuple(self._running))
 
-    async def _new(self, send: Callable[[], Awaitable[AcceptedMessage]], quota: Quota) -> AcceptedMessage:
+    async def _send_first(self, call: SendCall, quota: Quota) -> AcceptedMessage:
         """Sends a task's first message if the caller may run another task."""
         await memory.budget.admit()
         if quota.full:
             await quota.recount(self._tasks.running)
         with quota.new_task():
-            return await send()
+            return await self._send_counted(call, quota)
 
     async def _send_counted(self, call: SendCall, quota: Quota) -> AcceptedMessage:
         """Sends a message, and counts its task as running."""
@@ -433,9 +438,6 @@ class Operations:
         if quota.needs_recount:
             self._start(quota.recount(self._tasks.running))
         return sent
-
-    def _streamer(self, task_id: str, call: Call) -> TaskStreamer:
-        return TaskStreamer(self._tasks, task_id, call.extensions)
 
     async def _call_or_follow(
         self, task_id: str, call: Call, use: Use, operation: Callable[[str, Caller], Awaitable[T]]
@@ -477,9 +479,10 @@ class Operations:
     async def _wait(self, sent: AcceptedMessage, call: Call, *, immediately: bool) -> tuple[bytes | None, str]:
         """Waits until a blocking send can return. Returns the Message (None for a Task) and the task's id."""
         messages: list[bytes] = []
+        tail = self._tasks.tail(sent.task_id, sent.after, since=sent.since)
         with suppress(TimeoutError):
-            async with AsyncExitStack() as stack, asyncio.timeout(None) as silence:
-                async for batch in _closing(stack, self._tasks.tail(sent.task_id, sent.after, since=sent.since)):
+            async with aclosing(tail), asyncio.timeout(None) as silence:
+                async for batch in tail:
                     if batch[0].headers:
                         call.response_headers.relay(batch[0].headers)
                         continue
@@ -532,11 +535,3 @@ def _position(text: str | None) -> int | None:
     if text is None or not text.isascii() or not text.isdecimal() or len(text) > 18:
         return None
     return int(text)
-
-
-def _closing(stack: AsyncExitStack, frames: AsyncIterator[list[Frame]]) -> AsyncIterator[list[Frame]]:
-    """Closes a tail when ``stack`` exits, instead of leaving it to the garbage collector."""
-    close = getattr(frames, "aclose", None)
-    if close is not None:
-        stack.push_async_callback(close)
-    return frames

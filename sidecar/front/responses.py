@@ -6,7 +6,8 @@ client's disconnect ends only its response, never its task.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from typing import NamedTuple
 
 from bridge.a2a.protocol.dialect import Operation
@@ -19,6 +20,7 @@ from sidecar.front.operations import Call, Operations
 from sidecar.front.request import extension_echo, keep_alive
 from sidecar.front.settings import FrontSettings
 from sidecar.front.sse import EventStream
+from sidecar.net.bodies import ClientGone
 from sidecar.ports import Observer
 from sidecar.records import AcceptedMessage, Frame
 from sidecar.telemetry.requests import request_notes
@@ -109,6 +111,20 @@ class ResponseFormat(NamedTuple):
         """Returns a result or an event in the client's A2A version."""
         return value if self.convert is None else await self.convert(value)
 
+    async def frames(self, batch: list[Frame]) -> list[Frame]:
+        """Returns a stream's frames in the client's A2A version."""
+        return [each._replace(event=await self.converted(each.event)) for each in batch]
+
+
+def marks(operations: Operations, observer: Observer) -> Headers:
+    """Returns the header that marks an answer as stale or unjournalled, as of this call."""
+    if not operations.is_journalled:
+        return [UNJOURNALLED]
+    if not operations.stale:
+        return []
+    observer.count("front.stale")
+    return [STALE]
+
 
 class Responder:
     """Writes the responses to parsed requests.
@@ -142,18 +158,25 @@ class Responder:
         if unary is not None:
             body = await wire_format.converted(await unary(call)) or wire_format.empty_result
             body = wire_format.enclose(body)
-            await respond(send, 200, body, (wire_format.media, *extension_echo(call), *self._age(operations)))
-        elif operation.streaming:
-            with call.quota.stream():
-                await self._stream(operations, operation, call, wire_format, receive, send)
+            await respond(
+                send, 200, body, (wire_format.media, *extension_echo(call), *marks(operations, self._observer))
+            )
         else:
-            await self._block(operations, operation, call, wire_format, receive, send)
+            with call.quota.stream() if operation.streaming else nullcontext():
+                await self._respond_kept_alive(operations, operation, call, wire_format, receive, send)
+
+    def count_request(self, method: str, *, is_operation: bool = True) -> None:
+        """Counts a request under its operation's name, or under a word for one that names none."""
+        self._observer.count("front.requests", method=method)
+        if is_operation:
+            request_notes().on_method(method)
 
     async def refuse(self, error: Exception, wire_format: ResponseFormat, send: Send) -> None:
-        """Writes an error response."""
-        await respond(send, *self._failure(error, wire_format).response())
+        """Writes an error response, unless the error is that the client has left."""
+        if not isinstance(error, ClientGone):
+            await respond(send, *self._failure(error, wire_format).response())
 
-    async def _stream(
+    async def _respond_kept_alive(
         self,
         operations: Operations,
         operation: Operation,
@@ -162,89 +185,47 @@ class Responder:
         receive: Receive,
         send: Send,
     ) -> None:
+        """Writes a stream or a blocking response, for as long as its client stays."""
         keep_alive_s, applied = keep_alive(call, self._keep_alive_s)
-        stream = EventStream(
-            send,
-            before=wire_format.before,
-            after=wire_format.after,
-            keep_alive_s=keep_alive_s,
-            headers=call.response_headers.add(*extension_echo(call), *applied, *self._age(operations)),
-            framed=wire_format.framed,
-        )
+        headers = call.response_headers.add(*extension_echo(call), *applied, *marks(operations, self._observer))
+        response: EventStream | BlockingResponse
+        if operation.streaming:
+            response = EventStream(
+                send,
+                before=wire_format.before,
+                after=wire_format.after,
+                keep_alive_s=keep_alive_s,
+                headers=headers,
+                framed=wire_format.framed,
+            )
+        else:
+            response = BlockingResponse(send, keep_alive_s, wire_format.media, headers)
 
         async def work() -> None:
             sent: AcceptedMessage | None = None
             try:
-                frames: AsyncIterator[list[Frame]]
                 if operation.kind == "send":
-                    sent = await operations.send(call)
-                    frames = operations.follow(sent, call)
-                else:
-                    frames = operations.subscribe(call)
-                async for batch in frames:
-                    if wire_format.convert is None:
-                        await stream.frames(batch)
-                    else:
-                        await stream.frames(
-                            [each._replace(event=await wire_format.convert(each.event)) for each in batch]
+                    sent = await operations.send(call, unary=not operation.streaming)
+                if isinstance(response, EventStream):
+                    async for batch in operations.events(sent, call):
+                        await response.frames(
+                            batch if wire_format.convert is None else await wire_format.frames(batch)
                         )
-                await stream.close()
+                    await response.close()
+                else:
+                    value = await wire_format.converted(await operations.result(sent, call))
+                    value = wire_format.enclose(value)
+                    await response.finish(value)
             except Exception as error:  # noqa: BLE001 - a client is always answered
-                await stream.fail(self._failure(error, wire_format))
-                if not is_final_error(error):
+                if not (await response.fail(self._failure(error, wire_format)) and is_final_error(error)):
                     return
             if sent is not None:
-                operations.answered(sent)
-
-        outcome = await self._response_tracker.run_watched(work(), receive, stream.pulse)
-        if outcome is Outcome.DRAINED:
-            await stream.fail(wire_format.failure(DRAINED))
-        self._observer.count("front.streams", outcome=outcome.value)
-
-    async def _block(
-        self,
-        operations: Operations,
-        operation: Operation,
-        call: Call,
-        wire_format: ResponseFormat,
-        receive: Receive,
-        send: Send,
-    ) -> None:
-        keep_alive_s, applied = keep_alive(call, self._keep_alive_s)
-        headers = call.response_headers.add(*extension_echo(call), *applied, *self._age(operations))
-        response = BlockingResponse(send, keep_alive_s=keep_alive_s, media=wire_format.media, headers=headers)
-
-        async def work() -> None:
-            sent: AcceptedMessage | None = None
-            delivered = True
-            try:
-                if operation.kind == "send":
-                    sent = await operations.send(call, unary=True)
-                    value = await operations.conclude(sent, call)
-                else:
-                    value = await operations.blocking[operation.name](call)
-                value = await wire_format.converted(value)
-            except Exception as error:  # noqa: BLE001 - a client is always answered
-                delivered = await response.fail(self._failure(error, wire_format)) and is_final_error(error)
-            else:
-                value = wire_format.enclose(value)
-                await response.finish(value)
-            if sent is not None and delivered:
                 operations.answered(sent)
 
         outcome = await self._response_tracker.run_watched(work(), receive, response.pulse)
         if outcome is Outcome.DRAINED:
             await response.fail(wire_format.failure(DRAINED))
-        self._observer.count("front.answers", outcome=outcome.value)
-
-    def _age(self, operations: Operations) -> Headers:
-        """Returns the header that marks an answer as stale or unjournalled, as of this call."""
-        if not operations.is_journalled:
-            return [UNJOURNALLED]
-        if not operations.stale:
-            return []
-        self._observer.count("front.stale")
-        return [STALE]
+        self._observer.count("front.streams" if operation.streaming else "front.answers", outcome=outcome.value)
 
     def _failure(self, error: Exception, wire_format: ResponseFormat) -> Failure:
         self._observer.count("front.errors", kind=type(error).__name__)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from itertools import islice
+from typing import TypeVar
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 from bridge.a2a.cards import addresses
@@ -51,13 +52,6 @@ def normalise_path(path: str) -> str | None:
     return "".join(f"/{each}" for each in segments)
 
 
-def card_path_variants(path: str) -> Iterator[str]:
-    """Yields the forms in which clients may send a card's path: unchanged, and then normalized."""
-    yield path
-    if (found := normalise_path(path)) is not None and found != path:
-        yield found
-
-
 def request_path_variants(path: str, raw: str) -> Iterator[str | None]:
     """Yields how servers may read a path: normalized, and also with escaped slashes as ordinary characters."""
     yield normalise_path(path)
@@ -68,6 +62,8 @@ def request_path_variants(path: str, raw: str) -> Iterator[str | None]:
 # -----------------------------------------------------------------------------------------------------------------
 # The route table.
 
+
+T = TypeVar("T")
 
 EARLIER_MAX = 64
 
@@ -97,13 +93,14 @@ class A2APaths:
         found_at: str = rules.WELL_KNOWN,
     ) -> None:
         bases = {"", prefix}
-        self.rpc_paths: tuple[str, ...] = _with_earlier(rewritten.rpc_paths, earlier.rpc_paths if earlier else ())
+        self.rpc_paths: tuple[str, ...] = _with_earlier(
+            _spellings(rewritten.rpc_paths), earlier.rpc_paths if earlier else ()
+        )
         self.rest_paths: tuple[str, ...] = _with_earlier(
-            rewritten.rest_paths, earlier.rest_paths if earlier else ()
+            _spellings(rewritten.rest_paths), earlier.rest_paths if earlier else ()
         )
         variants = (each._replace(url=path) for each in rewritten.dropped for path in _paths_of(each))
-        dropped = dict.fromkeys((*variants, *(earlier.dropped if earlier else ())))
-        self.dropped: tuple[Interface, ...] = tuple(islice(dropped, EARLIER_MAX))
+        self.dropped: tuple[Interface, ...] = _with_earlier(variants, earlier.dropped if earlier else ())
         self.usable = bool(rewritten.card["supportedInterfaces"])
         self.legacy: frozenset[str] = rewritten.legacy | (earlier.legacy if earlier else frozenset())
         self._tenants, self._bases = rewritten.tenants, bases
@@ -118,9 +115,7 @@ class A2APaths:
         self.card = frozenset(cards | {path + "/" for path in cards})
         served = (urlsplit(url) for url in addresses.http_urls(rewritten.card))
         queries = ((each.path.removeprefix(prefix).rstrip("/"), each.query) for each in served)
-        self._queries: tuple[tuple[str, str], ...] = tuple(
-            islice(dict.fromkeys((*queries, *(earlier._queries if earlier else ()))), EARLIER_MAX)  # noqa: SLF001
-        )
+        self._queries: tuple[tuple[str, str], ...] = _with_earlier(queries, earlier._queries if earlier else ())  # noqa: SLF001
         own = [urlsplit(each.url).path + "/" for each in interfaces(card)]
         self.own_prefix = "" if any(path.startswith(prefix + "/") for path in own) else prefix
 
@@ -213,9 +208,13 @@ class A2APaths:
         return {**scope, "path": path[len(prefix) :], "raw_path": below}
 
 
-def _with_earlier(paths: Iterable[str], earlier: Iterable[str]) -> tuple[str, ...]:
-    found = dict.fromkeys((*(each for path in paths for each in card_path_variants(path)), *earlier))
-    return tuple(islice(found, EARLIER_MAX))
+def _with_earlier(new: Iterable[T], earlier: Iterable[T]) -> tuple[T, ...]:
+    return tuple(islice(dict.fromkeys((*new, *earlier)), EARLIER_MAX))
+
+
+def _spellings(paths: Iterable[str]) -> Iterator[str]:
+    """Yields the forms in which clients may send a card's paths: each unchanged, and then normalized."""
+    return (each for path in paths for each in (path, normalise_path(path)) if each is not None)
 
 
 def _paths_of(interface: Interface) -> Iterable[str]:

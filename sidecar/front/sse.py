@@ -61,10 +61,10 @@ class EventStream(KeptAliveResponse):
             await self._start()
             await self._end(b"")
 
-    async def fail(self, failure: Failure) -> None:
+    async def fail(self, failure: Failure) -> bool:
         """Ends the response with an error: as the whole response if nothing was sent, else as a last frame.
 
-        An error is not a journalled event, so its frame has no id.
+        An error is not a journalled event, so its frame has no id. Returns True: it is always well-formed.
         """
         async with self._writing:
             if self._framed and (self._started or failure.status == 200):
@@ -75,6 +75,7 @@ class EventStream(KeptAliveResponse):
             else:
                 self._ended = True
                 await respond(self._send, *failure.response(self._headers))
+        return True
 
     async def _end(self, chunk: bytes) -> None:
         self._ended = True

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, Mapping
 from typing import Protocol
 
 from bridge.a2a.task.current_owner import Holder
@@ -55,7 +55,7 @@ class TaskService(Protocol):
 
     def tail(
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
-    ) -> AsyncIterator[list[Frame]]:
+    ) -> AsyncGenerator[list[Frame], None]:
         """Yields the committed events after a position, in batches.
 
         The iterator ends after a terminal frame, or after a question (input-required) unless ``past_questions`` is

@@ -21,7 +21,7 @@ from bridge.calls.apis import is_model_path
 from sidecar.proxy.messages import Request, Response, UpstreamFailed
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Routes, split_target
 from sidecar.resources import memory
-from sidecar.util.background import begin
+from sidecar.util.background import begin, cancel_and_wait
 from sidecar.util.encoding import Decoder, Undecodable, decoded
 
 GATHER_S, GATHER_BYTES = 1.0, 8 << 20
@@ -206,9 +206,7 @@ class _ReadAheadBody:
             await asyncio.wait([self._reading])
 
     async def cancel(self) -> None:
-        if self._reading is not None:
-            self._reading.cancel()
-            await asyncio.gather(self._reading, return_exceptions=True)
+        await cancel_and_wait(self._reading)
 
 
 async def _translated(replacer: _Replacer, response: Response, body: _ReadAheadBody) -> Response:

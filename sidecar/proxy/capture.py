@@ -12,6 +12,7 @@ from bridge.calls.storage import stored_answer
 from bridge.jsontext import write
 from sidecar.proxy.messages import OMITTED_HEADER, Request, Response
 from sidecar.records import Json
+from sidecar.util.background import cancel_and_wait
 from sidecar.util.encoding import Decoder, Undecodable
 
 EVENT_STREAM = "text/event-stream"
@@ -41,9 +42,7 @@ class Chunks:
 
     async def aclose(self) -> None:
         """Ends a read that is still waiting."""
-        if self._pending is not None:
-            self._pending.cancel()
-            await asyncio.gather(self._pending, return_exceptions=True)
+        await cancel_and_wait(self._pending)
 
     async def _read(self) -> bytes:
         async for chunk in self._body:

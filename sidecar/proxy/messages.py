@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from sidecar.util.background import begin
+from sidecar.util.background import finishes_before
 
 Headers = Sequence[tuple[str, str]]
 """End-to-end headers in the sender's order, with lower-case names. Each character is one byte (Latin-1)."""
@@ -151,13 +151,5 @@ async def forward(request: Request, send: Send, reply: Reply) -> None:
         async with send(replace(request, headers=headers)) as response:
             await reply(response)
 
-    call, hang_up = begin(relay()), begin(request.hung_up.wait())
-    try:
-        await asyncio.wait([call, hang_up], return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        call.cancel()
-        hang_up.cancel()
-        await asyncio.gather(call, hang_up, return_exceptions=True)
-    if call.cancelled():
+    if not await finishes_before(relay(), request.hung_up.wait()):
         raise ConnectionResetError("the agent has closed the connection")
-    call.result()

@@ -34,7 +34,7 @@ from sidecar.proxy.tunnels import Tunnels, UnprotectedWarnings
 from sidecar.proxy.uploads import read_body
 from sidecar.proxy.upstream import UpstreamClient
 from sidecar.resources import memory
-from sidecar.util.background import spawn
+from sidecar.util.background import cancel_and_wait, spawn
 
 log = logging.getLogger(__name__)
 
@@ -138,9 +138,7 @@ class ProxyServer:
             await asyncio.Event().wait()
         finally:
             server.close()
-            for each in self._connections:
-                each.cancel()
-            await asyncio.gather(*self._connections, return_exceptions=True)
+            await cancel_and_wait(*self._connections)
             await stdio.close()
 
     def _accept(
@@ -377,8 +375,7 @@ class _Session:
                     raise Refusal(502, "proxy_upstream_failed", str(error)) from None
                 raise
             finally:
-                watcher.cancel()
-                await asyncio.wait([watcher])
+                await cancel_and_wait(watcher)
 
     async def _can_record(self, destination: Destination, envelope: Envelope) -> bool:
         """Whether the recorder gets a call to a recorded server, and so whether its body is read first."""

@@ -29,7 +29,7 @@ from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder, Request, Response, UpstreamFailed, single_chunk
 from sidecar.records import Json
 from sidecar.resources import memory
-from sidecar.util.background import spawn
+from sidecar.util.background import cancel_and_wait, spawn
 
 log = logging.getLogger(__name__)
 
@@ -118,9 +118,7 @@ class StdioServers:
 
     async def close(self) -> None:
         """Cancels the calls in flight."""
-        for each in self._work:
-            each.cancel()
-        await asyncio.gather(*self._work, return_exceptions=True)
+        await cancel_and_wait(*self._work)
 
     async def serve(self, session: str, streams: Streams) -> None:
         """Reads a relay's frames until its connection or its server ends."""

@@ -16,7 +16,7 @@ from sidecar.proxy.dialer import READ_BYTES, Dialer, authorization
 from sidecar.proxy.envelope import Envelope, Streams
 from sidecar.proxy.messages import Request, Response, UpstreamFailed
 from sidecar.proxy.routes import Origin, Refusal, split_target
-from sidecar.util.background import spawn
+from sidecar.util.background import cancel_and_wait, spawn
 
 KEEP_ALIVE_S = 4.0
 """Below the 5 s after which uvicorn and Node close an idle connection, so that no request races that close."""
@@ -136,9 +136,7 @@ class UpstreamClient:
             yield Response(answer.status_code, envelope.answered(answer), link.body(request.target))
         finally:
             self._release(server, link)
-            if uploading is not None:
-                uploading.cancel()
-                await asyncio.wait([uploading])
+            await cancel_and_wait(uploading)
 
     def _release(self, server: _Server, link: _Link) -> None:
         """Keeps a connection for the next call if its exchange is complete, and closes it otherwise."""

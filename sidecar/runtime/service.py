@@ -6,7 +6,7 @@ Each client operation is one method, which delegates to the responsible part of 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, Mapping
 
 from bridge.a2a.protocol.dialect import CANCELED, INTERRUPTED, TERMINAL_STATES
 from bridge.a2a.protocol.faults import A2AFault
@@ -94,7 +94,7 @@ class RuntimeTaskService:
 
     def tail(
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
-    ) -> AsyncIterator[list[Frame]]:
+    ) -> AsyncGenerator[list[Frame], None]:
         """Yields committed events after a position."""
         return self._hub.tail(task_id, after, since=since, past_questions=past_questions)
 

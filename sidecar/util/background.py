@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine, Iterator
+from collections.abc import Awaitable, Coroutine, Iterator
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -56,6 +56,28 @@ async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await event.wait()
+
+
+async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
+    """Cancels the unfinished tasks and waits for their cleanup. It raises none of their exceptions."""
+    started = [each for each in tasks if each is not None]
+    if pending := [each for each in started if each.cancel()]:
+        await asyncio.wait(pending)
+    for each in started:
+        if not each.cancelled():
+            each.exception()  # marks it as retrieved
+
+
+async def finishes_before(work: Awaitable[object], interruption: Awaitable[object]) -> bool:
+    """Runs ``work`` and raises its exception. If ``interruption`` ends first, cancels it and returns False."""
+    working, interrupting = asyncio.ensure_future(work), asyncio.ensure_future(interruption)
+    try:
+        await asyncio.wait((working, interrupting), return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await cancel_and_wait(working, interrupting)
+    if not working.cancelled():
+        working.result()
+    return not working.cancelled()
 
 
 def failures() -> int:

@@ -61,8 +61,9 @@ def parse(body: bytes) -> Request:
     except MalformedJson as error:
         raise NotARequest(A2AFault("JsonParse", f"Invalid JSON payload: {error}")) from error
     if type(value) is not dict:
-        reason = "Batch requests are not supported" if value and isinstance(value, list) else "not an object"
-        raise NotARequest(A2AFault("InvalidRequest", reason if reason[0] == "B" else f"Invalid request: {reason}"))
+        if value and isinstance(value, list):
+            raise NotARequest(A2AFault("InvalidRequest", "Batch requests are not supported"))
+        raise NotARequest(_invalid("not an object"))
     id_text = _id_text(value.get("id"))
     if id_text is None:
         raise NotARequest(_invalid("id must be a string, integer, or null"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from bridge import jsontext
+from bridge.a2a.protocol import fasta2a
 from bridge.a2a.protocol.dialect import OPERATIONS, V03, V10, Operation
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.legacy import METHODS
@@ -13,16 +14,14 @@ from bridge.errors import MalformedJson
 from sidecar.errors import AgentError, RpcError
 from sidecar.front.asgi import JSON, Receive, Scope, Send, encode_headers, header, respond
 from sidecar.front.bindings import envelope, legacy
-from sidecar.front.bindings.fasta2a import Fasta2aRpc, is_marked
 from sidecar.front.card import CardCache
 from sidecar.front.errors import too_large, unusable_card_error
+from sidecar.front.operations import Operations
 from sidecar.front.request import call_of, check_version, names_version
 from sidecar.front.responses import Responder
 from sidecar.front.settings import FrontSettings
 from sidecar.net.bodies import BodyTooLarge, ClientGone, read_body
-from sidecar.ports import Observer
 from sidecar.records import Json
-from sidecar.telemetry.requests import request_notes
 
 
 class JsonRpc:
@@ -30,22 +29,16 @@ class JsonRpc:
 
     Args:
         cards: serves GetExtendedAgentCard.
-        fasta2a: answers the requests of that library's client.
+        operations: says which tasks are journalled.
     """
 
     def __init__(
-        self,
-        answers: Responder,
-        settings: FrontSettings,
-        observer: Observer,
-        cards: CardCache,
-        fasta2a: Fasta2aRpc,
+        self, answers: Responder, settings: FrontSettings, cards: CardCache, operations: Operations
     ) -> None:
         self._answers = answers
         self._bytes_max = settings.request_bytes_max
-        self._observer = observer
         self._cards = cards
-        self._fasta2a = fasta2a
+        self._operations = operations
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> bytes | None:
         """Answers one POST.
@@ -64,21 +57,21 @@ class JsonRpc:
         try:
             request = envelope.parse(body)
         except envelope.NotARequest as invalid:
-            self._observer.count("front.requests", method="none")
+            self._answers.count_request("none", is_operation=False)
             if _is_foreign(scope, body):
                 return body
             await respond(send, 200, envelope.failure(invalid.id, invalid.fault))
             return None
         if request.method in METHODS and "JSONRPC" not in self._cards.legacy:
-            await self._cards.verify("" if is_marked(request) else "JSONRPC", scope)
-        if request.method in METHODS and await self._fasta2a.try_handle(request, len(body), scope, receive, send):
+            await self._cards.verify("" if _is_from_fasta2a(request) else "JSONRPC", scope)
+        if request.method in METHODS and await self._try_fasta2a(request, len(body), scope, receive, send):
             return None
         name = METHODS.get(request.method, "") if "JSONRPC" in self._cards.legacy else ""
         version, operation = (V03 if name else V10), OPERATIONS.get(name or request.method)
-        self._observer.count("front.requests", method=operation.name if operation else "unknown")
         if operation is None:
+            self._answers.count_request("unknown", is_operation=False)
             return body
-        request_notes().on_method(operation.name)
+        self._answers.count_request(operation.name)
         wire_format = (
             legacy.rpc_response_format(request.id, operation) if name else envelope.response_format(request.id)
         )
@@ -97,11 +90,38 @@ class JsonRpc:
                 call = call_of(scope, params, len(body), self._cards.tenant("JSONRPC", scope["path"]), version)
                 del body, request  # they may be large, and the response may take long
                 await self._answers.respond(operation, call, wire_format, receive, send)
-        except ClientGone:
-            pass
         except Exception as error:  # noqa: BLE001 - a client is always answered
             await self._answers.refuse(error, wire_format, send)
         return None
+
+    async def _try_fasta2a(
+        self, request: envelope.Request, size: int, scope: Scope, receive: Receive, send: Send
+    ) -> bool:
+        """Answers a request in the dialect of fasta2a's client, for an agent without 0.3. Returns whether it did.
+
+        A request about a task counts as in the dialect if the task is journalled, because the agent itself does
+        not know the sidecar's task ids.
+        """
+        if self._cards.legacy_declared or type(request.params) is not dict:
+            return False
+        if "JSONRPC" in self._cards.legacy and not _is_from_fasta2a(request):
+            return False
+        about_a_task = request.method in fasta2a.ABOUT_A_TASK
+        if not about_a_task and not fasta2a.is_send(request.method, request.params):
+            return False
+        operation = OPERATIONS[METHODS[request.method]]
+        # The client reads nothing but SSE frames from a stream, so errors are framed too.
+        wire_format = envelope.response_format(request.id)._replace(convert=_for_fasta2a, framed=True)
+        try:
+            params = normalise_request(operation.name, fasta2a.to_request(request.params))
+            call = call_of(scope, params, size, self._cards.tenant("JSONRPC", scope["path"]))
+            if about_a_task and not await self._operations.has_journal(call):
+                return False
+            self._answers.count_request(operation.name)
+            await self._answers.respond(operation, call, wire_format, receive, send)
+        except Exception as error:  # noqa: BLE001 - a client is always answered
+            await self._answers.refuse(error, wire_format, send)
+        return True
 
     async def _check_version(self, version: str, scope: Scope, receive: Receive) -> None:
         if version == V10 and not names_version(scope):
@@ -120,6 +140,17 @@ class JsonRpc:
         if isinstance(value.get("result"), dict):
             text = envelope.response_format(id_text).enclose(self._cards.rewritten(value["result"], scope))
         await respond(send, answer.status, text, (JSON, *encode_headers(answer.without_body().headers)))
+
+
+def _is_from_fasta2a(request: envelope.Request) -> bool:
+    """Whether a request has a trait of fasta2a's client: a message without ``kind``, or a null request id."""
+    if request.method in fasta2a.ABOUT_A_TASK:
+        return request.id == envelope.NO_ID
+    return type(request.params) is dict and fasta2a.is_send(request.method, request.params)
+
+
+async def _for_fasta2a(value: bytes) -> bytes:
+    return jsontext.write(fasta2a.from_result(jsontext.parse(value)))
 
 
 def _is_foreign(scope: Scope, body: bytes) -> bool:

@@ -22,9 +22,7 @@ from sidecar.front.request import call_of, check_version, query_of
 from sidecar.front.responses import Responder, ResponseFormat
 from sidecar.front.settings import FrontSettings
 from sidecar.net.bodies import BodyTooLarge, ClientGone, read_body
-from sidecar.ports import Observer
 from sidecar.records import Json
-from sidecar.telemetry.requests import request_notes
 
 A2A_JSON = (b"content-type", b"application/a2a+json")
 
@@ -61,17 +59,15 @@ class Rest:
 
     version = V10
 
-    def __init__(self, answers: Responder, settings: FrontSettings, observer: Observer, cards: CardCache) -> None:
+    def __init__(self, answers: Responder, settings: FrontSettings, cards: CardCache) -> None:
         self._answers = answers
         self._bytes_max = settings.request_bytes_max
-        self._observer = observer
         self._cards = cards
 
     async def __call__(self, match: RouteMatch, scope: Scope, receive: Receive, send: Send) -> None:
         """Answers one request, whose method and path have been matched to an operation."""
         operation = match.operation
-        self._observer.count("front.requests", method=operation.name)
-        request_notes().on_method(operation.name)
+        self._answers.count_request(operation.name)
         try:
             body = await read_body(scope, receive, self._bytes_max)
         except ClientGone:
@@ -90,8 +86,6 @@ class Rest:
             call = call_of(scope, params, len(body), self._cards.tenant("HTTP+JSON", scope["path"]), self.version)
             del body  # it may be large, and the response may take long
             await self._answers.respond(operation, call, wire_format, receive, send)
-        except ClientGone:
-            return
         except Exception as error:  # noqa: BLE001 - a client is always answered
             await self._answers.refuse(error, wire_format, send)
 

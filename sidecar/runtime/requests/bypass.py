@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from functools import partial
 
@@ -236,7 +236,7 @@ class UnjournalledTaskService:
 
     async def tail(
         self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
-    ) -> AsyncIterator[list[Frame]]:
+    ) -> AsyncGenerator[list[Frame], None]:
         """Yields the agent's events as they arrive."""
         del after, since, past_questions  # there is only one stream, and it is passed on whole
         start, self._start = self._start, None

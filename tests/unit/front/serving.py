@@ -122,7 +122,9 @@ async def serving(
         listener.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         front = Front(tasks, agent, FrontSettings(**{"public_url": url, **settings}), observer)
-        server = uvicorn.Server(uvicorn.Config(front, log_level="error", http="httptools", ws="none"))
+        server = uvicorn.Server(
+            uvicorn.Config(front, log_level="error", http="httptools", ws="none", lifespan="off")
+        )
         running = asyncio.ensure_future(server.serve(sockets=[listener]))
         grpc = asyncio.ensure_future(front.grpc.run_forever())
         await until(lambda: server.started and front.grpc.problem is None)
@@ -134,6 +136,7 @@ async def serving(
             await asyncio.wait([grpc])
             server.should_exit = True
             await running
+            await front.close()
             await tasks.close()
 
 

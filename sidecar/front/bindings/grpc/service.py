@@ -7,8 +7,7 @@ and then handled by the same code. A client's deadline or disconnect cancels onl
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from operator import methodcaller
 from typing import Any, TypeVar
@@ -33,12 +32,12 @@ from sidecar.front.errors import is_final_error, response_of, unusable_card_erro
 from sidecar.front.keepalive import Outcome, ResponseTracker
 from sidecar.front.operations import Call, Operations
 from sidecar.front.request import call_of, check_version, extension_echo
-from sidecar.front.responses import DRAINED, STALE, UNJOURNALLED
+from sidecar.front.responses import DRAINED, marks
 from sidecar.front.settings import FrontSettings
 from sidecar.legacy import convert
 from sidecar.net.tls import grpc_client_certificate
 from sidecar.ports import Observer
-from sidecar.records import AcceptedMessage, Frame, Json
+from sidecar.records import AcceptedMessage, Json
 from sidecar.resources import memory
 from sidecar.telemetry.requests import request_notes
 
@@ -107,7 +106,6 @@ class Service:
         return status_of(error)
 
     def _method(self, name: str, operation: Operation) -> Method:
-        handle = self._stream if operation.streaming else self._answer
 
         async def answer(context: ServicerContext) -> Message | None:
             scope = scope_of(context)
@@ -120,7 +118,7 @@ class Service:
                 return await self._message(operation, await self._card(scope, params))
             call = call_of(scope, params, len(request), self._cards.tenant("GRPC"), self.version)
             del request  # it may be large, and the call may take long
-            return await handle(operation, call, context)
+            return await self._answer(operation, call, context)
 
         async def method(_requests: object, context: ServicerContext) -> None:
             self._observer.count("front.requests", method=operation.name)
@@ -150,60 +148,41 @@ class Service:
         return method if self._tracing is None else traced
 
     async def _answer(self, operation: Operation, call: Call, context: ServicerContext) -> Message | None:
-        """Handles a unary call."""
+        """Handles a call. Returns the response of a unary one, and writes those of a streaming one."""
         operations = await self._operations.for_request(operation, call)
+        if operation.streaming:
+            with call.quota.stream():
+                return await self._run_cancellable(
+                    "front.streams", self._work(operations, operation, call, context)
+                )
         if metadata := self._initial_metadata(operations, call):
             await context.send_initial_metadata(metadata)
-        if operation.kind == "send":
-            return await self._run_cancellable("front.answers", self._send(operations, operation, call, context))
         if unary := operations.unary.get(operation.name):
             return await self._message(operation, await unary(call))
-        blocking = operations.blocking[operation.name]
-        return await self._message(operation, await self._run_cancellable("front.answers", blocking(call)))
+        return await self._run_cancellable("front.answers", self._work(operations, operation, call, context))
 
-    async def _send(
+    async def _work(
         self, operations: Operations, operation: Operation, call: Call, context: ServicerContext
-    ) -> Message:
-        async with self._send_message(operations, call, context, unary=True) as sent:
-            answer = await self._message(operation, await operations.conclude(sent, call))
-            context.set_trailing_metadata(metadata_of(call.response_headers.relayed))
-            return answer
-
-    async def _stream(self, operation: Operation, call: Call, context: ServicerContext) -> Message | None:
-        """Handles a streaming call, writing each event as it arrives."""
-        operations = await self._operations.for_request(operation, call)
-
-        async def write(frames: AsyncIterator[list[Frame]]) -> None:
-            await context.send_initial_metadata(self._initial_metadata(operations, call))
-            async for batch in frames:
-                for frame in batch:
-                    await self._flow.write(context, await self._message(operation, frame.event))
-            context.set_trailing_metadata(metadata_of(call.response_headers.relayed))
-
-        async def work() -> None:
-            if operation.kind == "send":
-                async with self._send_message(operations, call, context) as sent:
-                    await write(operations.follow(sent, call))
-            else:
-                await write(operations.subscribe(call))
-
-        with call.quota.stream():
-            await self._run_cancellable("front.streams", work())
-        return None
-
-    @asynccontextmanager
-    async def _send_message(
-        self, operations: Operations, call: Call, context: ServicerContext, *, unary: bool = False
-    ) -> AsyncIterator[AcceptedMessage]:
-        """Sends a message, and marks it as answered once the client has received the outcome."""
-        sent = await operations.send(call, unary=unary)
+    ) -> Message | None:
+        """Runs a streaming or blocking call. A message counts as answered once its client has the outcome."""
+        sent = await operations.send(call, unary=not operation.streaming) if operation.kind == "send" else None
+        answer = None
         try:
-            yield sent
+            if operation.streaming:
+                await context.send_initial_metadata(self._initial_metadata(operations, call))
+                async for batch in operations.events(sent, call):
+                    for frame in batch:
+                        await self._flow.write(context, await self._message(operation, frame.event))
+            else:
+                answer = await self._message(operation, await operations.result(sent, call))
+            context.set_trailing_metadata(metadata_of(call.response_headers.relayed))
         except Exception as error:
-            if is_final_error(error):
+            if sent is not None and is_final_error(error):
                 context.add_done_callback(partial(_mark_answered, operations, sent))
             raise
-        context.add_done_callback(partial(_mark_answered, operations, sent))
+        if sent is not None:
+            context.add_done_callback(partial(_mark_answered, operations, sent))
+        return answer
 
     async def _run_cancellable(self, name: str, work: Awaitable[T]) -> T:
         """Runs long work, which is cancelled when the client's call ends or the front drains."""
@@ -229,10 +208,7 @@ class Service:
 
     def _initial_metadata(self, operations: Operations, call: Call) -> tuple[tuple[str, str], ...]:
         """Returns the initial metadata: the extension's confirmation, and the stale and unjournalled flags."""
-        pairs = extension_echo(call) if operations.is_journalled else [*extension_echo(call), UNJOURNALLED]
-        if operations.stale:
-            self._observer.count("front.stale")
-            pairs = [*pairs, STALE]
+        pairs = (*extension_echo(call), *marks(operations, self._observer))
         return tuple((name.decode(), value.decode()) for name, value in pairs)
 
     async def _card(self, scope: Scope, params: Json) -> bytes:
