@@ -138,6 +138,13 @@ def write_checked(value: Any) -> bytes:
     return text
 
 
+def object_at(value: object, *path: str) -> dict[str, Any]:
+    """Returns a value, or its member at a path of names, if that is an object; otherwise an empty object."""
+    for name in path:
+        value = value.get(name) if isinstance(value, dict) else None
+    return value if isinstance(value, dict) else {}
+
+
 def objects_in(value: object) -> list[dict[str, Any]]:
     """Returns the objects in an array; none if the value is not an array."""
     return [each for each in value if isinstance(each, dict)] if isinstance(value, list) else []

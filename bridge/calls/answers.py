@@ -14,7 +14,7 @@ from bridge.calls.apis import MODELS, Api
 from bridge.calls.children import Progress, result_of
 from bridge.calls.streams import BROKEN, DONE, ArrayItems, AwsFrames, Lines, decoded
 from bridge.errors import MalformedJson
-from bridge.jsontext import write
+from bridge.jsontext import object_at, write
 
 Json = dict[str, Any]
 
@@ -84,7 +84,7 @@ class AnswerReader:
 
     def __init__(self, api: Api, request_body: object, content_type: str) -> None:
         self._api, self._content_type = api, content_type.lower()
-        self._ids, self._choices = request_ids(request_body), _choices_requested(_object(request_body))
+        self._ids, self._choices = request_ids(request_body), _choices_requested(object_at(request_body))
         self._parser = _parser(api, self._content_type)
         self.streams = self._parser is not None
         self.final = False
@@ -96,6 +96,14 @@ class AnswerReader:
         self._stopped: set[int] = set()
         self._whole = self._failed = False
         self._has_marker = api is Api.MCP_CALL or (self.streams and api in MODELS and api is not Api.MODEL)
+
+    @classmethod
+    def of_whole(cls, api: Api, request_body: object, content_type: str, answer: bytes) -> AnswerReader:
+        """Returns a reader that has read an answer to its end."""
+        reader = cls(api, request_body, content_type)
+        reader.feed(answer)
+        reader.finish()
+        return reader
 
     @property
     def complete(self) -> bool:
@@ -132,7 +140,7 @@ class AnswerReader:
             text, self._chunks = b"".join(self._chunks), []
             value = decoded(text)
             self._failed |= value is None and ("json" in self._content_type or not text)
-            self._read(map(_object, value if isinstance(value, list) else [value]))
+            self._read(map(object_at, value if isinstance(value, list) else [value]))
         self._whole |= not self._has_marker
 
     def resume(self) -> None:
@@ -169,7 +177,7 @@ class AnswerReader:
         if not _USAGE_MEMBERS.isdisjoint(event):
             self._count(event)
         if not self.model:
-            holder = _object(event, "response") or _object(event, "message")
+            holder = object_at(event, "response") or object_at(event, "message")
             named = event.get("model") or event.get("modelVersion") or holder.get("model")
             self.model = named.encode(errors="replace").decode() if isinstance(named, str) else ""
         kind = event.get("type")
@@ -178,7 +186,7 @@ class AnswerReader:
             return
         self._has_marker |= kind in _FIRST_EVENTS or not _MEMBERS_BEFORE_END.isdisjoint(event)
         choices = event.get("choices") or event.get("candidates")
-        for position, choice in enumerate(map(_object, choices) if isinstance(choices, list) else ()):
+        for position, choice in enumerate(map(object_at, choices) if isinstance(choices, list) else ()):
             if reason := choice.get("finish_reason") or choice.get("finishReason"):
                 self._failed |= reason == "error"
                 self._stopped.add(index if isinstance(index := choice.get("index"), int) else position)
@@ -194,18 +202,18 @@ class AnswerReader:
             self.final
             or len(self._stopped) >= self._choices
             or "messageStop" in event
-            or "blockReason" in _object(event, "promptFeedback")
+            or "blockReason" in object_at(event, "promptFeedback")
         )
 
     def _count(self, event: Json) -> None:
         for row, (places, inputs, outputs) in enumerate(_USAGE):
-            for reported in filter(None, (_object(event, *place) for place in places)):
+            for reported in filter(None, (object_at(event, *place) for place in places)):
                 for name in inputs + outputs:
                     count = reported.get(name)
                     if type(count) is int and self._counts.get((row, name), 0) < count < _TOKENS_MAX:
                         self._counts[row, name] = count  # streams report running totals
                 for kind, paths in enumerate(_CACHED):
-                    counts = (_object(reported, *path[:-1]).get(path[-1]) for path in paths)
+                    counts = (object_at(reported, *path[:-1]).get(path[-1]) for path in paths)
                     valid = (each for each in counts if type(each) is int and each < _TOKENS_MAX)
                     self.cached[kind] = max((self.cached[kind], *valid))
 
@@ -219,19 +227,12 @@ def _parser(api: Api, content_type: str) -> Lines | ArrayItems | AwsFrames | Non
 
 
 def _choices_requested(request: Json) -> int:
-    config = _object(request, "generationConfig") or _object(request, "generation_config")
+    config = object_at(request, "generationConfig") or object_at(request, "generation_config")
     requested = request.get("n") or config.get("candidateCount") or config.get("candidate_count")
     each = int(found[1]) if (found := re.fullmatch(r"([1-9][0-9]{0,5})(\.0)?", str(requested))) else 1
     prompts = request.get("prompt")  # Completions takes several, each a text or a list of tokens
     several = isinstance(prompts, list) and prompts and not isinstance(prompts[0], int)
     return each * len(request["prompt"]) if several else each
-
-
-def _object(value: object, *path: str) -> Json:
-    """Returns the object at a path of member names, or an empty one."""
-    for name in path:
-        value = value.get(name) if isinstance(value, dict) else None
-    return value if isinstance(value, dict) else {}
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -257,7 +258,7 @@ def _without_id(message: object) -> object:
     if not _is_request(message):
         return message
     rest: Json = {name: value for name, value in message.items() if name != "id"}
-    if _MCP_METHODS.fullmatch(message["method"]) and "_meta" in _object(message, "params"):
+    if _MCP_METHODS.fullmatch(message["method"]) and "_meta" in object_at(message, "params"):
         rest["params"] = {name: value for name, value in message["params"].items() if name != "_meta"}
     return rest
 
@@ -278,12 +279,12 @@ def with_ids(
         answer: the recorded body.
     """
     is_stream = "text/event-stream" in content_type.lower()
-    if api is Api.MCP_CALL and is_stream:
-        reader = AnswerReader(api, None, content_type)
-        reader.feed(answer)
-        reader.finish()
-        if reader.result is not None:
-            return b"event: message\ndata: %b\n\n" % _encoded(reader.result | {"id": next(iter(new_ids), None)})
+    if (
+        api is Api.MCP_CALL
+        and is_stream
+        and (result := AnswerReader.of_whole(api, None, content_type, answer).result)
+    ):
+        return b"event: message\ndata: %b\n\n" % _encoded(result | {"id": next(iter(new_ids), None)})
     if not new_ids or [*map(_encoded, old_ids)] == [*map(_encoded, new_ids)]:
         return answer
     if not is_stream:
@@ -304,7 +305,7 @@ def _renumbered(text: bytes, old_ids: Sequence[object], new_ids: Sequence[object
     for old, new in reversed([*zip(old_ids, new_ids, strict=False)]):
         unused.setdefault(_encoded(old), []).append(new)
     value, changed = decoded(text), False
-    for response in filter(_is_response, map(_object, value if isinstance(value, list) else [value])):
+    for response in filter(_is_response, map(object_at, value if isinstance(value, list) else [value])):
         old = _encoded(response["id"])
         if len(new_ids) == 1 or unused.get(old):
             response["id"] = new_ids[0] if len(new_ids) == 1 else unused[old].pop()
@@ -330,7 +331,7 @@ def _encoded(value: object) -> bytes:
 def operator_answer(api: Api, result: object) -> Json:
     """Returns the ``answer`` body that stands for the result which an operator gave with ``--done``."""
     if api is Api.MCP_CALL:
-        tool_result = _object(result)
+        tool_result = object_at(result)
         if not isinstance(tool_result.get("content"), list):
             text = result if isinstance(result, str) else "done" if result is None else write(result).decode()
             structured = result if isinstance(result, dict) else {"result": text if result is None else result}

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from bridge.calls.graphql import only_queries
-from bridge.jsontext import objects_in
+from bridge.jsontext import object_at, objects_in
 
 
 class Api(StrEnum):
@@ -319,7 +319,7 @@ def classify(method: str, url: str, headers: Mapping[str, str], body: object) ->
         return _EFFECT
     query = dict(parse_qsl(parts.query))
     path = unquote(re.sub("(?i)%2f", "%252F", parts.path))  # an encoded slash does not begin a segment
-    request = _Request(method, parts.hostname or "", path, query, headers, _object(body))
+    request = _Request(method, parts.hostname or "", path, query, headers, object_at(body))
     overrides = (*map(headers.get, _OVERRIDE_HEADERS), query.get("_method"), request.members.get("_method"))
     # A server may honour an override or ignore it, so both methods must be harmless.
     if any(each and str(each).upper() not in {method, *_SAFE_METHODS} for each in overrides):
@@ -364,17 +364,13 @@ def _fits(row: Endpoint, request: _Request) -> bool:
 
 def _has_option(request: _Request, option: str) -> bool:
     outer, _, name = option.rpartition(".")
-    members = _object(request.members.get(outer)) if outer else request.members
+    members = object_at(request.members.get(outer)) if outer else request.members
     return members.get(name) is not None or option in request.query or option in request.headers
 
 
 def _is(pattern: str | re.Pattern[str], value: object) -> bool:
     """Whether a value is a text that matches a pattern. An empty pattern accepts anything."""
     return not pattern or (isinstance(value, str) and re.fullmatch(pattern, value) is not None)
-
-
-def _object(value: object) -> Mapping[str, Any]:
-    return value if isinstance(value, dict) else {}
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -385,7 +381,7 @@ def _protocol(request: _Request, body: object) -> Api | None:
     speaks_mcp = "mcp-session-id" in request.headers or "mcp-protocol-version" in request.headers
     if request.method != "POST":
         return Api.MCP_SESSION if speaks_mcp and request.method in ("GET", "DELETE") else None
-    messages = [_object(each) for each in body] if isinstance(body, list) and body else [request.members]
+    messages = [object_at(each) for each in body] if isinstance(body, list) and body else [request.members]
     if messages[0].get("jsonrpc") == "2.0":
         first, *others = {_json_rpc(each, speaks_mcp=speaks_mcp) for each in messages}
         return Api.HTTP if others or (first is Api.MCP_CALL and isinstance(body, list)) else first
@@ -402,7 +398,7 @@ def _json_rpc(message: Mapping[str, Any], *, speaks_mcp: bool) -> Api:
         return Api.READ
     # Other JSON-RPC services may have an `initialize` or a `notifications/send` that acts.
     if called == "initialize":
-        session = speaks_mcp or "protocolVersion" in _object(message.get("params"))
+        session = speaks_mcp or "protocolVersion" in object_at(message, "params")
     elif _is("notifications/.+", called):
         session = "id" not in message and (speaks_mcp or called == "notifications/initialized")
     else:
@@ -415,7 +411,7 @@ def _is_graphql_query(members: Mapping[str, Any]) -> bool:
     return (
         isinstance(document, str)
         and members.keys() <= _GRAPHQL_MEMBERS
-        and "persistedQuery" not in _object(members.get("extensions"))  # the server may run the stored text
+        and "persistedQuery" not in object_at(members, "extensions")  # the server may run the stored text
         and only_queries(document)
     )
 
@@ -434,10 +430,10 @@ def _model_acts(body: Mapping[str, Any]) -> bool:
     """Whether a model call may make its provider run a tool with effects, or change stored state."""
     return any(
         any(each.get(name) for name in _STATEFUL_MEMBERS)
-        or "id" in _object(each.get("prompt"))  # a stored prompt brings its own tools
+        or "id" in object_at(each, "prompt")  # a stored prompt brings its own tools
         or _is(_MODELS_WITH_TOOLS, each.get("model"))
         or not _are_harmless(each.get("tools"))
-        for each in (body, _object(body.get("toolConfig")), _object(body.get("additionalModelRequestFields")))
+        for each in (body, object_at(body, "toolConfig"), object_at(body, "additionalModelRequestFields"))
     )
 
 
@@ -447,7 +443,7 @@ def _inline_tools(body: Mapping[str, Any]) -> Iterator[object]:
         if item.get("type") in ("additional_tools", "tool_search_output"):
             yield from objects_in(item.get("tools"))
         for block in objects_in(item.get("content")):
-            if block.get("type") == "tool_addition" and "definition" in _object(block.get("tool")):
+            if block.get("type") == "tool_addition" and "definition" in object_at(block, "tool"):
                 yield block["tool"]["definition"]
 
 
@@ -462,9 +458,9 @@ def _is_harmless(tool: object) -> bool:
         case "namespace":
             return _are_harmless(tool.get("tools"))
         case "shell":
-            return _is("local", _object(tool.get("environment")).get("type", "local"))
+            return _is("local", object_at(tool, "environment").get("type", "local"))
         case None if "systemTool" in tool:
-            return _is(_HARMLESS_TOOLS, _object(tool["systemTool"]).get("name"))
+            return _is(_HARMLESS_TOOLS, object_at(tool["systemTool"]).get("name"))
         case None:  # the agent's own tool has a name; Gemini and Bedrock name the kind by a member
             kinds = {name.replace("_", "").lower() for name, value in tool.items() if value is not None}
             return "name" in kinds or kinds <= _HARMLESS_TOOL_MEMBERS

@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
 from typing import Any, Final, TypeVar
 
+from bridge.jsontext import object_at
+
 Run = TypeVar("Run")
 
 RUN_HEADER: Final = "dhp-run"
@@ -91,12 +93,9 @@ def tagged(
 def traces_of(headers: Mapping[str, str], body: object) -> list[tuple[str, str]]:
     """Returns a call's trace ids, the most reliable first, each with the token in its ``tracestate`` or ""."""
     # An MCP session outlives runs, so the headers of its requests may be those of the run that opened it.
-    inner = body
-    for name in ("params", "_meta"):
-        inner = inner.get(name) if isinstance(inner, dict) else None
     traces = []
-    for each in (inner, headers):
-        if isinstance(each, Mapping) and (found := _TRACEPARENT.match(str(each.get("traceparent")))):
+    for each in (object_at(body, "params", "_meta"), headers):
+        if found := _TRACEPARENT.match(str(each.get("traceparent"))):
             stated = _STATED.search(str(each.get("tracestate")))
             traces.append((found[1].lower(), stated[1] if stated and is_run_token(stated[1]) else ""))
     return traces

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from bridge.errors import MalformedJson
-from bridge.jsontext import parse, write
+from bridge.jsontext import object_at, objects_in, parse, write
 
 Json = dict[str, Any]
 
@@ -117,13 +117,13 @@ class ChildMessage(NamedTuple):
     @classmethod
     def of(cls, path: str, headers: Mapping[str, str], body: object) -> ChildMessage | None:
         """Returns the message that a ``POST`` sends, or None if it is another request."""
-        outer, bare = _object(body), path.partition("?")[0]
+        outer, bare = object_at(body), path.partition("?")[0]
         is_rpc, rest = (
             outer.get("jsonrpc") == "2.0" and outer.get("method") in _SEND_METHODS,
             _SEND_PATH.search(bare),
         )
-        params = _object(outer.get("params")) if is_rpc else outer
-        message, options = _object(params.get("message")), _object(params.get("configuration"))
+        params = object_at(outer, "params") if is_rpc else outer
+        message, options = object_at(params, "message"), object_at(params, "configuration")
         if not (is_rpc or rest) or not isinstance(message_id := _member(message, "messageId", "message_id"), str):
             return None
         operation = outer["method"] if is_rpc else bare.rpartition("/message")[2]
@@ -184,7 +184,7 @@ class ChildMessage(NamedTuple):
         message["content" if self.is_legacy and not self.is_rpc else "parts"] = [{"text": text}]
         if self.is_legacy and self.is_rpc:
             message |= {"role": "agent", "parts": [{"kind": "text", "text": text}]}
-        kind, value = ("task", _object(result)) if Progress.of(result).task else ("message", message)
+        kind, value = ("task", object_at(result)) if Progress.of(result).task else ("message", message)
         content_type = "text/event-stream" if self.streams else "application/json"
         text = self.wrapped(request_id, kind, value).decode()
         return {"status": 200, "headers": [["content-type", content_type]], "text": text}
@@ -211,15 +211,10 @@ class ChildMessage(NamedTuple):
             )
 
 
-def is_subscription(path: str, body: object) -> bool:
-    """Whether a request follows the events of an A2A task."""
-    return subscribed_task(path, body) is not None
-
-
 def subscribed_task(path: str, body: object) -> str | None:
     """Returns the id of the task whose events a request follows, or None for any other request."""
-    if _object(body).get("method") in ("SubscribeToTask", "tasks/resubscribe"):
-        return str(_object(_object(body).get("params")).get("id", ""))
+    if object_at(body).get("method") in ("SubscribeToTask", "tasks/resubscribe"):
+        return str(object_at(body, "params").get("id", ""))
     found = re.search(r"/tasks/([^/]+):subscribe\Z", path)
     return unquote(found[1]) if found else None
 
@@ -230,8 +225,8 @@ def subscribed_task(path: str, body: object) -> str | None:
 
 def result_of(answer: object) -> Json:
     """Returns the Task, Message or update in an answer or an event; {} for an error."""
-    outer = _object(answer)
-    result = _object(outer.get("result")) if "jsonrpc" in outer else outer
+    outer = object_at(answer)
+    result = object_at(outer, "result") if "jsonrpc" in outer else outer
     inner = (result.get(name) for name in ("task", "statusUpdate", "artifactUpdate", "message", "msg"))
     return {} if "error" in result else next((each for each in inner if isinstance(each, dict)), result)
 
@@ -247,10 +242,10 @@ def hides_child(answer: object) -> bool:
 
 
 def _error_has(answer: object, name: str, value: str) -> bool:
-    error = _object(_object(answer).get("error"))
+    error = object_at(answer, "error")
     details = error.get("data") or error.get("details")
-    metadata = [_object(each).get("metadata") for each in details] if isinstance(details, list) else [details]
-    return any(_object(each).get(name) == value for each in metadata)
+    metadata = [object_at(each).get("metadata") for each in details] if isinstance(details, list) else [details]
+    return any(object_at(each).get(name) == value for each in metadata)
 
 
 class Progress(NamedTuple):
@@ -264,7 +259,7 @@ class Progress(NamedTuple):
     def of(cls, answer: object) -> Progress:
         """Reads an answer or an event. A Message outside a task counts as a completed child."""
         result = result_of(answer)
-        state = str(_object(result.get("status")).get("state") or "")
+        state = str(object_at(result, "status").get("state") or "")
         task = str(result.get("taskId") or (result.get("id") if state else "") or "")
         state = state.lower().removeprefix("task_state_").replace("-", "_")
         is_reply = "role" in result and not task
@@ -311,19 +306,11 @@ class OpenChildren:
 
 def task_with_message(listing: object, message_id: str) -> str:
     """Returns the id of the task in a ListTasks answer whose history has a message, or ""."""
-    for task in map(_object, _items(result_of(listing).get("tasks"))):
-        if any(_object(each).get("messageId") == message_id for each in _items(task.get("history"))):
+    for task in objects_in(result_of(listing).get("tasks")):
+        if any(each.get("messageId") == message_id for each in objects_in(task.get("history"))):
             return str(task.get("id", ""))
     return ""
 
 
 def _member(members: Json, *spellings: str) -> object:
     return next((members[name] for name in spellings if name in members), None)
-
-
-def _object(value: object) -> Json:
-    return value if isinstance(value, dict) else {}
-
-
-def _items(value: object) -> list[object]:
-    return value if isinstance(value, list) else []

@@ -20,12 +20,12 @@ from urllib.parse import parse_qsl, unquote
 from bridge.calls import headers as known_headers
 from bridge.calls.answers import without_ids
 from bridge.calls.apis import MODELS, UNJOURNALLED, Api, classify
-from bridge.calls.children import ChildMessage, is_subscription
+from bridge.calls.children import ChildMessage, subscribed_task
 from bridge.calls.credentials import cookies_of, identity_of, is_credential, is_secret_header, shown_path
 from bridge.calls.fresh import FRESH_HEADER, Fresh, masked
 from bridge.canonical import canonical, canonical_items
 from bridge.errors import MalformedJson
-from bridge.jsontext import parse
+from bridge.jsontext import object_at, parse
 
 Json = dict[str, Any]
 
@@ -202,7 +202,7 @@ def describe(  # noqa: PLR0913
     api, is_effect = classify(method, context.url or f"http://{target}{path}", headers, fields)
     bare, _, query = path.partition("?")
     child = ChildMessage.of(path, headers, body) if api is Api.HTTP and method == "POST" else None
-    subscribes = is_subscription(bare, body)
+    subscribes = subscribed_task(bare, body) is not None
     if child is not None or subscribes:
         api, is_effect = Api.READ if subscribes else Api.A2A_MESSAGE, not subscribes
     of_model, pairs, fresh = api in MODELS, _pairs(query), Fresh.parse(headers.get(FRESH_HEADER, ""))
@@ -227,7 +227,7 @@ def describe(  # noqa: PLR0913
         content["body"] = content["body"] | {"tools": _without_adopted(content["body"]["tools"])}
     if content["body"] is not keyed:
         masked_key = _digest(content)
-    tool = _tool_name(body) if api is Api.MCP_CALL else None
+    tool = str(object_at(body, "params").get("name")) if api is Api.MCP_CALL else None
     suffix = "" if tool is None else f"#{tool}"
     is_effect = is_effect and tool not in context.read_only
     effect = _declared((target, target + bare, target + suffix), rules) if is_effect else Effect.NONE
@@ -290,11 +290,6 @@ def caller_keys_after(call: Call, set_cookies: Iterable[str]) -> list[str]:
     return [*_caller_keys(sorted((dict(call.credentials) | cookies).items()), call.context)[:2]]
 
 
-def _tool_name(body: Any) -> str:
-    params = body.get("params") if isinstance(body, dict) else None
-    return str(params.get("name") if isinstance(params, dict) else None)
-
-
 def _counted_headers(headers: Mapping[str, str], *, of_model: bool) -> dict[str, str]:
     return {
         name: _BOUNDARY.sub("", value) if name == "content-type" else value.encode(errors="replace").decode()
@@ -314,8 +309,9 @@ def _credentials(
     ]
     found += [(f"cookie {name}", value) for name, value in cookies_of(headers.get("cookie", ""))]
     found += [each for each in parameters if is_credential(each[0]) and not _PRESIGNED.fullmatch(each[0])]
-    members = body.items() if isinstance(body, dict) else ()
-    return sorted({*found, *((name, str(value)) for name, value in members if is_credential(name))})
+    return sorted(
+        {*found, *((name, str(value)) for name, value in object_at(body).items() if is_credential(name))}
+    )
 
 
 def _caller_keys(credentials: Sequence[tuple[str, str]], context: CallContext) -> tuple[str, ...]:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.streams import decoded
+from bridge.jsontext import object_at
 
 Json = dict[str, Any]
 
@@ -49,22 +50,22 @@ def pretty(value: object) -> str:
 
 def prompt_of(body: object) -> list[Message]:
     """Returns the messages in a request."""
-    request = _object(body)
+    request = object_at(body)
     found = [Message("system", _message(request[name], "").parts) for name in _INSTRUCTIONS if request.get(name)]
     return found + [_message(each, "user") for name in _MESSAGES for each in _items(request.get(name))]
 
 
 def settings_of(body: object) -> Json:
     """Returns the members of a request that are not messages, such as its tools."""
-    return {name: each for name, each in _object(body).items() if name not in (*_INSTRUCTIONS, *_MESSAGES)}
+    return {name: each for name, each in object_at(body).items() if name not in (*_INSTRUCTIONS, *_MESSAGES)}
 
 
 def reply_of(events: Sequence[object]) -> list[Message]:
     """Returns the messages in an answer, given as the events of its stream or as one whole body."""
     pieces: dict[object, list[Part]] = {}
-    for event in map(_object, events):
-        if output := _object(event.get("response") or event).get("output"):  # Responses repeats it all at its end
-            items = _items(_object(output).get("message", output))
+    for event in map(object_at, events):
+        if output := object_at(event.get("response") or event).get("output"):  # Responses repeats it at its end
+            items = _items(object_at(output).get("message", output))
             return [Message("assistant", [part for each in items for part in _message(each, "").parts])]
         for place, part in _pieces(event):
             pieces.setdefault(place, []).append(part)
@@ -78,19 +79,19 @@ def reply_of(events: Sequence[object]) -> list[Message]:
 
 def _pieces(event: Json) -> Iterator[tuple[object, Part]]:
     """Yields the parts of an event, each with a place that is the same for all pieces of one part."""
-    for choice in map(_object, _items(event.get("choices") or event.get("candidates"))):
+    for choice in map(object_at, _items(event.get("choices") or event.get("candidates"))):
         message = choice.get("delta") or choice.get("message") or choice.get("content") or choice.get("text")
-        indexes = iter([_object(each).get("index") for each in _items(_object(message).get("tool_calls"))])
+        indexes = iter([object_at(each).get("index") for each in _items(object_at(message).get("tool_calls"))])
         for part in _message(message, "", is_piece="delta" in choice).parts:
             index = next(indexes, None) if part.kind == "call" else ""
             yield object() if index is None else (str(choice.get("index")), part.kind, str(index)), part
-    block = _object(event.get("contentBlockStart") or event.get("contentBlockDelta") or event)  # Bedrock
-    piece = _object(block.get("content_block") or block.get("start") or block.get("delta"))
+    block = object_at(event.get("contentBlockStart") or event.get("contentBlockDelta") or event)  # Bedrock
+    piece = object_at(block.get("content_block") or block.get("start") or block.get("delta"))
     if (index := block.get("index", block.get("contentBlockIndex"))) is not None and "signature" not in piece:
         piece = {"function": {"arguments": piece["partial_json"]}} if "partial_json" in piece else piece
         yield from ((str(index), part) for part in _parts(piece, is_piece=True))
     whole = event.get("message") or event.get("response") or (event if "content" in event else None)
-    for part in _message(whole, "").parts if isinstance(whole, str) or "content" in _object(whole) else ():
+    for part in _message(whole, "").parts if isinstance(whole, str) or "content" in object_at(whole) else ():
         yield part.kind if "done" in event and part.kind != "call" else object(), part  # Ollama streams these
 
 
@@ -113,10 +114,10 @@ def _message(value: object, role: str, *, is_piece: bool = False) -> Message:
 
 def _parts(content: object, *, is_piece: bool = False) -> Iterator[Part]:
     for item in filter(None, _items(content)):
-        block = _object(item)
+        block = object_at(item)
         kind, text = str(block.get("type")), item if isinstance(item, str) else block.get("text")
-        call = next((_object(block[name]) for name in _CALLS if name in block), None)
-        result = next((_object(block[name]) for name in _RESULTS if name in block), None)
+        call = next((object_at(block[name]) for name in _CALLS if name in block), None)
+        result = next((object_at(block[name]) for name in _RESULTS if name in block), None)
         if isinstance(text, str):
             yield Part("thinking" if block.get("thought") else "text", text)
         elif call is not None or kind in ("tool_use", "function_call"):
@@ -139,7 +140,3 @@ def _parts(content: object, *, is_piece: bool = False) -> Iterator[Part]:
 
 def _items(value: object) -> list[Any]:
     return value if isinstance(value, list) else [] if value is None else [value]
-
-
-def _object(value: object) -> Json:
-    return value if isinstance(value, dict) else {}

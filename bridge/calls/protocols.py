@@ -39,21 +39,14 @@ class StreamEnd:
 
 def is_complete(api: Api, content_type: str, answer: bytes) -> bool:
     """Returns whether an answer that ended without a transport error is whole."""
-    return _read(api, content_type, answer).complete
+    return AnswerReader.of_whole(api, None, content_type, answer).complete
 
 
 def usage(api: Api, content_type: str, answer: bytes) -> Usage:
     """Returns the usage that an answer reports."""
-    return _read(api, content_type, answer).usage
+    return AnswerReader.of_whole(api, None, content_type, answer).usage
 
 
 def with_request_id(api: Api, body: object, content_type: str, answer: bytes) -> bytes:
     """Returns a recorded MCP result as the answer to the request ``body``."""
     return with_ids(api, (), request_ids(body), content_type, answer) if api is Api.MCP_CALL else answer
-
-
-def _read(api: Api, content_type: str, answer: bytes) -> AnswerReader:
-    reader = AnswerReader(api, None, content_type)
-    reader.feed(answer)
-    reader.finish()
-    return reader

@@ -96,11 +96,12 @@ class Spend:
 
     Attributes:
         position: that of the last entry given to ``apply_entries``.
+        saved: the cost that the replayed calls would have had.
     """
 
     def __init__(self, prices: PriceList) -> None:
         self.position, self._prices = 0, prices
-        self._spent = self._saved = Cost()
+        self._spent = self.saved = Cost()
         self._last: dict[int, Cost] = {}  # by call, while its stream may be stored again
         self._unknown = ""
 
@@ -108,11 +109,6 @@ class Spend:
     def spent(self) -> Cost:
         """The cost of the live calls."""
         return Cost.total((self._spent, *self._last.values()))
-
-    @property
-    def saved(self) -> Cost:
-        """The cost that the replayed calls would have had."""
-        return self._saved
 
     def apply_entries(self, entries: Iterable[Entry]) -> None:
         """Applies the next entries of a journal."""
@@ -126,7 +122,7 @@ class Spend:
         if (cost := cost_of(body, at, self._prices)) is None:
             return
         if body["phase"] == CallPhase.REPLAYED:
-            self._saved = Cost.total((self._saved, cost))
+            self.saved = Cost.total((self.saved, cost))
             return
         earlier, meter = self._last.pop(body["call"], Cost()), body.get("meter", {})
         if "again" not in body:

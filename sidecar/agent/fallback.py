@@ -106,9 +106,6 @@ class _FallbackRun:
         self.end: RunEnd | None = None
         self._fallback, self._run, self._request = fallback, first, request
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._run, name)
-
     async def batches(self) -> AsyncIterator[list[Json]]:
         """Yields event batches from the first interface that recognises the request."""
         fallback, first, view = self._fallback, self._run, self._fallback.view

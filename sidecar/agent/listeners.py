@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
-from urllib.parse import urlsplit
 
 import psutil
 
+from sidecar.agent.address import split_address
 from sidecar.config.options import is_loopback
 
 
@@ -28,7 +28,7 @@ def listening_processes(url: str, born_before: float | None = None) -> frozenset
     A process that shuts down closes this socket first, and one that reuses its pid is not equal to it. With
     ``born_before`` (see ``process_clock``) only the youngest is returned, and only if it started before then.
     """
-    address = urlsplit(url if "//" in url else f"//{url}")  # a gRPC address has no scheme
+    address = split_address(url)  # a gRPC address has no scheme
     if not is_loopback(address.hostname or ""):
         return frozenset()
     found = _youngest_first(address.port or (443 if address.scheme == "https" else 80))

@@ -18,7 +18,7 @@ from functools import lru_cache
 from urllib.parse import urljoin, urlsplit
 
 from bridge.calls.apis import is_model_path
-from sidecar.proxy.messages import Request, Response, UpstreamFailed
+from sidecar.proxy.messages import Request, Response, UpstreamFailed, without
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Routes, split_target
 from sidecar.resources import memory
 from sidecar.util.background import begin, cancel_and_wait
@@ -154,7 +154,7 @@ def _may_link(request: Request, response: Response) -> bool:
     return not (
         request.method == "HEAD"
         or response.status in (101, 204, 304)
-        or not _TEXT.match(dict(response.headers).get("content-type", ""))
+        or not _TEXT.match(response.header("content-type"))
         or any(_VERBATIM.fullmatch(name) for name, _ in response.headers)
         or (
             request.method == "POST"
@@ -224,14 +224,15 @@ async def _translated(replacer: _Replacer, response: Response, body: _ReadAheadB
             and length == str(len(body.ahead))
         ):
             body.ahead = bytearray(changed)
-            headers = [each for each in response.headers if each[0] not in ("content-length", "content-encoding")]
+            headers = without(response.headers, "content-length", "content-encoding")
             return Response(response.status, [*headers, ("content-length", str(len(changed)))], body.chunks())
         if content is None or changed == content:
             return replace(response, body=body.chunks())
     chunks = replacer.stream(_decode(body.chunks(), encoding))
     dropped = ("content-length",) if encoding == "gzip" else ("content-length", "content-encoding")
-    headers = [each for each in response.headers if each[0] not in dropped]
-    return Response(response.status, headers, _gzip(chunks) if encoding == "gzip" else chunks)
+    return Response(
+        response.status, without(response.headers, *dropped), _gzip(chunks) if encoding == "gzip" else chunks
+    )
 
 
 async def _decode(chunks: AsyncIterator[bytes], encoding: str) -> AsyncIterator[bytes]:

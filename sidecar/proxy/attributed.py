@@ -23,7 +23,7 @@ from sidecar.proxy import local_output
 from sidecar.proxy.children import ChildCall, with_aliases
 from sidecar.proxy.exchange import Exchange, Exchanges, SessionLost
 from sidecar.proxy.journal import CallJournal, CallRefused, fenced, in_review
-from sidecar.proxy.messages import AnswerUnusable, Reply, Request, Response, Send, single_chunk
+from sidecar.proxy.messages import AnswerUnusable, Reply, Request, Response, Send, single_chunk, without
 from sidecar.records import Json
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.runs import CallFiles
@@ -193,7 +193,7 @@ class AttributedCall:
         # Another host's client may lack the library for an encoding.
         is_unreadable = encoding in ("br", "zstd") and encoding not in sent.get("accept-encoding", "")
         if changed != plain or is_unreadable:
-            headers, content = [each for each in headers if each[0] != "content-encoding"], changed
+            headers, content = without(headers, "content-encoding"), changed
         if self._request.method != "HEAD" and answer["status"] not in (
             HTTPStatus.NO_CONTENT,
             HTTPStatus.NOT_MODIFIED,

@@ -10,7 +10,7 @@ from bridge.calls.answers import AnswerReader
 from bridge.calls.keys import FUNCTIONS, Call
 from bridge.calls.storage import stored_answer
 from bridge.jsontext import write
-from sidecar.proxy.messages import OMITTED_HEADER, Request, Response
+from sidecar.proxy.messages import OMITTED_HEADER, Request, Response, without
 from sidecar.records import Json
 from sidecar.util.background import cancel_and_wait
 from sidecar.util.encoding import Decoder, Undecodable
@@ -126,5 +126,5 @@ class Capture:
         elif not self.ended and EVENT_STREAM in self._content_type and not content.endswith((b"\n\n", b"\n\r\n")):
             content += b"\n\n"  # some clients drop an event without its blank line
         if self._is_resumed or not self.ended:  # half a compressed stream cannot be read
-            headers, raw = [each for each in headers if each[0] != "content-encoding"], content
+            headers, raw = without(headers, "content-encoding"), content
         return stored_answer(self._call, self._request.path, dict(self._request.headers), headers, raw, content)

@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections import OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -21,6 +20,7 @@ from bridge.calls.children import CHILD_HIDDEN, GROUP_HEADER, PARENT_HEADER, Par
 from bridge.calls.streams import decoded as parsed
 from sidecar.proxy.capture import EVENT_STREAM, Chunks
 from sidecar.proxy.messages import Request, Response, Send, UpstreamFailed, with_header
+from sidecar.runtime.runs import Run
 from sidecar.util.caches import BoundedDict
 
 RESUME_HEADER = "last-event-id"
@@ -49,7 +49,7 @@ class ChildSidecars:
     """
 
     def __init__(self, first_contact_s: float) -> None:
-        self._groups: OrderedDict[str, tuple[float, str]] = OrderedDict()
+        self._groups = BoundedDict[str, tuple[float, str]](PROBES_MAX)
         self._first_contact_s, self._silent_since = first_contact_s, BoundedDict[str, float](PROBES_MAX)
 
     async def group_at(self, request: Request, send: Send, *, is_fresh: bool = False) -> str | None:
@@ -103,8 +103,6 @@ class ChildSidecars:
         for key in (url, urlsplit(url).netloc):
             if probed_at >= self._groups.get(key, (probed_at,))[0]:
                 self._groups[key] = probed_at, group
-        while len(self._groups) > PROBES_MAX:
-            self._groups.popitem(last=False)
 
     def group_of_server(self, url: str) -> str:
         """Returns the group that was last found at a URL's host and port, or ""."""
@@ -122,18 +120,18 @@ class SidecarRequest:
         sidecars: see ``ChildSidecars``.
         group: that of the sidecar. No other server gets the request a second time.
         send: sends it once.
-        is_wanted: returns whether the parent's run still needs the answer.
+        run: the parent's. The request is given up when that no longer needs the answer.
         streams: the request asks for a stream of events.
         as_first: the message with the credentials that began its child, if the request has others. A refreshed
             token may show the child only once its agent has it.
     """
 
     def __init__(
-        self, sidecars: ChildSidecars, group: str, send: Send, is_wanted: Callable[[], bool], *, streams: bool,
+        self, sidecars: ChildSidecars, group: str, send: Send, run: Run, *, streams: bool,
         as_first: Request | None = None,
     ) -> None:  # fmt: skip
         self._as_first = as_first
-        self._sidecars, self._group, self._send, self._is_wanted = sidecars, group, send, is_wanted
+        self._sidecars, self._group, self._send, self._run = sidecars, group, send, run
         self._streams, self._has_failed, self._is_last_try = streams, False, False
         self._head: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         self._deadline, self._pause_s = float("inf"), POLL_FIRST_S
@@ -159,7 +157,7 @@ class SidecarRequest:
     async def await_sidecar(self, request: Request) -> bool:
         """Waits until the request's address answers again. Returns whether it still has the same group."""
         self._deadline = min(self._deadline, time.monotonic() + OUTAGE_S)
-        while self._is_wanted() and time.monotonic() < self._deadline:
+        while self._run.is_wanted and time.monotonic() < self._deadline:
             if (group := await self._sidecars.group_at(request, self._send, is_fresh=True)) is not None:
                 return group == self._group
             await self._pause()
@@ -208,7 +206,7 @@ class SidecarRequest:
 
     async def _pieces(self, response: Response) -> AsyncIterator[bytes]:
         """Yields the parts of one try's answer that the agent has not had, and that no later try would repeat."""
-        content_type = dict(response.headers).get("content-type", "")
+        content_type = response.header("content-type")
         is_stream = EVENT_STREAM in content_type
         is_a2a = is_stream or ("json" in content_type and "problem" not in content_type)
         if response.status in UNAVAILABLE and not is_a2a:
@@ -233,7 +231,7 @@ class SidecarRequest:
 
     def _fits_head(self, status: int, *, is_stream: bool) -> bool:
         head = self._head.result()
-        return (status, is_stream) == (head.status, EVENT_STREAM in dict(head.headers).get("content-type", ""))
+        return (status, is_stream) == (head.status, EVENT_STREAM in head.header("content-type"))
 
 
 async def events_of(body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:

@@ -44,7 +44,16 @@ from sidecar.proxy.child_sidecars import (
     value_of,
 )
 from sidecar.proxy.journal import CallJournal, CallRefused
-from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, single_chunk, with_header
+from sidecar.proxy.messages import (
+    Reply,
+    Request,
+    Response,
+    Send,
+    UpstreamFailed,
+    single_chunk,
+    with_header,
+    without,
+)
 from sidecar.records import Json
 from sidecar.runtime.runs import Run
 from sidecar.util.encoding import Decoder, Undecodable
@@ -79,9 +88,9 @@ class Children:
         if call.is_subscription and (child := _subscribed_child(call, request, journal)):
             send = partial(_subscribe, send, journal, child, next(iter(request_ids(call.body)), None))
             if group := child["group"]:
-                send = SidecarRequest(self.sidecars, group, send, lambda: journal.run.is_wanted, streams=True).send
+                send = SidecarRequest(self.sidecars, group, send, journal.run, streams=True).send
         elif is_read and is_of_agent and (group := self.sidecars.group_of_server(request.url)):
-            send = SidecarRequest(self.sidecars, group, send, lambda: journal.run.is_wanted, streams=False).send
+            send = SidecarRequest(self.sidecars, group, send, journal.run, streams=False).send
         elif is_read and _CARD_PATH in request.path:
             send = partial(self._fetch_card, send, journal.run)
         is_tracked = call.may_be_a2a and journal.ledger is not None and call.target in journal.ledger.child_targets
@@ -96,7 +105,7 @@ class Children:
                 response = await stack.enter_async_context(send(request))
             if response is None or response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 if group := await self.sidecars.group_at(request, send):
-                    send = SidecarRequest(self.sidecars, group, send, lambda: run.is_wanted, streams=False).send
+                    send = SidecarRequest(self.sidecars, group, send, run, streams=False).send
                 if group or response is None:
                     response = await stack.enter_async_context(send(request))
             yield response
@@ -176,9 +185,8 @@ class ChildCall:
         message, request = self._message, self._request
         message_id, context = intent["message_ids"]
         if (message_id, context) != (message.message_id, message.context):
-            headers = [each for each in request.headers if each[0] != "content-encoding"]
             body = write(message.with_ids(self._call.body, message_id, context))
-            request = replace(request, headers=headers, body=body)
+            request = replace(request, headers=without(request.headers, "content-encoding"), body=body)
             self._message = message._replace(message_id=message_id, context=context)
         self._parent = self._parent._replace(call=intent["call"], depth=self._depth)
         request = with_header(request, PARENT_HEADER, self._parent.header())
@@ -210,9 +218,7 @@ class ChildCall:
 
     def _to_sidecar(self, group: str, as_first: Request | None = None) -> SidecarRequest:
         run, streams = self._journal.run, self._message.streams
-        return SidecarRequest(
-            self._shared.sidecars, group, self._send, lambda: run.is_wanted, streams=streams, as_first=as_first
-        )
+        return SidecarRequest(self._shared.sidecars, group, self._send, run, streams=streams, as_first=as_first)
 
     def _as_first(self, request: Request) -> Request | None:
         if self._first is None:
@@ -289,7 +295,7 @@ async def _subscribe(
 ) -> AsyncIterator[Response]:
     """Subscribes to a child. A2A refuses that once it has ended, so then the events are made from its Task."""
     async with send(with_header(request, "accept-encoding", "identity")) as response:
-        is_stream = EVENT_STREAM in dict(response.headers).get("content-type", "")
+        is_stream = EVENT_STREAM in response.header("content-type")
         pieces = events_of(response.body) if is_stream else value_of(response.body)
         first = await anext(pieces)
 
@@ -313,7 +319,7 @@ async def _subscribe(
 
 def _credentials(request: Request) -> list[tuple[str, str]]:
     """Returns the headers of a message that another request about its task needs."""
-    return [each for each in request.headers if each[0] not in (*_MESSAGE_ONLY_HEADERS, PARENT_HEADER)]
+    return without(request.headers, *_MESSAGE_ONLY_HEADERS, PARENT_HEADER)
 
 
 def _secrets(url: str, headers: Iterable[tuple[str, str]]) -> Pairs:
@@ -321,7 +327,7 @@ def _secrets(url: str, headers: Iterable[tuple[str, str]]) -> Pairs:
 
 
 async def _read_body(response: Response) -> bytes:
-    decoder, content = Decoder(dict(response.headers).get("content-encoding", ""), TASK_BYTES_MAX), bytearray()
+    decoder, content = Decoder(response.header("content-encoding"), TASK_BYTES_MAX), bytearray()
     try:
         async for chunk in response.body:
             content += decoder.decode(chunk)
@@ -339,7 +345,7 @@ def observed(response: Response, note: Callable[[Progress], Awaitable[None]], ru
     is_json = by_name.get("content-type", "").partition(";")[0].strip().endswith(("/json", "+json"))
     if not (run.may_wait_for_slot and is_json and "content-encoding" not in by_name):
         return replace(response, body=_observed_chunks(response, note, run))
-    headers = [each for each in response.headers if each[0] != "content-length"]  # makes room for keep-alives
+    headers = without(response.headers, "content-length")  # makes room for keep-alives
     return Response(response.status, headers, _observed_value(response, note, run))
 
 
@@ -431,7 +437,7 @@ def with_aliases(reply: Reply, aliases: dict[str, str]) -> Reply:
 
     async def translated_reply(response: Response) -> None:
         by_name = dict(response.headers)
-        headers = [each for each in response.headers if each[0] not in ("content-length", "content-encoding")]
+        headers = without(response.headers, "content-length", "content-encoding")
         body = single_chunk(await _read_body(response)) if "content-encoding" in by_name else response.body
         pieces = events_of(body) if EVENT_STREAM in by_name.get("content-type", "") else value_of(body)
         await reply(Response(response.status, headers, (translated(each) async for each in pieces)))

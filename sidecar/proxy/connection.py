@@ -97,7 +97,9 @@ class Connection:
         """Writes a response chunk by chunk. If its body raises, the response stays unfinished."""
         await self._send(envelope.response_head(response))
         if envelope.switched is not None:
-            await self.splice(envelope.switched)
+            server, first_bytes = envelope.switched
+            await self._write(first_bytes)
+            await self.splice(server)
             return
         async for chunk in response.body:
             if chunk and self._method != b"HEAD" and response.status not in (204, 304):

@@ -41,7 +41,8 @@ class Envelope:
         upgrade: the protocol that the agent wants to switch to, or "". An offer of HTTP/2 or TLS is ignored.
         upload: yields the body, if ``Request.body`` does not hold it.
         trust: the path of the CAs that the agent's client trusts, ``none`` if it verifies nothing, or "".
-        switched: the connection to the upstream, once that has agreed to the upgrade.
+        switched: the connection to the upstream, once that has agreed to the upgrade, and the bytes that came
+            with its head.
     """
 
     def __init__(self, request: h11.Request) -> None:
@@ -54,7 +55,7 @@ class Envelope:
         self.upgrade = upgrade if _UPGRADES.match(upgrade) else ""
         self.upload: Callable[[], AsyncIterator[bytes]] | None = None
         self.trust = ""
-        self.switched: Streams | None = None
+        self.switched: tuple[Streams, bytes] | None = None
 
     @property
     def declared_bytes(self) -> int | None:

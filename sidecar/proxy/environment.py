@@ -14,7 +14,6 @@ from urllib.parse import urlsplit
 
 import certifi
 
-from sidecar import hook
 from sidecar.config.recording import RecordedHost, RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.proxy.credentials import ProxyCredentials
@@ -203,11 +202,6 @@ def restorable(changes: Mapping[str, str], env: Mapping[str, str]) -> dict[str, 
 
 # -----------------------------------------------------------------------------------------------------------------
 # The port as an HTTP proxy.
-
-
-def hook_variables(routes: Routes, credentials: ProxyCredentials, env: Mapping[str, str]) -> dict[str, str]:
-    """Returns the variables that load the hook, and give it the proxy's address and the recorded hosts."""
-    return hook.environment(env) | proxy_of_hook(routes, credentials)
 
 
 def proxy_of_hook(routes: Routes, credentials: ProxyCredentials) -> dict[str, str]:

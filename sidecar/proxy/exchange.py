@@ -25,7 +25,7 @@ from sidecar.proxy.capture import EVENT_STREAM, Capture, Chunks
 from sidecar.proxy.child_sidecars import RESUME_HEADER
 from sidecar.proxy.children import ChildCall, Children
 from sidecar.proxy.journal import CallJournal, CallRefused, fenced
-from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, with_header
+from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, with_header, without
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.runs import CALL_WAIT_S, POLL_S
@@ -152,8 +152,9 @@ class Exchange:
             if status in (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND) and not self._is_resumable:
                 self._note(Outcome.FAILED, {"status": status})
                 raise SessionLost
-            headers = [each for each in response.headers if each[0] != SESSION_HEADER]
-            response = replace(response, headers=headers)  # the client would adopt it
+            response = replace(
+                response, headers=without(response.headers, SESSION_HEADER)
+            )  # the client would adopt it
         key_in_use = self._in_doubt or recording.effect is Effect.IDEMPOTENT
         if (outcome := outcome_of(call.api, status, key_may_be_in_use=key_in_use)) is not Outcome.ANSWERED:
             if not (self._is_resumable and self._park()):  # the client may try to resume again

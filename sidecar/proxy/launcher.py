@@ -19,7 +19,6 @@ from sidecar.config.recording import RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.environment import (
-    hook_variables,
     proxy_of_hook,
     proxy_variables,
     route_variables,
@@ -100,7 +99,8 @@ def exec_environment(
         **env,
         **route_variables(record, env, fingerprints),
         **(proxy_variables(routes, credentials, env) if record.hosts else {}),
-        **hook_variables(routes, credentials, env),
+        **hook.environment(env),
+        **proxy_of_hook(routes, credentials),
     }
 
 

@@ -62,6 +62,10 @@ class Response:
     headers: Headers
     body: AsyncIterator[bytes]
 
+    def header(self, name: str) -> str:
+        """Returns the last value of a header, or ""."""
+        return dict(self.headers).get(name, "")
+
 
 class UpstreamFailed(Exception):
     """The upstream gave no answer, or cut it off.
@@ -128,6 +132,11 @@ class Recorder(Protocol):
         """Returns the fresh values that earlier runs of a task used, for the run with this token."""
 
 
+def without(headers: Headers, *names: str) -> list[tuple[str, str]]:
+    """Returns the headers that have none of these names."""
+    return [each for each in headers if each[0] not in names]
+
+
 def with_header(request: Request, name: str, value: str) -> Request:
     """Returns a request with one header set, in its old place if it had one."""
     headers = [(each, value if each == name else old) for each, old in request.headers]
@@ -147,8 +156,7 @@ async def forward(request: Request, send: Send, reply: Reply) -> None:
     """
 
     async def relay() -> None:
-        headers = [each for each in request.headers if each[0] not in OWN_HEADERS]
-        async with send(replace(request, headers=headers)) as response:
+        async with send(replace(request, headers=without(request.headers, *OWN_HEADERS))) as response:
             await reply(response)
 
     if not await finishes_before(relay(), request.hung_up.wait()):

@@ -38,6 +38,7 @@ from sidecar.proxy.messages import (
     forward,
     single_chunk,
     with_header,
+    without,
 )
 from sidecar.proxy.unattributed import OwnedJournalOf, UnattributedEffects
 from sidecar.runtime.environment import Environment
@@ -90,7 +91,7 @@ class JournalRecorder:
         if FUNCTION_TOKEN.fullmatch(function):
             del headers[RUN_HEADER]
         call = self._describe(request, headers)
-        request = replace(request, headers=[each for each in request.headers if each[0] not in OWN_HEADERS])
+        request = replace(request, headers=without(request.headers, *OWN_HEADERS))
         try:
             if self._lease.superseded:
                 raise fenced()
@@ -226,9 +227,7 @@ class JournalRecorder:
                     request.url, dict(request.headers), call.body, parse(content), self._issued
                 )
         else:
-            reader = AnswerReader(Api.MCP_CALL, call.body, content_type)
-            reader.feed(content)
-            reader.finish()
+            reader = AnswerReader.of_whole(Api.MCP_CALL, call.body, content_type, content)
             known = self._read_only.setdefault(_server(request), set())
             with suppress(AttributeError, LookupError, TypeError):
                 for tool in (reader.result or {})["result"]["tools"]:

@@ -140,10 +140,11 @@ def split_target(target: str, host_header: str) -> tuple[Origin, str]:
     raise Refusal(400, "proxy_bad_request", "the request's target is neither a path nor an HTTP address")
 
 
+@dataclass(frozen=True, slots=True)
 class Routes:
     """The upstreams that one proxy serves.
 
-    Args:
+    Attributes:
         upstreams: each route's URL, by name.
         hosts: the hosts that are recorded when the port is used as a proxy.
         port: the proxy's own port.
@@ -151,17 +152,11 @@ class Routes:
         prefix: the secret segment with which the path of every route begins, or "".
     """
 
-    def __init__(
-        self, upstreams: Mapping[str, str], hosts: Sequence[RecordedHost], port: int,
-        excepted: Sequence[RecordedHost] = (), prefix: str = "",
-    ) -> None:  # fmt: skip
-        self.upstreams, self.hosts, self.port, self.excepted, self.prefix = (
-            upstreams,
-            hosts,
-            port,
-            excepted,
-            prefix,
-        )
+    upstreams: Mapping[str, str]
+    hosts: Sequence[RecordedHost]
+    port: int
+    excepted: Sequence[RecordedHost] = ()
+    prefix: str = ""
 
     def is_own(self, origin: Origin) -> bool:
         """Whether an address is the proxy's own."""

@@ -16,6 +16,7 @@ from urllib.parse import parse_qsl
 import h11
 
 from bridge.jsontext import write
+from sidecar import hook
 from sidecar.config import Config
 from sidecar.config.options import is_loopback
 from sidecar.errors import ConfigError
@@ -106,7 +107,8 @@ class ProxyServer:
             **named,
             **environment.restorable(others, env),
             **environment.proxy_variables(routes, credentials, env),
-            **environment.hook_variables(routes, credentials, env),
+            **hook.environment(env),
+            **environment.proxy_of_hook(routes, credentials),
             **({"DHP_PROXY_OFFLINE": "1", "NO_PROXY": "", "no_proxy": ""} if self.config.offline else {}),
         }
 

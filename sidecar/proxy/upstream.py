@@ -67,26 +67,10 @@ class _Link:
             text = f"the upstream {name} cut its answer off: {type(error).__name__}"
             raise UpstreamFailed(text, sent=True) from None
 
-    def switched(self) -> Streams:
-        """Returns the connection after an upgrade, with the bytes that came with the server's head."""
-        return _Prefixed(self.http.trailing_data[0], self.reader), self.writer
-
     async def _next_event(self) -> object:
         while (event := self.http.next_event()) is h11.NEED_DATA:
             self.http.receive_data(await self.reader.read(READ_BYTES))
         return event
-
-
-class _Prefixed(asyncio.StreamReader):
-    """Some bytes, and then those of another stream."""
-
-    def __init__(self, first: bytes, rest: asyncio.StreamReader) -> None:
-        super().__init__()
-        self._first, self._rest = first, rest
-
-    async def read(self, n: int = -1) -> bytes:
-        first, self._first = self._first, b""
-        return first or await self._rest.read(n)
 
 
 class UpstreamClient:
@@ -132,7 +116,7 @@ class UpstreamClient:
                 text = f"the upstream {request.target} gave no answer: {type(error).__name__}"
                 raise UpstreamFailed(text, sent=True) from None
             if answer.status_code == HTTPStatus.SWITCHING_PROTOCOLS:
-                envelope.switched = link.switched()
+                envelope.switched = (link.reader, link.writer), link.http.trailing_data[0]
             yield Response(answer.status_code, envelope.answered(answer), link.body(request.target))
         finally:
             self._release(server, link)

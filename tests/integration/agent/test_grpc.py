@@ -41,7 +41,7 @@ def binding(port: int, agent: str = "http://127.0.0.1:1", **settings: Any) -> Gr
         ],
         "capabilities": {"streaming": True},
     }
-    wire = AgentHttpClient(AgentAddress.parse(agent), AgentSettings(**settings), {"Authorization": "Bearer own"})
+    wire = AgentHttpClient(AgentAddress.parse(agent), AgentSettings(**settings))
     return GrpcBinding(wire, read_card(card))
 
 
@@ -76,7 +76,7 @@ async def test_requests_and_answers() -> None:
     port = free_port()
     async with serving(port, SendStreamingMessage=stream, GetTask=get):
         asked = binding(port)
-        given = {"traceparent": "00-1", "X-Odd": "é", "A2A-Extensions": "urn:x"}
+        given = {"traceparent": "00-1", "Authorization": "Bearer own", "X-Odd": "é", "A2A-Extensions": "urn:x"}
         run = asked.stream("SendStreamingMessage", PARAMS, given, ends.append)
         assert [next(iter(each)) for each in await drain(run)] == ["task", "statusUpdate"]
         assert [run.end] == ends == [RunEnd(EndKind.CLEAN)]
