@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
 from bridge.consensus.tombstone import Tombstone
-from sidecar.cluster.membership.rebalance import MOVE
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.store import ClusterStore
 from sidecar.errors import ErasurePending, PeerUnavailable, StoreError
@@ -28,9 +27,6 @@ ERASE = "erase"
 
 POLL_S = 1.0
 ERASE_S = READERS_S + 8
-
-Orders = Mapping[str, Callable[[bytes], Awaitable[bytes | None]]]
-"""Handlers for the orders that a peer may send, by name. Each takes the payload."""
 
 
 class ErasurePropagator:
@@ -66,10 +62,6 @@ class ErasurePropagator:
             raise pending[0]
         return sorted(link.url for link, failure in zip(links, failures, strict=True) if failure)
 
-    def orders(self, move: Callable[[str], Awaitable[None]]) -> Orders:
-        """Returns the handlers for peers' orders: erase a task, and ``move`` a handoff to new voters."""
-        return {ERASE: self.on_peer_erasure, MOVE: lambda payload: move(payload.decode(errors="replace"))}
-
     async def on_peer_erasure(self, payload: bytes) -> None:
         """Erases locally a task that a peer has erased.
 
@@ -90,12 +82,9 @@ class ErasurePropagator:
                 self._tombstones[task] = Tombstone(task, row.voter.tip)
         while True:
             for link in self._links():
-                for task in (
-                    self._tombstones.keys() - self._confirmed.get(_peer_id(link), set())
-                    if _is_connected_peer(link)
-                    else ()
-                ):
-                    await self._send_erasure(link, self._tombstones[task])
+                if _is_connected_peer(link):
+                    for task in self._tombstones.keys() - self._confirmed.get(_peer_id(link), set()):
+                        await self._send_erasure(link, self._tombstones[task])
             await asyncio.sleep(POLL_S)
 
     async def _erase_locally(self, tombstone: Tombstone) -> None:

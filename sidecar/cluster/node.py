@@ -13,7 +13,7 @@ from bridge.consensus.voterset import Voters, all_voters
 from bridge.journal import Entry
 from sidecar.cluster.cards import GroupCards
 from sidecar.cluster.connections import ID_SHOWN, GuestLinks, PeerConnections, role_of, url_of
-from sidecar.cluster.erasure import ErasurePropagator
+from sidecar.cluster.erasure import ERASE, ErasurePropagator
 from sidecar.cluster.forwarding import InboxForwarder
 from sidecar.cluster.gossip import GossipAdapter, GossipDeps
 from sidecar.cluster.leases import ClusterSessions, LeaseTable
@@ -33,7 +33,7 @@ from sidecar.cluster.membership.nonvoter import (
     NotificationSubscriber,
 )
 from sidecar.cluster.membership.pair import AnyMembers, Pair
-from sidecar.cluster.membership.rebalance import LiveSessions, Rebalancer
+from sidecar.cluster.membership.rebalance import MOVE, LiveSessions, Rebalancer
 from sidecar.cluster.membership.reconfigure import (
     Change,
     LostVoterGuard,
@@ -51,7 +51,7 @@ from sidecar.cluster.requirements import PEER_REQUEST, RequirementExchange
 from sidecar.cluster.rpc.client import RpcClient
 from sidecar.cluster.rpc.server import PeerServer
 from sidecar.cluster.rpc.stub import PeerLink, by_voter
-from sidecar.cluster.service import MisconfigurationDetector, PeerService, ServiceSources
+from sidecar.cluster.service import MisconfigurationDetector, Orders, PeerService
 from sidecar.cluster.startup import Startup
 from sidecar.cluster.status import StatusReporter
 from sidecar.cluster.store import ClusterStore, MemberReads, NonVoterReads, PairReads
@@ -249,10 +249,15 @@ class Cluster:
         misconfig_detector = MisconfigurationDetector(
             self.store.voter_id, lambda: self.members.cluster, self._observer
         )
-        sources = ServiceSources(self._listeners.changes, self.gossip.on_message if self.gossip else None)
-        orders = {**self.erasing.orders(move), **self.extensions}
-        service = PeerService(self._local, self.store, deliver, misconfig_detector, orders, sources)
-        port = PeerServer(service, self._handshake_config, self._observer, on_authenticated=self._on_inbound_peer)
+        orders: Orders = {
+            ERASE: self.erasing.on_peer_erasure,
+            MOVE: lambda payload: move(payload.decode(errors="replace")),
+            **self.extensions,
+        }
+        gossip = self.gossip.on_message if self.gossip else None
+        service = PeerService(self._local, self.store, deliver, misconfig_detector, orders, gossip)
+        handlers = service.handlers(self._listeners.changes)
+        port = PeerServer(handlers, self._handshake_config, self._observer, on_authenticated=self._on_inbound_peer)
         async with asyncio.TaskGroup() as group:
             parts = [self.store.startup.run(), *(link.run_forever() for link in self.links)]
             parts += [port.run_forever(self._listener), self.members.run_forever(self._quorum)]

@@ -7,36 +7,28 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from hashlib import sha256
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 from bridge.consensus.placement import MEMBERS
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused
 from bridge.consensus.session import Renewal
 from bridge.journal import Entry, Tip
-from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
 from sidecar.cluster.connections import CLUSTER_ID, ID_SHOWN
-from sidecar.cluster.erasure import Orders
 from sidecar.cluster.reads.routing import count
-from sidecar.cluster.rpc.messages import (
-    BEHIND_MAX,
-    ROWS_MAX,
-    Page,
-    ReportedSession,
-    TaskCount,
-    TaskPosition,
-    TaskStart,
-    sessions_to_report,
-)
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.rpc.messages import BEHIND_MAX, ROWS_MAX, ReportedSession, TaskPosition, sessions_to_report
+from sidecar.cluster.rpc.server import Handlers
 from sidecar.cluster.store import ClusterStore
 from sidecar.cluster.transport.handshake import Peer
 from sidecar.errors import PeerUnavailable
 from sidecar.ports import Observer
-from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
+from sidecar.records import HandoffRow, SessionCard
 from sidecar.runtime.cards import group_card_key
 from sidecar.store.sqlite.queries import committed_handoffs_page, committed_positions
 from sidecar.store.sqlite.voter import LocalVoter
+from sidecar.util.background import failed_future
 from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
@@ -86,9 +78,7 @@ class MisconfigurationDetector:
             "cluster",
             f"sent the member list of cluster {peer_cluster}, but this is cluster {own_cluster[:ID_SHOWN]}",
         )
-        answer: asyncio.Future[Appended | Refused] = asyncio.get_running_loop().create_future()
-        answer.set_exception(PeerUnavailable("member list refused: it belongs to another cluster"))
-        return answer
+        return failed_future(PeerUnavailable("member list refused: it belongs to another cluster"))
 
     def on_append_done(self, peer: Peer, done: asyncio.Future[Appended | Refused]) -> None:
         """Inspects the voter's reply to a finished append."""
@@ -122,137 +112,116 @@ TAIL_ENTRIES = 500
 TAIL_BYTES = 1 << 20
 
 Deliver = Callable[[str, str, bytes], Awaitable[int]]
+Orders = Mapping[str, Callable[[bytes], Awaitable[bytes | None]]]
+"""Handlers for the orders that a peer may send, by name. Each takes the payload."""
 Gossips = Callable[[str, bytes], bytes]
 
 
-class ServiceSources(NamedTuple):
-    """The sources of data that peers get from outside the store.
-
-    Attributes:
-        changes: streams change notifications for a session (``NotificationPublisher.changes``).
-        gossip: handles a member's gossip message and returns the response; None if gossip is off.
-    """
-
-    changes: Callable[[str], AsyncIterator[str]]
-    gossip: Gossips | None = None
-
-
 class PeerService:
-    """Serves peers' requests from the local voter and store; implements ``rpc.server.Handler``.
+    """Serves peers' requests from the local voter and store. ``stub.PeerLink`` describes the requests.
 
     Args:
         voter: the local voter.
         store: the node's store. Only its local part is read; requests are never passed on to other peers.
         deliver: passes input to a local owner (``InboxConsumer.accept_forwarded``).
         misconfig_detector: reports requests from misconfigured peers.
-        orders: handlers for peers' orders, by kind (``ErasurePropagator.orders``).
-        sources: notifications and gossip.
+        orders: handlers for peers' extension requests, by kind.
+        gossip: handles a member's gossip message and returns the response; None if gossip is off.
     """
 
     def __init__(
         self, voter: LocalVoter, store: ClusterStore, deliver: Deliver,
-        misconfig_detector: MisconfigurationDetector, orders: Orders,
-        sources: ServiceSources,
+        misconfig_detector: MisconfigurationDetector, orders: Orders, gossip: Gossips | None,
     ) -> None:  # fmt: skip
-        self._voter, self._deliver, self._sources = voter, deliver, sources
+        self._voter, self._to_owner, self._to_gossip = voter, deliver, gossip
         self._misconfig_detector, self._orders = misconfig_detector, orders
         self._store, self._sessions = store.local, store.sessions
         self._waiting: dict[str, list[asyncio.Event]] = {}
         store.on_change(self._on_commit)
 
-    async def pre_vote(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
-        """Returns the reply that the local voter would give to a claim, without changing any state."""
+    def handlers(self, changes: Callable[[str], AsyncIterator[str]]) -> Handlers:
+        """Returns the peer port's handlers. ``changes`` streams the change notifications for a session."""
+        handlers, store = Handlers(self._append_soon), self._store
+        handlers.add_call(methods.PRE_VOTE, self._pre_vote)
+        handlers.add_call(methods.CLAIM, self._claim)
+        handlers.add_call(methods.READ_PREFIX, self._read_prefix)
+        handlers.add_call(methods.RENEW, self._renew)
+        handlers.add_call(methods.RELEASE, self._release)
+        handlers.add_call(methods.DELIVER, self._deliver)
+        handlers.add_call(methods.ROW_OF, lambda _, task: store.handoff_row(task))
+        handlers.add_call(methods.VIEW_OF, lambda _, task: store.view(task))
+        handlers.add_call(methods.KEYS_OF, lambda _, key_hash: store.keys(key_hash))
+        handlers.add_call(methods.ENTRIES_OF, lambda _, request: store.entries(*request))
+        handlers.add_call(methods.LIST, lambda _, request: store.list_tasks(*request))
+        handlers.add_call(methods.COUNT_OF, lambda _, request: count(store, request, store.voter_id))
+        handlers.add_call(methods.CARD, lambda _, request: self._card(*request))
+        handlers.add_call(methods.BEHIND, lambda _, positions: self._tasks_ahead(positions))
+        handlers.add_call(methods.TASKS_AFTER, lambda _, after: committed_handoffs_page(store, after, BEHIND_MAX))
+        handlers.add_call(methods.SESSIONS, lambda *_: self._reported_sessions())
+        handlers.add_call(methods.AT_WORK, lambda _, request: self._at_work(*request))
+        handlers.add_call(methods.QUEUE_PAGE, lambda _, query: store.queue_page(query))
+        handlers.add_call(methods.QUEUE_SIZE, lambda _, group: store.queue_size(group))
+        handlers.add_call(methods.GOSSIP, self._gossip)
+        handlers.add_call(methods.EXTENSION, lambda _, request: self._extension(*request))
+        handlers.add_stream(methods.TAIL, lambda _, request: self._tail(*request))
+        handlers.add_stream(methods.CHANGES, lambda peer, _: changes(peer.identity.session))
+        return handlers
+
+    async def _pre_vote(self, peer: Peer, request: tuple[str, Claim]) -> Granted | Refused:
+        to, claim = request
         return self._misconfig_detector.check_reply(peer, await self._voter.pre_vote(claim, recipient=to))
 
-    async def claim(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
-        """Passes a peer's claim to the local voter, which grants or refuses it."""
+    async def _claim(self, peer: Peer, request: tuple[str, Claim]) -> Granted | Refused:
+        to, claim = request
         return self._misconfig_detector.check_reply(peer, await self._voter.claim(claim, recipient=to))
 
-    async def read_prefix(self, peer: Peer, to: str, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
-        """Returns the next chunk of the journal prefix that ends at ``tip``, or None if this voter lacks it."""
+    async def _read_prefix(self, _: Peer, request: tuple[str, str, Tip, int]) -> tuple[Entry, ...] | None:
+        to, task, tip, after = request
         return await self._voter.read_prefix(task, tip, after, recipient=to)
 
-    def append_soon(
-        self, peer: Peer, to: str, append: Append, append_metadata: AppendMetadata
-    ) -> asyncio.Future[Appended | Refused]:
+    def _append_soon(self, peer: Peer, request: methods.AppendRequest) -> asyncio.Future[Appended | Refused]:
         """Queues a peer's append at the local voter, unless it carries another cluster's member list."""
+        to, append, append_metadata = request
         if (foreign := self._misconfig_detector.foreign(peer, append)) is not None:
             return foreign
         answer = self._voter.append_soon(append, append_metadata, recipient=to)
         answer.add_done_callback(lambda done: self._misconfig_detector.on_append_done(peer, done))
         return answer
 
-    async def renew(self, peer: Peer, to: str, renewal: Renewal, card: SessionCard) -> bool:
+    async def _renew(self, peer: Peer, request: tuple[str, Renewal, SessionCard]) -> bool:
         """Renews a lease and returns whether the local voter accepted. A peer may renew only its own session."""
+        to, renewal, card = request
         if not renewal.session == card.session == peer.identity.session:
             return False
         return await self._voter.renew(renewal, card, recipient=to)
 
-    async def release(self, peer: Peer, to: str, renewal: Renewal) -> None:
-        """Records at the local voter that a peer's session has released its lease."""
+    async def _release(self, peer: Peer, request: tuple[str, Renewal]) -> None:
+        _, renewal = request
         if renewal.session == peer.identity.session:
             await self._voter.release(renewal)
 
-    async def deliver(self, peer: Peer, task: str, kind: str, body: bytes) -> bytes:
+    async def _deliver(self, _: Peer, request: tuple[str, str, bytes]) -> bytes:
         """Delivers input to the local owner and returns the resulting journal position in decimal digits."""
-        return b"%d" % await self._deliver(task, kind, body)
+        return b"%d" % await self._to_owner(*request)
 
-    async def row(self, peer: Peer, task: str) -> HandoffRow | None:
-        """Returns the local store's row for a handoff, or None if the handoff is unknown."""
-        return await self._store.handoff_row(task)
-
-    async def view(self, peer: Peer, task: str) -> TaskView | None:
-        """Returns the local store's view of a task, or None if there is none."""
-        return await self._store.view(task)
-
-    async def keys(self, peer: Peer, key_hash: str) -> list[KeyRow]:
-        """Returns the dispatches that the local store has recorded under a message key."""
-        return await self._store.keys(key_hash)
-
-    async def entries(self, peer: Peer, task: str, after: int, limit: int, bytes_max: int) -> Sequence[Entry]:
-        """Returns the local store's committed entries after a position."""
-        return await self._store.entries(task, after, limit, bytes_max)
-
-    async def list_tasks(self, peer: Peer, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
-        """Returns one page of a caller's tasks from the local store."""
-        return await self._store.list_tasks(query, caller, body_max)
-
-    async def count(self, peer: Peer, request: TaskCount) -> int:
-        """Returns the number of a caller's tasks that this voter is responsible for counting."""
-        return await count(self._store, request, self._store.voter_id)
-
-    async def card(self, peer: Peer, group: str, digest: bytes) -> bytes | None:
+    async def _card(self, group: str, digest: bytes) -> bytes | None:
         """Returns the last stored card (``CardStore.save``), or None if it matches ``digest``."""
         card = (await self._store.get_value(group_card_key(group)) or "").encode()
         return card if not card or sha256(card).digest() != digest else None
 
-    async def tasks_ahead(self, peer: Peer, positions: Sequence[TaskPosition]) -> list[str]:
-        """Returns those of the given tasks that the local store has committed further."""
+    async def _tasks_ahead(self, positions: Sequence[TaskPosition]) -> list[str]:
         known = await committed_positions(self._store, [task for task, _ in positions])
         return [task for task, seq in positions if known.get(task, 0) > seq]
 
-    async def tasks_after(self, peer: Peer, after: int) -> Sequence[TaskStart]:
-        """Returns one page of the local store's handoffs with a sequence number above ``after``."""
-        return await committed_handoffs_page(self._store, after, BEHIND_MAX)
-
-    async def sessions(self, peer: Peer) -> Sequence[ReportedSession]:
-        """Returns the sessions of ``ClusterSessions.list``, except those that have long been silent."""
+    async def _reported_sessions(self) -> list[ReportedSession]:
         return sessions_to_report(await self._sessions.list())
 
-    async def at_work(self, peer: Peer, but_of: Sequence[str], promised: str, after: str) -> Sequence[HandoffRow]:
+    async def _at_work(self, but_of: Sequence[str], promised: str, after: str) -> list[HandoffRow]:
         """Returns one page of active local handoffs, leaving out those with nothing committed here."""
         rows = await self._store.handoffs_at_work(but_of, promised)
         return [row for row in rows if row.voter.committed and row.task > after][:ROWS_MAX]
 
-    async def queue_page(self, peer: Peer, query: QueueQuery) -> QueuePage:
-        """Returns the first tasks of some lanes of the queue."""
-        return await self._store.queue_page(query)
-
-    async def queue_size(self, peer: Peer, group: str) -> QueueSize:
-        """Returns the size of a group's queue."""
-        return await self._store.queue_size(group)
-
-    async def tail(self, peer: Peer, task: str, after: int) -> AsyncIterator[Sequence[Entry]]:
+    async def _tail(self, task: str, after: int) -> AsyncIterator[list[Entry]]:
         """Streams committed entries after a position, existing and future."""
         changed = asyncio.Event()
         waiting = self._waiting.setdefault(task, [])
@@ -269,23 +238,17 @@ class PeerService:
             if not waiting:
                 self._waiting.pop(task, None)
 
-    def changes(self, peer: Peer) -> AsyncIterator[str]:
-        """Streams change notifications to a non-voter, starting with every topic."""
-        return self._sources.changes(peer.identity.session)
-
     def _on_commit(self, tasks: frozenset[str] | None, _: bool) -> None:
         for task in list(self._waiting) if tasks is None else tasks:
             for changed in self._waiting.get(task, ()):
                 changed.set()
 
-    async def gossip(self, peer: Peer, payload: bytes) -> bytes:
-        """Handles a peer's gossip message and returns the response, or b"" if there is none."""
-        if self._sources.gossip is None:
+    async def _gossip(self, peer: Peer, payload: bytes) -> bytes:
+        if self._to_gossip is None:
             raise PeerUnavailable("this sidecar does not gossip")
-        return self._sources.gossip(peer.identity.member, payload)
+        return self._to_gossip(peer.identity.member, payload)
 
-    async def extension(self, peer: Peer, kind: str, payload: bytes) -> bytes:
-        """Runs the handler registered for an extension request of this ``kind``, such as an erasure."""
+    async def _extension(self, kind: str, payload: bytes) -> bytes:
         if kind not in self._orders:
             raise PeerUnavailable(f"this sidecar does not support {kind}")
         return await self._orders[kind](payload) or b""

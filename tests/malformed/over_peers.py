@@ -42,32 +42,32 @@ _AMONG = tuple(
 
 def sample_requests(task: str, voter: str) -> list[tuple[methods.RpcMethod[Any, Any], Any]]:
     """One ask of each kind, as a peer makes it; none that could change a task that there is."""
-    claim = methods.ClaimRequest(voter, Claim(_NAMES[0], _FENCE, _FENCE.session))
+    claim = (voter, Claim(_NAMES[0], _FENCE, _FENCE.session))
     begun = chain(genesis(_NAMES[0]), _FENCE, 1, [Draft(Kind.EVENT, b'{"n":1}')])
     append = Append(_NAMES[0], _FENCE, 5, _DIGEST, begun, 0)  # follows on nothing: it is never taken
     renewal, query = Renewal("nonsense", 1, "b" * 32), ListQuery("c", "TASK_STATE_WORKING", 17, 20, (3, task))
     return [
         (methods.PRE_VOTE, claim),
         (methods.CLAIM, claim),
-        (methods.APPEND, methods.AppendRequest(voter, append, _RIDERS)),
-        (methods.READ_PREFIX, methods.PrefixRequest(voter, task, Tip(_FENCE, 7, _DIGEST), 3)),
-        (methods.RENEW, methods.RenewRequest(voter, renewal, _CARD)),
-        (methods.RELEASE, methods.ReleaseRequest(voter, renewal)),
-        (methods.DELIVER, methods.Delivery(_NAMES[0], "input", b'{"input":{}}')),
+        (methods.APPEND, (voter, append, _RIDERS)),
+        (methods.READ_PREFIX, (voter, task, Tip(_FENCE, 7, _DIGEST), 3)),
+        (methods.RENEW, (voter, renewal, _CARD)),
+        (methods.RELEASE, (voter, renewal)),
+        (methods.DELIVER, (_NAMES[0], "input", b'{"input":{}}')),
         (methods.ROW_OF, task),
         (methods.VIEW_OF, task),
         (methods.KEYS_OF, _DIGEST),
-        (methods.ENTRIES_OF, methods.EntriesRequest(task, 0, 9, 9999)),
+        (methods.ENTRIES_OF, (task, 0, 9, 9999)),
         (methods.LIST, TaskQuery(query, Caller(), 1 << 20)),
-        (methods.TAIL, methods.TailRequest(task, 0)),
+        (methods.TAIL, (task, 0)),
         (methods.COUNT_OF, TaskCount(query, Caller(), [voter], [voter])),
-        (methods.CARD, methods.CardRequest("g", b"")),
+        (methods.CARD, ("g", b"")),
         (methods.BEHIND, [(task, 3)]),
         (methods.TASKS_AFTER, 0),
         (methods.SESSIONS, None),
-        (methods.AT_WORK, methods.ActiveHandoffsRequest(["b" * 32], "b" * 32, "")),
+        (methods.AT_WORK, (["b" * 32], "b" * 32, "")),
         (methods.GOSSIP, b"hello"),
-        (methods.EXTENSION, methods.ExtensionRequest("x", b"y")),
+        (methods.EXTENSION, ("x", b"y")),
     ]
 
 

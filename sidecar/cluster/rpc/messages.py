@@ -3,15 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import attrgetter
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
-from msgspec import Meta, field
-from msgspec.structs import astuple
+from msgspec import Meta
 
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
+from bridge.consensus.session import Renewal
 from bridge.journal import NO_FENCE, Entry, Fence, Kind, Tip
-from sidecar.cluster.transport.framing import Codec, Digest, Packed, SafeText, Text, UInt63, unchanged
+from sidecar.cluster.transport.framing import (
+    Codec,
+    Digest,
+    Packed,
+    SafeText,
+    Text,
+    UInt63,
+    array_of,
+    list_of,
+    one_of,
+    optional,
+    struct,
+)
 from sidecar.records import (
     AppendMetadata,
     Caller,
@@ -30,31 +41,13 @@ from sidecar.records import (
 # directions. Hashes are sent as 32 raw bytes. Field types and bounds are validated on decoding.
 
 
-class FencePacked(Packed):
-    """Wire format of a ``Fence``."""
-
-    n: UInt63
-    session: SafeText
-
-    def record(self) -> Fence:
-        """Converts to a ``Fence``."""
-        return Fence(self.n, self.session)
-
-
-class TipPacked(Packed):
-    """Wire format of a ``Tip``."""
-
-    fence: FencePacked
-    seq: UInt63
-    hash: Digest
-
-    def record(self) -> Tip:
-        """Converts to a ``Tip``."""
-        return Tip(self.fence.record(), self.seq, self.hash.hex())
+HASH: Codec[str] = Codec(Digest, bytes.fromhex, bytes.hex)
+FENCE = struct(Fence, n=UInt63, session=SafeText)
+TIP = struct(Tip, fence=FENCE, seq=UInt63, hash=HASH)
 
 
 class EntryPacked(Packed):
-    """Wire format of an ``Entry``: header and body."""
+    """Wire format of an ``Entry``: header and body. Unlike elsewhere, the fence is two fields."""
 
     seq: UInt63
     n: UInt63
@@ -80,132 +73,33 @@ class EntryPacked(Packed):
         )
 
 
-class ClaimPacked(Packed):
-    """Wire format of a ``Claim``."""
-
-    task: SafeText
-    fence: FencePacked
-    candidate: SafeText
-    seen: FencePacked = field(default_factory=lambda: FencePacked(*NO_FENCE))
-
-    def record(self) -> Claim:
-        """Converts to a ``Claim``."""
-        return Claim(self.task, self.fence.record(), self.candidate, self.seen.record())
-
-
-class AppendPacked(Packed):
-    """Wire format of an ``Append``."""
-
-    task: SafeText
-    fence: FencePacked
-    after_seq: UInt63
-    after_hash: Digest
-    entries: list[EntryPacked]
-    committed: UInt63
-
-
-class RenewalPacked(Packed):
-    """Wire format of a lease ``Renewal``."""
-
-    member: Text
-    incarnation: UInt63
-    session: SafeText
-
-
-class GrantedPacked(Packed, tag=1):
-    """Wire format of ``Granted``, the reply to a successful claim."""
-
-    tip: TipPacked
-    committed: UInt63
-
-
-class AppendedPacked(Packed, tag=2):
-    """Wire format of ``Appended``, the reply to a successful append."""
-
-    fence: FencePacked
-    seq: UInt63
-    hash: Digest
-    committed: UInt63
-
-
-class RefusedPacked(Packed, tag=3):
-    """Wire format of ``Refused``, the reply to a rejected claim or append."""
-
-    reason: Refusal
-    promised: FencePacked
-    tip: TipPacked
-    committed: UInt63
-
-
 def pack_entry(entry: Entry) -> object:
     """Packs an entry for encoding."""
     seq, (n, session), kind, at, body_hash, prev, digest, body = entry
     return (seq, n, session, kind, at, bytes.fromhex(body_hash), bytes.fromhex(prev), bytes.fromhex(digest), body)
 
 
-def pack_tip(tip: Tip) -> object:
-    """Packs a tip for encoding."""
-    return (tip.fence, tip.seq, bytes.fromhex(tip.hash))
+def _as_tuple(items: Codec[Any]) -> Codec[tuple[Any, ...]]:
+    return Codec(items.shape, items.pack, lambda packed: tuple(items.unpack(packed)))
 
 
-def pack_entries(entries: Sequence[Entry]) -> object:
-    """Packs entries for encoding."""
-    return [pack_entry(entry) for entry in entries]
-
-
-def pack_append(append: Append) -> object:
-    """Packs an append for encoding."""
-    after_hash, entries = bytes.fromhex(append.after_hash), pack_entries(append.entries)
-    return (append.task, append.fence, append.after_seq, after_hash, entries, append.committed)
-
-
-def unpack_append(packed: AppendPacked) -> Append:
-    """Converts a decoded append to an ``Append``. The voter verifies the hash chain before storing it."""
-    entries, after_hash = [each.record() for each in packed.entries], packed.after_hash.hex()
-    return Append(packed.task, packed.fence.record(), packed.after_seq, after_hash, entries, packed.committed)
-
-
-def _answer_packed(answer: Granted | Appended | Refused) -> object:
-    match answer:
-        case Granted():
-            return (1, pack_tip(answer.tip), answer.committed)
-        case Appended():
-            return (2, answer.fence, answer.seq, bytes.fromhex(answer.hash), answer.committed)
-        case Refused():
-            return (3, answer.reason, answer.promised, pack_tip(answer.tip), answer.committed)
-
-
-def _unpack_refused(packed: RefusedPacked) -> Refused:
-    return Refused(packed.reason, packed.promised.record(), packed.tip.record(), packed.committed)
-
-
-def _claim_answer(packed: GrantedPacked | RefusedPacked) -> Granted | Refused:
-    if isinstance(packed, RefusedPacked):
-        return _unpack_refused(packed)
-    return Granted(packed.tip.record(), packed.committed)
-
-
-def _append_answer(packed: AppendedPacked | RefusedPacked) -> Appended | Refused:
-    if isinstance(packed, RefusedPacked):
-        return _unpack_refused(packed)
-    return Appended(packed.fence.record(), packed.seq, packed.hash.hex(), packed.committed)
-
-
-def _prefix(packed: list[EntryPacked] | None) -> tuple[Entry, ...] | None:
-    return None if packed is None else tuple([each.record() for each in packed])
-
-
-CLAIM_ANSWER: Codec[Granted | Refused] = Codec(GrantedPacked | RefusedPacked, _answer_packed, _claim_answer)
-APPEND_ANSWER: Codec[Appended | Refused] = Codec(AppendedPacked | RefusedPacked, _answer_packed, _append_answer)
-PREFIX: Codec[tuple[Entry, ...] | None] = Codec(
-    list[EntryPacked] | None, lambda entries: None if entries is None else pack_entries(entries), _prefix
+ENTRIES = list_of(Codec(EntryPacked, pack_entry, EntryPacked.record))
+PREFIX = optional(_as_tuple(ENTRIES))
+CLAIM = struct(Claim, task=SafeText, fence=FENCE, candidate=SafeText, seen=(FENCE, NO_FENCE))
+APPEND = struct(
+    Append, task=SafeText, fence=FENCE, after_seq=UInt63, after_hash=HASH, entries=ENTRIES, committed=UInt63
 )
-ENTRIES: Codec[list[Entry]] = Codec(
-    list[EntryPacked], pack_entries, lambda packed: [each.record() for each in packed]
-)
-BOOLEAN: Codec[bool] = Codec(bool, unchanged, unchanged)
-NOTHING: Codec[None] = Codec(None, unchanged, unchanged)
-OPAQUE: Codec[bytes] = Codec(bytes, unchanged, unchanged)
+"""Decoding does not verify the hash chain; the voter does, before it stores the entries."""
+RENEWAL = struct(Renewal, member=Text, incarnation=UInt63, session=SafeText)
+
+_GRANTED = struct(Granted, 1, tip=TIP, committed=UInt63)
+_APPENDED = struct(Appended, 2, fence=FENCE, seq=UInt63, hash=HASH, committed=UInt63)
+_REFUSED = struct(Refused, 3, reason=Refusal, promised=FENCE, tip=TIP, committed=UInt63)
+CLAIM_ANSWER: Codec[Granted | Refused] = one_of({Granted: _GRANTED, Refused: _REFUSED})
+APPEND_ANSWER: Codec[Appended | Refused] = one_of({Appended: _APPENDED, Refused: _REFUSED})
+
+NOTHING: Codec[None] = Codec(None)
+OPAQUE: Codec[bytes] = Codec(bytes)
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -223,125 +117,71 @@ ROWS_MAX = 1000
 """Maximum number of handoff rows in one reply. The rest needs another request."""
 
 
-class KeyPacked(Packed):
-    """Wire format of a ``KeyRow``."""
-
-    key_hash: SafeText
-    generation: UInt63
-    task_id: SafeText
-    intent: Text
-    answered: bool
-
-    def record(self) -> KeyRow:
-        """Converts to a ``KeyRow``."""
-        return KeyRow(*astuple(self))
+def _not_sent(shape: Any, value: object) -> Codec[Any]:
+    """Returns the codec of a field that is always written and read as ``value``."""
+    return Codec(shape, lambda _: value, lambda _: value)
 
 
-class ViewPacked(Packed):
-    """Wire format of a ``TaskView``."""
-
-    task_id: SafeText
-    tenant: str
-    principal: str
-    context_id: str
-    state: SafeText
-    task_state: Text
-    status_at: Int64
-    listed: bool
-    finished: bytes | None
-
-    def record(self) -> TaskView:
-        """Converts to a ``TaskView``."""
-        return TaskView(*astuple(self))
-
-
-class AppendMetadataPacked(Packed):
-    """Wire format of an append's metadata. Inbox ids are omitted, because they are local to the sender."""
-
-    view: ViewPacked | None
-    view_seq: UInt63
-    keys: list[KeyPacked]
-
-
-class CardPacked(Packed):
-    """Wire format of a ``SessionCard``."""
-
-    name: Text
-    session: SafeText
-    incarnation: UInt63
-    group: Text
-    role: SafeText
-    url: Text
-    peer_url: Text
-    ready: bool
-    draining: bool
-    capacity: Int64
-    idle: bool = False
-
-    def record(self) -> SessionCard:
-        """Converts to a ``SessionCard``."""
-        return SessionCard(*astuple(self))
-
-
-class VoterViewPacked(Packed):
-    """Wire format of a ``VoterView``: a voter's state for one handoff."""
-
-    promised: FencePacked
-    tip: TipPacked
-    committed: UInt63
-    granted: FencePacked | None
-    granted_until_ms: UInt63
-    purged: bool
-
-
-class HandoffPacked(Packed):
-    """Wire format of a ``HandoffRow``: a handoff's state without its journal."""
-
-    task: SafeText
-    voter: VoterViewPacked
-    owner: SafeText
-    released: bool
-    terminal: bool
-    state: SafeText
-    task_state: Text
-    status_at: Int64
-
-    def record(self) -> HandoffRow:
-        """Converts to a ``HandoffRow``. The grant is dropped, because its expiry uses the peer's clock."""
-        seen = self.voter
-        tip, promised = seen.tip.record(), seen.promised.record()
-        voter = VoterView(promised, tip, seen.committed, purged=seen.purged)
-        return HandoffRow(
-            self.task, voter, self.owner, self.released, self.terminal, self.state, self.task_state, self.status_at
-        )
-
-
-class CursorPacked(Packed):
-    """Wire format of a pagination cursor."""
-
-    status_at: Int64
-    task: SafeText
-
-
-class QueryPacked(Packed):
-    """Wire format of a listing query and its caller."""
-
-    tenant: str
-    principal: str
-    context_id: str | None
-    task_state: Text | None
-    status_after_ms: Int64 | None
-    page_size: UInt63
-    page_after: CursorPacked | None
-    body_max: UInt63 | None
-
-
-class PagePacked(Packed):
-    """Wire format of one page of a listing."""
-
-    views: list[ViewPacked]
-    total: UInt63
-    next_after: CursorPacked | None
+KEYS = list_of(struct(KeyRow, key_hash=SafeText, generation=UInt63, task_id=SafeText, intent=Text, answered=bool))
+VIEW = struct(
+    TaskView,
+    task_id=SafeText,
+    tenant=str,
+    principal=str,
+    context_id=str,
+    state=SafeText,
+    task_state=Text,
+    status_at=Int64,
+    listed=bool,
+    finished=bytes | None,
+)
+METADATA = struct(AppendMetadata, view=optional(VIEW), view_seq=UInt63, keys=_as_tuple(KEYS))
+"""Inbox ids are omitted, because they are local to the sender."""
+CARD = struct(
+    SessionCard,
+    name=Text,
+    session=SafeText,
+    incarnation=UInt63,
+    group=Text,
+    role=SafeText,
+    url=Text,
+    peer_url=Text,
+    ready=bool,
+    draining=bool,
+    capacity=Int64,
+    idle=(bool, False),
+)
+_VOTER_VIEW = struct(
+    VoterView,
+    promised=FENCE,
+    tip=TIP,
+    committed=UInt63,
+    granted=_not_sent(FENCE.shape | None, None),  # a grant's expiry uses the peer's clock
+    granted_until_ms=_not_sent(UInt63, 0),
+    purged=bool,
+)
+ROW = struct(
+    HandoffRow,
+    task=SafeText,
+    voter=_VOTER_VIEW,
+    owner=SafeText,
+    released=bool,
+    terminal=bool,
+    state=SafeText,
+    task_state=Text,
+    status_at=Int64,
+)
+_CURSOR = optional(array_of(status_at=Int64, task=SafeText))
+_QUERY = array_of(
+    tenant=str,
+    principal=str,
+    context_id=str | None,
+    task_state=Text | None,
+    status_after_ms=Int64 | None,
+    page_size=UInt63,
+    page_after=_CURSOR,
+    body_max=UInt63 | None,
+)
 
 
 class TaskQuery(NamedTuple):
@@ -356,87 +196,20 @@ Page = tuple[list[TaskView], int, tuple[int, str] | None]
 """The result of ``Reads.list_tasks``: views, total count and the next page's cursor."""
 
 
-def pack_metadata(append_metadata: AppendMetadata) -> object:
-    """Packs an append's metadata for encoding."""
-    view = None if append_metadata.view is None else pack_view(append_metadata.view)
-    return (view, append_metadata.view_seq, [pack_key(key) for key in append_metadata.keys])
-
-
-def unpack_metadata(packed: AppendMetadataPacked) -> AppendMetadata:
-    """Converts decoded metadata to ``AppendMetadata``."""
-    view = None if packed.view is None else packed.view.record()
-    return AppendMetadata(view, packed.view_seq, tuple([key.record() for key in packed.keys]))
-
-
-# These wire formats have their records' fields, by the same names and in the same order.
-pack_key = attrgetter(*KeyPacked.__struct_fields__)
-pack_view = attrgetter(*ViewPacked.__struct_fields__)
-pack_card = attrgetter(*CardPacked.__struct_fields__)
-
-
-def _row_packed(row: HandoffRow | None) -> object:
-    if row is None:
-        return None
-    seen = row.voter
-    voter = (seen.promised, pack_tip(seen.tip), seen.committed, None, 0, seen.purged)
-    return (row.task, voter, row.owner, row.released, row.terminal, row.state, row.task_state, row.status_at)
-
-
-def _query_packed(request: TaskQuery) -> object:
+def _pack_query(request: TaskQuery) -> object:
     query, caller, body_max = request
-    return (
-        caller.tenant,
-        caller.principal,
-        query.context_id,
-        query.task_state,
-        query.status_after_ms,
-        query.page_size,
-        query.page_after,
-        body_max,
-    )
+    filters = query.context_id, query.task_state, query.status_after_ms
+    return _QUERY.pack((caller.tenant, caller.principal, *filters, query.page_size, query.page_after, body_max))
 
 
-def _query(packed: QueryPacked) -> TaskQuery:
-    query = ListQuery(
-        packed.context_id,
-        packed.task_state,
-        packed.status_after_ms,
-        max(1, min(packed.page_size, 100)),
-        _cursor(packed.page_after),
-    )
-    return TaskQuery(query, Caller(packed.tenant, packed.principal), packed.body_max)
+def _unpack_query(packed: Packed) -> TaskQuery:
+    tenant, principal, context_id, task_state, status_after_ms, size, after, body_max = _QUERY.unpack(packed)
+    query = ListQuery(context_id, task_state, status_after_ms, max(1, min(size, 100)), after)
+    return TaskQuery(query, Caller(tenant, principal), body_max)
 
 
-def _page(packed: PagePacked) -> Page:
-    return [view.record() for view in packed.views], packed.total, _cursor(packed.next_after)
-
-
-def _cursor(packed: CursorPacked | None) -> tuple[int, str] | None:
-    return None if packed is None else (packed.status_at, packed.task)
-
-
-ROW: Codec[HandoffRow | None] = Codec(
-    HandoffPacked | None, _row_packed, lambda packed: None if packed is None else packed.record()
-)
-ROWS: Codec[list[HandoffRow]] = Codec(
-    Annotated[list[HandoffPacked], Meta(max_length=ROWS_MAX)],
-    lambda rows: [_row_packed(row) for row in rows],
-    lambda packed: [row.record() for row in packed],
-)
-VIEW: Codec[TaskView | None] = Codec(
-    ViewPacked | None,
-    lambda view: None if view is None else pack_view(view),
-    lambda packed: None if packed is None else packed.record(),
-)
-KEYS: Codec[list[KeyRow]] = Codec(
-    list[KeyPacked],
-    lambda keys: [pack_key(key) for key in keys],
-    lambda packed: [key.record() for key in packed],
-)
-QUERY: Codec[TaskQuery] = Codec(QueryPacked, _query_packed, _query)
-PAGE: Codec[Page] = Codec(
-    PagePacked, lambda page: ([pack_view(view) for view in page[0]], page[1], page[2]), _page
-)
+QUERY = Codec(_QUERY.shape, _pack_query, _unpack_query)
+PAGE: Codec[Page] = array_of(views=list_of(VIEW), total=UInt63, next_after=_CURSOR)
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -465,13 +238,6 @@ class ReportedSession(NamedTuple):
     refused: bool = False
 
 
-class _ReportedSession(Packed):
-    card: CardPacked
-    age_ms: UInt63
-    released: bool
-    refused: bool = False
-
-
 def sessions_to_report(rows: Sequence[SessionRow]) -> list[ReportedSession]:
     """Returns the list to send: at most ``SESSIONS_MAX`` sessions that were heard from recently."""
     recent = [row for row in rows if row.age_ms < SILENT_MS][:SESSIONS_MAX]
@@ -485,12 +251,8 @@ def _card(row: SessionRow) -> SessionCard:
     )  # fmt: skip
 
 
-SESSION_REPORTS: Codec[list[ReportedSession]] = Codec(
-    Annotated[list[_ReportedSession], Meta(max_length=SESSIONS_MAX)],
-    lambda every: [(pack_card(each.card), each.age_ms, each.released, each.refused) for each in every],
-    lambda packed: [
-        ReportedSession(each.card.record(), each.age_ms, each.released, each.refused) for each in packed
-    ],
+SESSION_REPORTS = list_of(
+    struct(ReportedSession, card=CARD, age_ms=UInt63, released=bool, refused=(bool, False)), SESSIONS_MAX
 )
 
 
@@ -510,30 +272,9 @@ BEHIND_MAX = 1000
 """Maximum number of handoffs in one request or reply."""
 
 
-class _HandoffPage(Packed):
-    number: UInt63
-    task: SafeText
-    committed: UInt63
-
-
-class _CommitPosition(Packed):
-    task: SafeText
-    committed: UInt63
-
-
-_CommitPositions = Annotated[list[_CommitPosition], Meta(max_length=BEHIND_MAX)]
-_Tasks = Annotated[list[SafeText], Meta(max_length=BEHIND_MAX)]
-
-
-TASK_POSITIONS: Codec[Sequence[TaskPosition]] = Codec(
-    _CommitPositions, unchanged, lambda packed: [(each.task, each.committed) for each in packed]
-)
-TASK_STARTS: Codec[Sequence[TaskStart]] = Codec(
-    Annotated[list[_HandoffPage], Meta(max_length=BEHIND_MAX)],
-    unchanged,
-    lambda packed: [(each.number, each.task, each.committed) for each in packed],
-)
-TASK_IDS: Codec[list[str]] = Codec(_Tasks, unchanged, unchanged)
+TASK_POSITIONS: Codec[list[TaskPosition]] = list_of(array_of(task=SafeText, committed=UInt63), BEHIND_MAX)
+TASK_STARTS: Codec[list[TaskStart]] = list_of(array_of(number=UInt63, task=SafeText, committed=UInt63), BEHIND_MAX)
+TASK_IDS: Codec[list[str]] = list_of(Codec(SafeText), BEHIND_MAX)
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -558,19 +299,14 @@ class TaskCount(NamedTuple):
     voters: Sequence[str]
 
 
-class _Count(Packed):
-    query: QueryPacked
-    members: list[SafeText]
-    at: list[SafeText]
+def _unpack_count(packed: Packed) -> TaskCount:
+    (query, caller, _), members, voters = _COUNT.unpack(packed)
+    return TaskCount(query, caller, members, voters)
 
 
-def _unpack_task_count(packed: _Count) -> TaskCount:
-    query, caller, _ = QUERY.unpack(packed.query)
-    return TaskCount(query, caller, packed.members, packed.at)
-
-
+_COUNT = array_of(query=QUERY, members=list[SafeText], voters=list[SafeText])
 COUNT: Codec[TaskCount] = Codec(
-    _Count,
-    lambda count: (QUERY.pack(TaskQuery(count.query, count.caller)), count.members, count.voters),
-    _unpack_task_count,
+    _COUNT.shape,
+    lambda count: _COUNT.pack((TaskQuery(count.query, count.caller), count.members, count.voters)),
+    _unpack_count,
 )

@@ -2,59 +2,33 @@
 
 Client and server share this table. An unknown method gets the reply *unsupported* and has no effect, so newer
 versions can probe for features. Methods may be added, but the meaning of an existing one must not change.
+
+A request's ``to`` is the id of the voter that it is meant for (``bridge.consensus.voterid``). ``stub.PeerLink``
+describes each method.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Annotated, Any, Generic, NamedTuple, TypeVar
+from typing import Annotated, Generic, NamedTuple, TypeVar
 
 from msgspec import Meta
-from msgspec.structs import astuple
 
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.consensus.session import Renewal
 from bridge.journal import Entry, Tip
 from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
+from sidecar.cluster.rpc import messages
 from sidecar.cluster.rpc.messages import (
-    APPEND_ANSWER,
-    BOOLEAN,
-    CLAIM_ANSWER,
-    COUNT,
-    ENTRIES,
-    KEYS,
     NOTHING,
     OPAQUE,
-    PAGE,
-    PREFIX,
-    QUERY,
-    ROW,
-    ROWS,
-    SESSION_REPORTS,
-    TASK_IDS,
-    TASK_POSITIONS,
-    TASK_STARTS,
-    VIEW,
-    AppendMetadataPacked,
-    AppendPacked,
-    CardPacked,
-    ClaimPacked,
     Page,
-    RenewalPacked,
     ReportedSession,
     TaskCount,
     TaskPosition,
     TaskQuery,
     TaskStart,
-    TipPacked,
-    pack_append,
-    pack_card,
-    pack_metadata,
-    pack_tip,
-    unpack_append,
-    unpack_metadata,
 )
-from sidecar.cluster.transport.framing import NAME, Codec, Packed, SafeText, Text, UInt63, unchanged
+from sidecar.cluster.transport.framing import NAME, Codec, SafeText, Text, UInt63, array_of, list_of, optional
 from sidecar.records import AppendMetadata, HandoffRow, KeyRow, SessionCard, TaskView
 
 CARD_BYTES_MAX = 4 << 20
@@ -65,120 +39,6 @@ AgentCard = Annotated[bytes, Meta(max_length=CARD_BYTES_MAX)]
 
 A = TypeVar("A")
 B = TypeVar("B")
-
-
-class ClaimRequest(NamedTuple):
-    """Request for a claim or pre-vote at the voter with id ``to``."""
-
-    to: str
-    claim: Claim
-
-
-class AppendRequest(NamedTuple):
-    """Request to append entries, with their accompanying metadata."""
-
-    to: str
-    append: Append
-    append_metadata: AppendMetadata
-
-
-class PrefixRequest(NamedTuple):
-    """Request for the next chunk of the journal prefix that ends exactly at ``tip``."""
-
-    to: str
-    task: str
-    tip: Tip
-    after: int
-
-
-class RenewRequest(NamedTuple):
-    """Request to renew a session's lease, with the session's current card."""
-
-    to: str
-    renewal: Renewal
-    card: SessionCard
-
-
-class ReleaseRequest(NamedTuple):
-    """Request to release a session's lease."""
-
-    to: str
-    renewal: Renewal
-
-
-class EntriesRequest(Packed):
-    """Request for committed entries after a position."""
-
-    task: SafeText
-    after: UInt63
-    limit: UInt63
-    bytes_max: UInt63
-
-
-class TailRequest(Packed):
-    """Request to subscribe to committed entries after a position."""
-
-    task: SafeText
-    after: UInt63
-
-
-class Delivery(Packed):
-    """Input for a handoff's owner: a message, a cancellation, or notice that a response was sent."""
-
-    task: SafeText
-    kind: SafeText
-    body: bytes
-
-
-class CardRequest(Packed):
-    """Request for a group's agent card, unless it matches ``digest`` (b"" if the requester has none)."""
-
-    group: Text
-    digest: ShortDigest
-
-
-class ActiveHandoffsRequest(Packed):
-    """Request for active handoffs, except those owned by ``but_of``; see ``Reads.handoffs_at_work``."""
-
-    but_of: list[SafeText]
-    promised: SafeText
-    after: SafeText
-
-
-class ExtensionRequest(Packed):
-    """An extension request with an opaque payload."""
-
-    kind: SafeText
-    payload: bytes
-
-
-class _Claim(Packed):
-    to: SafeText
-    claim: ClaimPacked
-
-
-class _Append(Packed):
-    to: SafeText
-    append: AppendPacked
-    append_metadata: AppendMetadataPacked
-
-
-class _Prefix(Packed):
-    to: SafeText
-    task: SafeText
-    tip: TipPacked
-    after: UInt63
-
-
-class _Renew(Packed):
-    to: SafeText
-    renewal: RenewalPacked
-    card: CardPacked
-
-
-class _Release(Packed):
-    to: SafeText
-    renewal: RenewalPacked
 
 
 class RpcMethod(NamedTuple, Generic[A, B]):
@@ -199,73 +59,59 @@ class RpcMethod(NamedTuple, Generic[A, B]):
     bulky: bool = False
 
 
-_CLAIM: Codec[ClaimRequest] = Codec(
-    _Claim,
-    lambda request: (
-        request.to,
-        (request.claim.task, request.claim.fence, request.claim.candidate, request.claim.seen),
-    ),
-    lambda packed: ClaimRequest(packed.to, packed.claim.record()),
-)
-_APPEND: Codec[AppendRequest] = Codec(
-    _Append,
-    lambda request: (request.to, pack_append(request.append), pack_metadata(request.append_metadata)),
-    lambda packed: AppendRequest(packed.to, unpack_append(packed.append), unpack_metadata(packed.append_metadata)),
-)
-_PREFIX: Codec[PrefixRequest] = Codec(
-    _Prefix,
-    lambda request: (request.to, request.task, pack_tip(request.tip), request.after),
-    lambda packed: PrefixRequest(packed.to, packed.task, packed.tip.record(), packed.after),
-)
-_RENEW: Codec[RenewRequest] = Codec(
-    _Renew,
-    lambda request: (request.to, tuple(request.renewal), pack_card(request.card)),
-    lambda packed: RenewRequest(packed.to, Renewal(*astuple(packed.renewal)), packed.card.record()),
-)
-_RELEASE: Codec[ReleaseRequest] = Codec(
-    _Release,
-    lambda request: (request.to, tuple(request.renewal)),
-    lambda packed: ReleaseRequest(packed.to, Renewal(*astuple(packed.renewal))),
-)
-_CARD_ANSWER: Codec[bytes | None] = Codec(AgentCard | None, unchanged, unchanged)
+AppendRequest = tuple[str, Append, AppendMetadata]
+_CLAIM = array_of(to=SafeText, claim=messages.CLAIM)
 
-
-def _flat(request: type[Packed]) -> Codec[Any]:
-    """Returns the codec of a request that is its own wire format."""
-    return Codec(request, astuple, unchanged)
-
-
-PRE_VOTE: RpcMethod[ClaimRequest, Granted | Refused] = RpcMethod("pre_vote", _CLAIM, CLAIM_ANSWER)
-CLAIM: RpcMethod[ClaimRequest, Granted | Refused] = RpcMethod("claim", _CLAIM, CLAIM_ANSWER, urgent=False)
-APPEND: RpcMethod[AppendRequest, Appended | Refused] = RpcMethod("append", _APPEND, APPEND_ANSWER, urgent=False)
-READ_PREFIX: RpcMethod[PrefixRequest, tuple[Entry, ...] | None] = RpcMethod(
-    "read_prefix", _PREFIX, PREFIX, bulky=True
+PRE_VOTE: RpcMethod[tuple[str, Claim], Granted | Refused] = RpcMethod("pre_vote", _CLAIM, messages.CLAIM_ANSWER)
+CLAIM: RpcMethod[tuple[str, Claim], Granted | Refused] = RpcMethod(
+    "claim", _CLAIM, messages.CLAIM_ANSWER, urgent=False
 )
-RENEW: RpcMethod[RenewRequest, bool] = RpcMethod("renew", _RENEW, BOOLEAN)
-RELEASE: RpcMethod[ReleaseRequest, None] = RpcMethod("release", _RELEASE, NOTHING, urgent=False)
-ROW_OF: RpcMethod[str, HandoffRow | None] = RpcMethod("row", NAME, ROW)
-VIEW_OF: RpcMethod[str, TaskView | None] = RpcMethod("view", NAME, VIEW, bulky=True)
-KEYS_OF: RpcMethod[str, list[KeyRow]] = RpcMethod("keys", NAME, KEYS)
-ENTRIES_OF: RpcMethod[EntriesRequest, list[Entry]] = RpcMethod(
-    "entries", _flat(EntriesRequest), ENTRIES, bulky=True
+APPEND: RpcMethod[AppendRequest, Appended | Refused] = RpcMethod(
+    "append",
+    array_of(to=SafeText, append=messages.APPEND, metadata=messages.METADATA),
+    messages.APPEND_ANSWER,
+    urgent=False,
 )
-LIST: RpcMethod[TaskQuery, Page] = RpcMethod("list", QUERY, PAGE, bulky=True)
-COUNT_OF: RpcMethod[TaskCount, int] = RpcMethod("count", COUNT, Codec(UInt63, unchanged, unchanged))
-TAIL: RpcMethod[TailRequest, list[Entry]] = RpcMethod("tail", _flat(TailRequest), ENTRIES)
-DELIVER: RpcMethod[Delivery, bytes] = RpcMethod("deliver", _flat(Delivery), OPAQUE, urgent=False)
-CARD: RpcMethod[CardRequest, bytes | None] = RpcMethod("card", _flat(CardRequest), _CARD_ANSWER, bulky=True)
-BEHIND: RpcMethod[Sequence[TaskPosition], list[str]] = RpcMethod("behind", TASK_POSITIONS, TASK_IDS)
-TASKS_AFTER: RpcMethod[int, Sequence[TaskStart]] = RpcMethod(
-    "begun", Codec(UInt63, unchanged, unchanged), TASK_STARTS
+READ_PREFIX: RpcMethod[tuple[str, str, Tip, int], tuple[Entry, ...] | None] = RpcMethod(
+    "read_prefix",
+    array_of(to=SafeText, task=SafeText, tip=messages.TIP, after=UInt63),
+    messages.PREFIX,
+    bulky=True,
 )
+RENEW: RpcMethod[tuple[str, Renewal, SessionCard], bool] = RpcMethod(
+    "renew", array_of(to=SafeText, renewal=messages.RENEWAL, card=messages.CARD), Codec(bool)
+)
+RELEASE: RpcMethod[tuple[str, Renewal], None] = RpcMethod(
+    "release", array_of(to=SafeText, renewal=messages.RENEWAL), NOTHING, urgent=False
+)
+ROW_OF: RpcMethod[str, HandoffRow | None] = RpcMethod("row", NAME, optional(messages.ROW))
+VIEW_OF: RpcMethod[str, TaskView | None] = RpcMethod("view", NAME, optional(messages.VIEW), bulky=True)
+KEYS_OF: RpcMethod[str, list[KeyRow]] = RpcMethod("keys", NAME, messages.KEYS)
+ENTRIES_OF: RpcMethod[tuple[str, int, int, int], list[Entry]] = RpcMethod(
+    "entries", array_of(task=SafeText, after=UInt63, limit=UInt63, bytes_max=UInt63), messages.ENTRIES, bulky=True
+)
+LIST: RpcMethod[TaskQuery, Page] = RpcMethod("list", messages.QUERY, messages.PAGE, bulky=True)
+COUNT_OF: RpcMethod[TaskCount, int] = RpcMethod("count", messages.COUNT, Codec(UInt63))
+TAIL: RpcMethod[tuple[str, int], list[Entry]] = RpcMethod(
+    "tail", array_of(task=SafeText, after=UInt63), messages.ENTRIES
+)
+DELIVER: RpcMethod[tuple[str, str, bytes], bytes] = RpcMethod(
+    "deliver", array_of(task=SafeText, kind=SafeText, body=bytes), OPAQUE, urgent=False
+)
+CARD: RpcMethod[tuple[str, bytes], bytes | None] = RpcMethod(
+    "card", array_of(group=Text, digest=ShortDigest), Codec(AgentCard | None), bulky=True
+)
+BEHIND: RpcMethod[list[TaskPosition], list[str]] = RpcMethod("behind", messages.TASK_POSITIONS, messages.TASK_IDS)
+TASKS_AFTER: RpcMethod[int, list[TaskStart]] = RpcMethod("begun", Codec(UInt63), messages.TASK_STARTS)
 CHANGES: RpcMethod[None, str] = RpcMethod("news", NOTHING, NAME)
-SESSIONS: RpcMethod[None, list[ReportedSession]] = RpcMethod("sessions", NOTHING, SESSION_REPORTS)
-AT_WORK: RpcMethod[ActiveHandoffsRequest, list[HandoffRow]] = RpcMethod(
-    "at_work", _flat(ActiveHandoffsRequest), ROWS, bulky=True
+SESSIONS: RpcMethod[None, list[ReportedSession]] = RpcMethod("sessions", NOTHING, messages.SESSION_REPORTS)
+AT_WORK: RpcMethod[tuple[list[str], str, str], list[HandoffRow]] = RpcMethod(
+    "at_work",
+    array_of(but_of=list[SafeText], promised=SafeText, after=SafeText),
+    list_of(messages.ROW, messages.ROWS_MAX),
+    bulky=True,
 )
-QUEUE_PAGE: RpcMethod[QueueQuery, QueuePage] = RpcMethod(
-    "queue", Codec(QueueQuery, unchanged, unchanged), Codec(QueuePage, unchanged, unchanged), bulky=True
-)
-QUEUE_SIZE: RpcMethod[str, QueueSize] = RpcMethod("queue_size", NAME, Codec(QueueSize, unchanged, unchanged))
+QUEUE_PAGE: RpcMethod[QueueQuery, QueuePage] = RpcMethod("queue", Codec(QueueQuery), Codec(QueuePage), bulky=True)
+QUEUE_SIZE: RpcMethod[str, QueueSize] = RpcMethod("queue_size", NAME, Codec(QueueSize))
 GOSSIP: RpcMethod[bytes, bytes] = RpcMethod("gossip", OPAQUE, OPAQUE)
-EXTENSION: RpcMethod[ExtensionRequest, bytes] = RpcMethod("other", _flat(ExtensionRequest), OPAQUE)
+EXTENSION: RpcMethod[tuple[str, bytes], bytes] = RpcMethod("other", array_of(kind=SafeText, payload=bytes), OPAQUE)

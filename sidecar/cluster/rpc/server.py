@@ -1,28 +1,24 @@
-"""The RPC server: the peer port, the dispatch of requests and the handler interface."""
+"""The RPC server: the peer port, the dispatch of requests and the table of their handlers."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextlib import aclosing, suppress
 from functools import partial
-from typing import Any, Final, Protocol, cast
+from typing import Any, TypeVar, cast
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
-from msgspec.structs import astuple
 
 from bridge.consensus.catchup import Bounds, chunk
-from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
-from bridge.consensus.session import Renewal
+from bridge.consensus.quorum import Appended, Refused
 from bridge.errors import BridgeError
-from bridge.journal import Entry, Tip
-from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
+from bridge.journal import Entry
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.client import PATH, reason, remedy
-from sidecar.cluster.rpc.messages import Page, ReportedSession, TaskCount, TaskPosition, TaskStart
 from sidecar.cluster.rpc.methods import RpcMethod
 from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import (
@@ -41,8 +37,8 @@ from sidecar.errors import SidecarError
 from sidecar.net.acceptor import Acceptor
 from sidecar.net.server import connections_max
 from sidecar.ports import Observer
-from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
 from sidecar.resources.limits import QUEUE_CHARGE_MAX
+from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.util.background import spawn
 from sidecar.util.caches import BoundedDict
 
@@ -50,113 +46,38 @@ log = logging.getLogger(__name__)
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# The interface through which the peer port serves requests from other sidecars.
+# The handlers through which the peer port serves requests from other sidecars.
 #
 # Requests on one connection start in arrival order, so a handler must do any order-sensitive work before its first
-# ``await``. ``append_soon`` never awaits, so that the appends of one frame reach the writer together and share a
-# disk write. A ``SidecarError`` is returned to the peer by its code and means that the outcome is unknown.
+# ``await``. The append handler never awaits, so that the appends of one frame reach the writer together and share
+# a disk write. A ``SidecarError`` is returned to the peer by its code and means that the outcome is unknown.
 
 
-class Handler(Protocol):
-    """The operations offered to peers. ``to`` is the target voter's id (``bridge.consensus.voterid``)."""
+A = TypeVar("A")
+B = TypeVar("B")
 
-    async def pre_vote(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
-        """Returns the reply that this claim would get, without changing any state."""
-        ...
 
-    async def claim(self, peer: Peer, to: str, claim: Claim) -> Granted | Refused:
-        """Grants or refuses a claim."""
-        ...
+class Handlers:
+    """The handler of each method that a peer port serves. It is called with the peer and the decoded request.
 
-    async def read_prefix(self, peer: Peer, to: str, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
-        """Returns the next chunk of the journal prefix that ends exactly at ``tip``, or None if it is gone."""
-        ...
+    Args:
+        append: queues an append before returning, and returns a future for the result.
+    """
 
-    def append_soon(
-        self, peer: Peer, to: str, append: Append, append_metadata: AppendMetadata
-    ) -> asyncio.Future[Appended | Refused]:
-        """Queues an append before returning, and returns a future for the result."""
-        ...
+    def __init__(
+        self, append: Callable[[Peer, methods.AppendRequest], asyncio.Future[Appended | Refused]]
+    ) -> None:
+        self.append = append
+        self.calls: dict[str, tuple[RpcMethod[Any, Any], Callable[[Peer, Any], Awaitable[Any]]]] = {}
+        self.streams: dict[str, tuple[RpcMethod[Any, Any], Callable[[Peer, Any], AsyncIterator[Any]]]] = {}
 
-    async def renew(self, peer: Peer, to: str, renewal: Renewal, card: SessionCard) -> bool:
-        """Renews a session's lease and returns whether the voter accepted the renewal."""
-        ...
+    def add_call(self, method: RpcMethod[A, B], handler: Callable[[Peer, A], Awaitable[B]]) -> None:
+        """Serves a method that has one reply."""
+        self.calls[method.name] = method, handler
 
-    async def release(self, peer: Peer, to: str, renewal: Renewal) -> None:
-        """Releases a session's lease, and with it all its handoffs."""
-        ...
-
-    async def deliver(self, peer: Peer, task: str, kind: str, body: bytes) -> bytes:
-        """Delivers input to a handoff's owner, which the peer believes to be this sidecar."""
-        ...
-
-    async def row(self, peer: Peer, task: str) -> HandoffRow | None:
-        """Returns the store's row for a handoff."""
-        ...
-
-    async def view(self, peer: Peer, task: str) -> TaskView | None:
-        """Returns a task's view."""
-        ...
-
-    async def keys(self, peer: Peer, key_hash: str) -> list[KeyRow]:
-        """Returns the dispatches recorded under a message key."""
-        ...
-
-    async def entries(self, peer: Peer, task: str, after: int, limit: int, bytes_max: int) -> Sequence[Entry]:
-        """Returns committed entries after a position; at least one if any exists."""
-        ...
-
-    async def list_tasks(self, peer: Peer, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
-        """Returns one page of a caller's tasks."""
-        ...
-
-    async def count(self, peer: Peer, request: TaskCount) -> int:
-        """Returns this voter's share of the count of a caller's tasks."""
-        ...
-
-    async def card(self, peer: Peer, group: str, digest: bytes) -> bytes | None:
-        """Returns a group's agent card: None if it matches ``digest``, b"" if none is known here."""
-        ...
-
-    async def tasks_ahead(self, peer: Peer, positions: Sequence[TaskPosition]) -> list[str]:
-        """Returns those of the given tasks that this host has committed further."""
-        ...
-
-    async def tasks_after(self, peer: Peer, after: int) -> Sequence[TaskStart]:
-        """Returns the handoffs whose local sequence number is above ``after``, oldest first."""
-        ...
-
-    async def sessions(self, peer: Peer) -> Sequence[ReportedSession]:
-        """Returns the sessions that this host knows, including its own."""
-        ...
-
-    async def at_work(self, peer: Peer, but_of: Sequence[str], promised: str, after: str) -> Sequence[HandoffRow]:
-        """Returns active, committed handoffs with ids above ``after``, except those that ``but_of`` own."""
-        ...
-
-    async def queue_page(self, peer: Peer, query: QueueQuery) -> QueuePage:
-        """Returns the first tasks of some lanes of the queue."""
-        ...
-
-    async def queue_size(self, peer: Peer, group: str) -> QueueSize:
-        """Returns the size of a group's queue."""
-        ...
-
-    def tail(self, peer: Peer, task: str, after: int) -> AsyncIterator[Sequence[Entry]]:
-        """Streams committed entries after a position, existing and future, until the stream is closed."""
-        ...
-
-    def changes(self, peer: Peer) -> AsyncIterator[str]:
-        """Streams change notifications to a non-voter, starting with every topic (``nonvoter.TOPICS``)."""
-        ...
-
-    async def gossip(self, peer: Peer, payload: bytes) -> bytes:
-        """Handles a gossip message and returns the response."""
-        ...
-
-    async def extension(self, peer: Peer, kind: str, payload: bytes) -> bytes:
-        """Handles an extension request, identified by ``kind``."""
-        ...
+    def add_stream(self, method: RpcMethod[A, B], handler: Callable[[Peer, A], AsyncIterator[B]]) -> None:
+        """Serves a subscription. The iterator is closed when the subscriber stops."""
+        self.streams[method.name] = method, handler
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -179,35 +100,16 @@ BULKY_MAX = 16
 
 PIECE = Bounds(512, 256 << 10)
 
-Call = Callable[[Handler, Peer, Any], Awaitable[Any]]
 
-_CALLS: Sequence[tuple[RpcMethod[Any, Any], Call]] = (
-    (methods.PRE_VOTE, lambda handler, peer, request: handler.pre_vote(peer, *request)),
-    (methods.CLAIM, lambda handler, peer, request: handler.claim(peer, *request)),
-    (methods.READ_PREFIX, lambda handler, peer, request: handler.read_prefix(peer, *request)),
-    (methods.RENEW, lambda handler, peer, request: handler.renew(peer, *request)),
-    (methods.RELEASE, lambda handler, peer, request: handler.release(peer, *request)),
-    (methods.DELIVER, lambda handler, peer, request: handler.deliver(peer, *astuple(request))),
-    (methods.ROW_OF, lambda handler, peer, request: handler.row(peer, request)),
-    (methods.VIEW_OF, lambda handler, peer, request: handler.view(peer, request)),
-    (methods.KEYS_OF, lambda handler, peer, request: handler.keys(peer, request)),
-    (methods.ENTRIES_OF, lambda handler, peer, request: handler.entries(peer, *astuple(request))),
-    (methods.LIST, lambda handler, peer, request: handler.list_tasks(peer, *request)),
-    (methods.COUNT_OF, lambda handler, peer, request: handler.count(peer, request)),
-    (methods.CARD, lambda handler, peer, request: handler.card(peer, *astuple(request))),
-    (methods.BEHIND, lambda handler, peer, request: handler.tasks_ahead(peer, request)),
-    (methods.TASKS_AFTER, lambda handler, peer, request: handler.tasks_after(peer, request)),
-    (methods.SESSIONS, lambda handler, peer, _: handler.sessions(peer)),
-    (methods.AT_WORK, lambda handler, peer, request: handler.at_work(peer, *astuple(request))),
-    (methods.QUEUE_PAGE, lambda handler, peer, request: handler.queue_page(peer, request)),
-    (methods.QUEUE_SIZE, lambda handler, peer, request: handler.queue_size(peer, request)),
-    (methods.GOSSIP, lambda handler, peer, request: handler.gossip(peer, request)),
-    (methods.EXTENSION, lambda handler, peer, request: handler.extension(peer, *astuple(request))),
-)
-CALLS: Final[Mapping[str, tuple[RpcMethod[Any, Any], Call]]] = {kind.name: (kind, call) for kind, call in _CALLS}
-SUBSCRIPTIONS: Final[Mapping[str, RpcMethod[Any, Any]]] = {
-    kind.name: kind for kind in (methods.TAIL, methods.CHANGES)
-}
+async def _in_chunks(tail: AsyncIterator[Sequence[Entry]]) -> AsyncIterator[Sequence[Entry]]:
+    """Streams a tail in bounded chunks, so that other traffic can interleave."""
+    async with aclosing(cast("Any", tail)):
+        async for entries in tail:
+            at = 0
+            while at < len(entries):
+                piece = chunk(entries, at, PIECE)
+                at += len(piece)
+                yield piece
 
 
 class ServerConnection:
@@ -216,7 +118,7 @@ class ServerConnection:
     Args:
         channel: the connection.
         peer: the authenticated client.
-        handler: serves the requests.
+        handlers: serve the requests.
         observer: records metrics.
         fatal: called with an error that must stop the process.
         should_log: returns whether to log a refusal with this code; its state outlives the connection.
@@ -226,12 +128,12 @@ class ServerConnection:
         self,
         channel: Channel,
         peer: Peer,
-        handler: Handler,
+        handlers: Handlers,
         observer: Observer,
         fatal: Callable[[BaseException], None],
         should_log: Callable[[str], bool],
     ) -> None:
-        self._channel, self._peer, self._handler = channel, peer, handler
+        self._channel, self._peer, self._handlers = channel, peer, handlers
         self._observer, self._fatal, self._should_log = observer, fatal, should_log
         self._loop = asyncio.get_running_loop()
         self._sizes: dict[int, int] = {}
@@ -301,9 +203,9 @@ class ServerConnection:
             self._submit_appends(appends)
 
     def _submit_appends(self, appends: list[tuple[int, methods.AppendRequest]]) -> None:
-        for request_id, (to, append, append_metadata) in appends:
+        for request_id, request in appends:
             try:
-                answered = self._handler.append_soon(self._peer, to, append, append_metadata)
+                answered = self._handlers.append(self._peer, request)
             except BaseException as error:  # noqa: BLE001 - ``_reply_error`` classifies it
                 self._reply_error(request_id, error)
             else:
@@ -318,31 +220,30 @@ class ServerConnection:
             self._answer(request_id, methods.APPEND.reply.pack(answered.result()))
 
     def _start_request(self, request: Request) -> None:
-        subscribed = SUBSCRIPTIONS.get(request.kind)
-        if subscribed is not None:
-            arguments = self._decode_request(request, subscribed)
-            if request.id in self._sizes:
-                self._credits[request.id] = asyncio.Semaphore(PIECES_AHEAD)
-                pieces = self._tail(arguments) if subscribed is methods.TAIL else self._handler.changes(self._peer)
-                self._tasks[request.id] = spawn(self._run(request.id, self._push(request.id, subscribed, pieces)))
-            return
-        known = CALLS.get(request.kind)
+        known = self._handlers.streams.get(request.kind) or self._handlers.calls.get(request.kind)
         if known is None:
             self._fail(request.id, "unsupported", f"unknown method {request.kind}")
             return
-        kind, call = known
-        arguments = self._decode_request(request, kind)
-        if request.id in self._sizes:
-            answering = self._call(request.id, kind, call, arguments)
-            self._tasks[request.id] = spawn(self._run(request.id, answering))
+        kind, handler = known
+        handle: Callable[[], Any] = partial(handler, self._peer, self._decode_request(request, kind))
+        if request.id not in self._sizes:
+            return
+        if request.kind in self._handlers.streams:
+            self._credits[request.id] = asyncio.Semaphore(PIECES_AHEAD)
+            answering = self._push(request.id, kind, _in_chunks(handle()) if kind is methods.TAIL else handle())
+        else:
+            answering = self._call(request.id, kind, handle)
+        self._tasks[request.id] = spawn(self._run(request.id, answering))
 
-    async def _call(self, request_id: int, kind: RpcMethod[Any, Any], call: Call, arguments: Any) -> None:
+    async def _call(
+        self, request_id: int, kind: RpcMethod[Any, Any], handle: Callable[[], Awaitable[Any]]
+    ) -> None:
         if not kind.bulky:
-            self._answer(request_id, kind.reply.pack(await call(self._handler, self._peer, arguments)))
+            self._answer(request_id, kind.reply.pack(await handle()))
             return
         async with self._bulky:  # backpressure against a peer that does not read its replies
             await self._channel.wait_for_room()
-            self._answer(request_id, kind.reply.pack(await call(self._handler, self._peer, arguments)))
+            self._answer(request_id, kind.reply.pack(await handle()))
 
     async def _push(self, request_id: int, kind: RpcMethod[Any, Any], pieces: AsyncIterator[Any]) -> None:
         allowed = self._credits[request_id]
@@ -356,16 +257,6 @@ class ServerConnection:
                 )
                 await left.wait()  # a long item uses the ordered lane, so the next could overtake it
         self._answer(request_id, None)
-
-    async def _tail(self, arguments: methods.TailRequest) -> AsyncIterator[Sequence[Entry]]:
-        """Streams a tail in bounded chunks, so that other traffic can interleave."""
-        async with aclosing(cast("Any", self._handler.tail(self._peer, arguments.task, arguments.after))) as tail:
-            async for entries in tail:
-                at = 0
-                while at < len(entries):
-                    piece = chunk(entries, at, PIECE)
-                    at += len(piece)
-                    yield list(piece)
 
     async def _run(self, request_id: int, answering: Awaitable[None]) -> None:
         try:
@@ -438,7 +329,7 @@ class PeerServer:
     """The server for connections from other sidecars.
 
     Args:
-        handler: serves the requests.
+        handlers: serve the requests.
         handshake_config: returns this sidecar's handshake inputs; called for each connection.
         observer: records metrics.
         on_authenticated: called with each authenticated peer.
@@ -446,13 +337,13 @@ class PeerServer:
 
     def __init__(
         self,
-        handler: Handler,
+        handlers: Handlers,
         handshake_config: Callable[[], HandshakeConfig],
         observer: Observer,
         *,
         on_authenticated: Callable[[Peer], None] | None = None,
     ) -> None:
-        self._handler, self._handshake_config, self._observer = handler, handshake_config, observer
+        self._handlers, self._handshake_config, self._observer = handlers, handshake_config, observer
         self._on_authenticated = on_authenticated
         self._http = web.Server(
             self._answer, handler_cancellation=False, access_log=None, lingering_time=0, logger=_http_log
@@ -464,7 +355,7 @@ class PeerServer:
         self._logged = BoundedDict[tuple[str, str], None](LOGGED_MAX)
         self._fatal: asyncio.Future[None] | None = None
         self._sockets: dict[web.WebSocketResponse, Peer | None] = {}
-        self._eviction: set[asyncio.Task[None]] = set()
+        self._closing = BackgroundTasks()
 
     @property
     def peers(self) -> list[Peer]:
@@ -474,8 +365,7 @@ class PeerServer:
     def disconnect(self, voters: Collection[str]) -> None:
         """Closes the connections of the sidecars that have these voter ids."""
         for ws in [ws for ws, peer in self._sockets.items() if peer and peer.identity.voter in voters]:
-            self._eviction.add(eviction := spawn(self._close_socket(ws)))
-            eviction.add_done_callback(self._eviction.discard)
+            self._closing.start(self._close_socket(ws))
 
     async def run_forever(self, listener: socket.socket) -> None:
         """Accepts connections until cancelled.
@@ -538,7 +428,7 @@ class PeerServer:
             limit_unsent_bytes(ws.get_extra_info("socket"))
             self._sockets[ws] = peer
             should_log = partial(self._should_log, f"requests from {address}")
-            serving = ServerConnection(channel, peer, self._handler, self._observer, self._stop, should_log)
+            serving = ServerConnection(channel, peer, self._handlers, self._observer, self._stop, should_log)
             if self._on_authenticated is not None:
                 self._on_authenticated(peer)
             await channel.run(serving.handle_frame, self._observer)
@@ -584,8 +474,6 @@ class PeerServer:
 
     @staticmethod
     async def _close_socket(ws: web.WebSocketResponse) -> None:
-        try:
+        with suppress(OSError, RuntimeError, TimeoutError):
             async with asyncio.timeout(CLOSE_WITHIN_S):
                 await ws.close(code=1001)
-        except (OSError, RuntimeError, TimeoutError):
-            pass

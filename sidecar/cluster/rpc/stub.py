@@ -42,33 +42,33 @@ class PeerLink(RpcClient):
 
     async def pre_vote(self, claim: Claim) -> Granted | Refused:
         """Returns the reply that the peer's voter would give to this claim."""
-        return await self.request(methods.PRE_VOTE, methods.ClaimRequest(self.voter, claim))
+        return await self.request(methods.PRE_VOTE, (self.voter, claim))
 
     async def claim(self, claim: Claim) -> Granted | Refused:
         """Claims a handoff at the peer's voter."""
-        return await self.request(methods.CLAIM, methods.ClaimRequest(self.voter, claim))
+        return await self.request(methods.CLAIM, (self.voter, claim))
 
     async def read_prefix(self, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
         """Returns the next chunk of the journal prefix that ends exactly at ``tip``, or None if it is gone."""
-        return await self.request(methods.READ_PREFIX, methods.PrefixRequest(self.voter, task, tip, after))
+        return await self.request(methods.READ_PREFIX, (self.voter, task, tip, after))
 
     def append_soon(
         self, append: Append, append_metadata: AppendMetadata = NO_METADATA
     ) -> asyncio.Future[Appended | Refused]:
         """Sends an append. It is queued before this returns, so appends keep their order."""
-        return self.request(methods.APPEND, methods.AppendRequest(self.voter, append, append_metadata))
+        return self.request(methods.APPEND, (self.voter, append, append_metadata))
 
     async def renew(self, renewal: Renewal, card: SessionCard) -> bool:
         """Renews a session's lease and returns whether the voter accepted the renewal."""
-        return await self.request(methods.RENEW, methods.RenewRequest(self.voter, renewal, card))
+        return await self.request(methods.RENEW, (self.voter, renewal, card))
 
     async def release(self, renewal: Renewal) -> None:
         """Releases a session's lease."""
-        await self.request(methods.RELEASE, methods.ReleaseRequest(self.voter, renewal))
+        await self.request(methods.RELEASE, (self.voter, renewal))
 
     async def deliver(self, task: str, kind: str, body: bytes) -> bytes:
-        """Delivers input for a handoff to the peer, which is believed to own it."""
-        return await self.request(methods.DELIVER, methods.Delivery(task, kind, body))
+        """Delivers a message, a cancellation or notice of a sent response to the peer, the presumed owner."""
+        return await self.request(methods.DELIVER, (task, kind, body))
 
     async def row(self, task: str) -> HandoffRow | None:
         """Returns the peer's row for a handoff."""
@@ -84,7 +84,7 @@ class PeerLink(RpcClient):
 
     async def entries(self, task: str, after: int = 0, limit: int = 1000, bytes_max: int = 1 << 20) -> list[Entry]:
         """Returns committed entries after a position. Only an empty result, not a short one, marks the end."""
-        return await self.request(methods.ENTRIES_OF, methods.EntriesRequest(task, after, limit, bytes_max))
+        return await self.request(methods.ENTRIES_OF, (task, after, limit, bytes_max))
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
         """Returns one page of a caller's tasks from the peer's store."""
@@ -96,11 +96,11 @@ class PeerLink(RpcClient):
 
     async def card(self, group: str, digest: bytes) -> bytes | None:
         """Returns a group's agent card: None if it matches ``digest``, b"" if the peer has none."""
-        return await self.request(methods.CARD, methods.CardRequest(group, digest))
+        return await self.request(methods.CARD, (group, digest))
 
     async def tasks_ahead(self, positions: Sequence[TaskPosition]) -> list[str]:
         """Returns those of the given tasks that the peer has committed further."""
-        return await self.request(methods.BEHIND, positions)
+        return await self.request(methods.BEHIND, [*positions])
 
     async def tasks_after(self, after: int) -> Sequence[TaskStart]:
         """Returns one page of the peer's handoffs with a sequence number above ``after``, oldest first."""
@@ -112,7 +112,7 @@ class PeerLink(RpcClient):
 
     async def at_work(self, but_of: Sequence[str], promised: str, after: str = "") -> list[HandoffRow]:
         """Returns one page of the peer's ``Reads.handoffs_at_work``, starting after the task id ``after``."""
-        return await self.request(methods.AT_WORK, methods.ActiveHandoffsRequest([*but_of], promised, after))
+        return await self.request(methods.AT_WORK, ([*but_of], promised, after))
 
     async def queue_page(self, query: QueueQuery) -> QueuePage:
         """Returns the first tasks of some lanes of the queue in the peer's store."""
@@ -128,7 +128,7 @@ class PeerLink(RpcClient):
         The peer sends only as fast as the caller consumes. Close the iterator (``aclosing``) to unsubscribe. It
         raises if the connection breaks; the caller can resume at another peer from the last position.
         """
-        return self.subscribe(methods.TAIL, methods.TailRequest(task, after))
+        return self.subscribe(methods.TAIL, (task, after))
 
     def changes(self) -> AsyncIterator[str]:
         """Streams the peer's change notifications, starting with every topic, until the subscription ends."""
@@ -140,7 +140,7 @@ class PeerLink(RpcClient):
 
     async def call(self, kind: str, payload: bytes, timeout_s: float | None = None) -> bytes:
         """Sends an extension request, which fails if the peer does not know ``kind``."""
-        return await self.request(methods.EXTENSION, methods.ExtensionRequest(kind, payload), timeout_s)
+        return await self.request(methods.EXTENSION, (kind, payload), timeout_s)
 
 
 def by_voter(links: Sequence[PeerLink]) -> dict[str, PeerLink]:

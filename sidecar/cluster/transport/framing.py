@@ -8,10 +8,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import reduce
+from operator import attrgetter, or_
 from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 
-from msgspec import Meta, MsgspecError, Raw, Struct
+from msgspec import Meta, MsgspecError, Raw, Struct, convert, defstruct
 from msgspec.msgpack import Decoder, Encoder
+from msgspec.structs import astuple
 
 from sidecar.resources.limits import ANSWER_BYTES_CEILING
 
@@ -50,6 +53,11 @@ class Malformed(Exception):
         self.code, self.detail = code, detail
 
 
+def unchanged(value: T) -> T:
+    """Returns its argument; for types that need no packing or unpacking."""
+    return value
+
+
 class Codec(Generic[T]):
     """Encoder and decoder for one type.
 
@@ -59,8 +67,10 @@ class Codec(Generic[T]):
         unpack: converts a decoded value to a record; may raise ``Malformed`` for checks that span fields.
     """
 
-    def __init__(self, shape: Any, pack: Callable[[T], object], unpack: Callable[[Any], T]) -> None:
-        self.pack, self.unpack = pack, unpack
+    def __init__(
+        self, shape: Any, pack: Callable[[T], object] = unchanged, unpack: Callable[[Any], T] = unchanged
+    ) -> None:
+        self.shape, self.pack, self.unpack = shape, pack, unpack
         self._decoder: Decoder[Any] = Decoder(shape)
 
     def write(self, record: T) -> bytes:
@@ -88,16 +98,77 @@ def decode_or_raise(decoder: Decoder[Shape], data: bytes | Raw) -> Shape:
         raise Malformed("malformed", str(error)) from None
 
 
-def unchanged(record: T) -> T:
-    """Returns its argument; for types that need no packing or unpacking."""
-    return record
-
-
 class Packed(Struct, array_like=True, gc=False):
     """Base class of the wire structs, which are encoded as arrays."""
 
 
-NAME: Codec[str] = Codec(Text, unchanged, unchanged)
+def struct(make: Callable[..., T], tag: int | None = None, /, **fields: Any) -> Codec[T]:
+    """Returns the codec of a record that travels as an array of its attributes.
+
+    Args:
+        make: builds the record from the decoded fields, in order.
+        tag: precedes the fields, and tells the members of a ``one_of`` apart.
+        fields: each attribute's schema or codec. For one that older versions omit, a pair of that and its default.
+    """
+    array, values_of = array_of(tag, **fields), attrgetter(*fields)
+    return Codec(
+        array.shape, lambda record: array.pack(values_of(record)), lambda packed: make(*array.unpack(packed))
+    )
+
+
+def array_of(tag: int | None = None, /, **fields: Any) -> Codec[Any]:
+    """Returns the codec of a tuple with these fields. The arguments are those of ``struct``."""
+    schema: list[Any] = []
+    nested: list[tuple[int, Codec[Any]]] = []
+    for place, (name, field) in enumerate(fields.items()):
+        kind, *default = field if isinstance(field, tuple) else (field,)
+        codec = kind if isinstance(kind, Codec) else Codec(kind)
+        schema.append((name, codec.shape, *(convert(codec.pack(each), codec.shape) for each in default)))
+        if codec is kind:
+            nested.append((place, codec))
+    head = () if tag is None else (tag,)
+
+    def pack(record: tuple[Any, ...]) -> object:
+        values = [*record]
+        for place, codec in nested:
+            values[place] = codec.pack(values[place])
+        return (*head, *values)
+
+    def unpack(packed: Packed) -> tuple[Any, ...]:
+        values = [*astuple(packed)]
+        for place, codec in nested:
+            values[place] = codec.unpack(values[place])
+        return tuple(values)
+
+    return Codec(defstruct("Fields", schema, bases=(Packed,), tag=tag, frozen=True), pack, unpack)
+
+
+def list_of(item: Codec[T], length_max: int | None = None) -> Codec[list[T]]:
+    """Returns the codec of a list."""
+    shape = Annotated[list[item.shape], Meta(max_length=length_max)]  # type: ignore[name-defined]
+    return Codec(shape, lambda items: [*map(item.pack, items)], lambda packed: [*map(item.unpack, packed)])
+
+
+def optional(codec: Codec[T]) -> Codec[T | None]:
+    """Returns the codec of a value that may be None."""
+    return Codec(
+        codec.shape | None,
+        lambda record: None if record is None else codec.pack(record),
+        lambda packed: None if packed is None else codec.unpack(packed),
+    )
+
+
+def one_of(codecs: dict[type, Codec[Any]]) -> Codec[Any]:
+    """Returns the codec of a union, given a tagged ``struct`` for each of its types."""
+    by_shape = {codec.shape: codec for codec in codecs.values()}
+    return Codec(
+        reduce(or_, by_shape),
+        lambda record: codecs[type(record)].pack(record),
+        lambda packed: by_shape[type(packed)].unpack(packed),
+    )
+
+
+NAME: Codec[str] = Codec(Text)
 """A task id, or another name."""
 
 
@@ -182,12 +253,8 @@ class Part(Packed, tag=7):
 
 
 Message = Request | Answer | Failed | Pushed | Credit | Stop
-_frame_decoder: Decoder[list[Request | Answer | Failed | Pushed | Credit | Stop | Part]] = Decoder(
-    list[Request | Answer | Failed | Pushed | Credit | Stop | Part]
-)
-_message_decoder: Decoder[Request | Answer | Failed | Pushed | Credit | Stop] = Decoder(
-    Request | Answer | Failed | Pushed | Credit | Stop
-)
+_frame_decoder: Decoder[list[Message | Part]] = Decoder(list[Message | Part])
+_message_decoder: Decoder[Message] = Decoder(Message)
 
 
 def encode_request(request_id: int, kind: str, body: object) -> bytes:

@@ -45,7 +45,7 @@ class Served(RecordingHandler):
 async def remote(local_voter: LocalVoter) -> AsyncIterator[PeerLink]:
     """The voter, from elsewhere."""
     async with port() as end:
-        end.port._handler = Served(local_voter)
+        end.handler = Served(local_voter)
         async with link(end.url) as to:
             to.voter = local_voter.voter
             yield to

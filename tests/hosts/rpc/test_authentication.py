@@ -7,6 +7,7 @@ import logging
 import secrets
 from dataclasses import replace
 from typing import Any
+from unittest.mock import MagicMock
 
 import aiohttp
 import pytest
@@ -322,10 +323,11 @@ def test_dials_are_spread_and_bounded() -> None:
 
 
 def test_every_request_reaches_its_handler() -> None:
-    from sidecar.cluster.rpc.server import CALLS, SUBSCRIPTIONS
+    from sidecar.cluster.service import PeerService
 
+    handlers = PeerService(*[MagicMock()] * 6).handlers(MagicMock())
     table = {each.name for each in vars(methods).values() if isinstance(each, methods.RpcMethod)}
-    assert table == {*CALLS, *SUBSCRIPTIONS, "append"}
+    assert table == {*handlers.calls, *handlers.streams, "append"}
 
 
 async def test_a_refusal_raises_an_exception_with_its_code() -> None:

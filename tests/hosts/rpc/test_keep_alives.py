@@ -31,9 +31,7 @@ async def outcomes(*asked: asyncio.Future[Any]) -> tuple[int, list[str]]:
 
 def append_within(to: PeerLink, at: int, timeout_s: float) -> asyncio.Future[Any]:
     some = entries(1)
-    return to.request(
-        methods.APPEND, methods.AppendRequest("v-south", append(some, at), AppendMetadata()), timeout_s
-    )
+    return to.request(methods.APPEND, ("v-south", append(some, at), AppendMetadata()), timeout_s)
 
 
 async def test_a_silent_connection_is_detected_and_redialled(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,9 +32,7 @@ async def outcomes(*asked: asyncio.Future[Any]) -> tuple[int, list[str]]:
 
 def append_within(to: PeerLink, at: int, timeout_s: float) -> asyncio.Future[Any]:
     some = entries(1)
-    return to.request(
-        methods.APPEND, methods.AppendRequest("v-south", append(some, at), AppendMetadata()), timeout_s
-    )
+    return to.request(methods.APPEND, ("v-south", append(some, at), AppendMetadata()), timeout_s)
 
 
 async def test_requests_to_an_absent_peer_fail_fast() -> None:
@@ -197,7 +195,7 @@ async def test_large_replies_are_built_a_few_at_a_time() -> None:
 async def test_time_runs_from_the_last_byte_that_was_sent() -> None:
     async with port() as end, BadLine(end.url, bytes_per_s=4e6) as line, link(line.url) as to:
         begin = time.monotonic()
-        long = methods.AppendRequest("v-south", append(entries(1, size=8 << 20)), AppendMetadata())
+        long = ("v-south", append(entries(1, size=8 << 20)), AppendMetadata())
         answer = await to.request(methods.APPEND, long, 1.5)
         assert isinstance(answer, Appended)
         assert time.monotonic() - begin > 1.8

@@ -18,8 +18,9 @@ import uvloop
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
 from bridge.consensus.session import Renewal
 from bridge.journal import NO_FENCE, Draft, Entry, Fence, Kind, Tip, chain, genesis
-from sidecar.cluster.rpc.messages import Page, ReportedSession, TaskCount, TaskPosition, TaskStart
-from sidecar.cluster.rpc.server import PeerServer
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.rpc.messages import Page, ReportedSession, TaskCount, TaskPosition, TaskQuery, TaskStart
+from sidecar.cluster.rpc.server import Handlers, PeerServer
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.channel import Identity
 from sidecar.cluster.transport.handshake import HandshakeConfig, Peer
@@ -230,6 +231,29 @@ class RecordingHandler:
         return payload
 
 
+CALLS = {
+    "pre_vote": methods.PRE_VOTE,
+    "claim": methods.CLAIM,
+    "read_prefix": methods.READ_PREFIX,
+    "renew": methods.RENEW,
+    "release": methods.RELEASE,
+    "deliver": methods.DELIVER,
+    "row": methods.ROW_OF,
+    "view": methods.VIEW_OF,
+    "keys": methods.KEYS_OF,
+    "entries": methods.ENTRIES_OF,
+    "list_tasks": methods.LIST,
+    "count": methods.COUNT_OF,
+    "card": methods.CARD,
+    "tasks_ahead": methods.BEHIND,
+    "tasks_after": methods.TASKS_AFTER,
+    "sessions": methods.SESSIONS,
+    "at_work": methods.AT_WORK,
+    "gossip": methods.GOSSIP,
+    "extension": methods.EXTENSION,
+}
+
+
 class End:
     """One sidecar's end: port, handler, metrics."""
 
@@ -237,7 +261,23 @@ class End:
         self.name, self.side, self.listener = name, mine, listener
         self.handler, self.metrics = RecordingHandler(), Metrics(strict=True)
         self.url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        self.port = PeerServer(self.handler, lambda: self.side, self.metrics)
+        self.handlers = Handlers(self._passing_to("append_soon"))
+        for call, method in CALLS.items():
+            self.handlers.add_call(method, self._passing_to(call))
+        self.handlers.add_stream(methods.TAIL, self._passing_to("tail"))
+        self.handlers.add_stream(methods.CHANGES, self._passing_to("changes"))
+        self.port = PeerServer(self.handlers, lambda: self.side, self.metrics)
+
+    def _passing_to(self, name: str) -> Callable[[Peer, Any], Any]:
+        """Calls a method of ``handler``, which a test may replace, with the request's fields as arguments."""
+
+        def handle(peer: Peer, request: Any) -> Any:
+            if request is None:
+                return getattr(self.handler, name)(peer)
+            has_fields = type(request) in (tuple, TaskQuery)
+            return getattr(self.handler, name)(peer, *(request if has_fields else (request,)))
+
+        return handle
 
     def refused(self, code: str) -> float:
         return self.metrics.value("dhp_sidecar_peers_refused_total", side="dialled", code=code)

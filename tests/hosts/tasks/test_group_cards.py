@@ -7,13 +7,11 @@ import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from hashlib import sha256
-from types import MappingProxyType
 
 import pytest
 
 from sidecar.cluster.cards import GroupCards
 from sidecar.cluster.connections import GuestLinks
-from sidecar.cluster.rpc import server
 from sidecar.cluster.rpc.methods import CARD_BYTES_MAX
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.handshake import Peer
@@ -76,7 +74,7 @@ def lines(*to: PeerLink, rows: Iterable[SessionRow] = ()) -> GuestLinks:
 
 def has(end: End, **cards: bytes) -> HasCard:
     handler = HasCard(cards)
-    end.port._handler = end.handler = handler
+    end.handler = handler
     return handler
 
 
@@ -120,8 +118,8 @@ async def test_a_peer_that_does_not_support_the_request_is_skipped(
         south = has(new)
         async with link(old.url) as to_east, link(new.url) as to_south:
             cards = GroupCards(lines(to_east, to_south), Sessions(session("east"), session("south")), kept)
-            known = {name: call for name, call in server.CALLS.items() if name != "card"}
-            monkeypatch.setattr(server, "CALLS", MappingProxyType(known))
+            for end in (old, new):
+                monkeypatch.delitem(end.handlers.calls, "card")
             for _ in range(3):
                 assert not await cards.refresh()
             with pytest.raises(PeerUnavailable, match="unsupported"):

@@ -77,7 +77,7 @@ async def running(*parts: object) -> AsyncIterator[None]:
 async def voter_at(name: str = "south") -> AsyncIterator[tuple[End, TruthfulVoter, PeerLink]]:
     async with port(name) as end:
         handler = TruthfulVoter()
-        end.port._handler = end.handler = handler
+        end.handler = handler
         async with link(end.url) as to:
             yield end, handler, to
 

@@ -48,16 +48,16 @@ ROW = HandoffRow(
 )
 QUERY = ListQuery("c 1", "TASK_STATE_WORKING", 17, 20, (-3, TASK))
 TRAVELS: list[tuple[Codec[Any], Any]] = [
-    (methods.CLAIM.request, methods.ClaimRequest("v1", Claim(TASK, Fence(LARGEST, "s"), "s"))),
-    (methods.APPEND.request, methods.AppendRequest("v1", append(), AppendMetadata(VIEW, 3, (KEY, KEY)))),
-    (methods.APPEND.request, methods.AppendRequest("v1", append([]), AppendMetadata())),
-    (methods.READ_PREFIX.request, methods.PrefixRequest("v1", TASK, TIP, 3)),
-    (methods.RENEW.request, methods.RenewRequest("v1", Renewal("north", 4, "b" * 32), CARD)),
-    (methods.RELEASE.request, methods.ReleaseRequest("v1", Renewal("north", 4, "b" * 32))),
-    (methods.ENTRIES_OF.request, methods.EntriesRequest(TASK, 1, 2, 3)),
-    (methods.TAIL.request, methods.TailRequest(TASK, 9)),
-    (methods.DELIVER.request, methods.Delivery(TASK, "input", b"{}")),
-    (methods.EXTENSION.request, methods.ExtensionRequest("something", b"\xff\x00")),
+    (methods.CLAIM.request, ("v1", Claim(TASK, Fence(LARGEST, "s"), "s"))),
+    (methods.APPEND.request, ("v1", append(), AppendMetadata(VIEW, 3, (KEY, KEY)))),
+    (methods.APPEND.request, ("v1", append([]), AppendMetadata())),
+    (methods.READ_PREFIX.request, ("v1", TASK, TIP, 3)),
+    (methods.RENEW.request, ("v1", Renewal("north", 4, "b" * 32), CARD)),
+    (methods.RELEASE.request, ("v1", Renewal("north", 4, "b" * 32))),
+    (methods.ENTRIES_OF.request, (TASK, 1, 2, 3)),
+    (methods.TAIL.request, (TASK, 9)),
+    (methods.DELIVER.request, (TASK, "input", b"{}")),
+    (methods.EXTENSION.request, ("something", b"\xff\x00")),
     (methods.LIST.request, TaskQuery(QUERY, Caller("t", "p"), 1 << 20)),
     (methods.LIST.request, TaskQuery(ListQuery(), Caller())),
     (CLAIM_ANSWER, Granted(TIP, 6)),
@@ -90,8 +90,8 @@ def test_an_acknowledgement_carries_the_commit_position() -> None:
 
 
 def test_ids_of_inbox_rows_stay_at_home() -> None:
-    ask = methods.AppendRequest("v1", append(), AppendMetadata(inbox=(1, 2)))
-    assert methods.APPEND.request.read(methods.APPEND.request.write(ask)).append_metadata == AppendMetadata()
+    ask = ("v1", append(), AppendMetadata(inbox=(1, 2)))
+    assert methods.APPEND.request.read(methods.APPEND.request.write(ask))[2] == AppendMetadata()
 
 
 @pytest.mark.parametrize(("codec", "record"), TRAVELS)
@@ -143,14 +143,14 @@ def replaced(record: Any, codec: Codec[Any], *path_and_value: Any) -> bytes:
 
 @pytest.mark.parametrize("n", [-1, 2**63, 2**64 - 1, 1.5, "1", True, None])
 def test_a_fence_is_a_number_that_a_store_can_hold(n: object) -> None:
-    ask = methods.ClaimRequest("v1", Claim(TASK, FENCE, "s"))
+    ask = ("v1", Claim(TASK, FENCE, "s"))
     with pytest.raises(Malformed):
         methods.CLAIM.request.read(replaced(ask, methods.CLAIM.request, 1, 1, 0, n))
 
 
 @pytest.mark.parametrize("session", ['a","x":"', "a\nb", "é", "a" * 257, b"a"])
 def test_a_session_is_a_name_that_needs_no_escape(session: object) -> None:
-    ask = methods.ClaimRequest("v1", Claim(TASK, FENCE, "s"))
+    ask = ("v1", Claim(TASK, FENCE, "s"))
     with pytest.raises(Malformed):
         methods.CLAIM.request.read(replaced(ask, methods.CLAIM.request, 1, 1, 1, session))
 
@@ -181,7 +181,7 @@ def test_deep_nesting_cannot_crash_the_process() -> None:
 
 def test_an_append_with_a_dropped_checkpoint_round_trips() -> None:
     some = [entries()[0]._replace(body=None), *entries()[1:]]
-    ask = methods.AppendRequest("v1", append(some), AppendMetadata())
+    ask = ("v1", append(some), AppendMetadata())
     assert methods.APPEND.request.read(methods.APPEND.request.write(ask)) == ask
 
 
