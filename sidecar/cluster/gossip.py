@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from bridge.consensus.placement import MEMBERS
 from bridge.errors import BridgeError
@@ -20,11 +20,12 @@ from bridge.gossip.swim import Gossip
 from bridge.journal import TERMINAL, Entry, Fence, Kind
 from bridge.jsontext import parse, write
 from sidecar.cluster.leases import INCARNATION, ClusterSessions
-from sidecar.cluster.replication.election import ReplicationContext
+from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.client import RpcClient
 from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.cluster.store import ClusterStore
 from sidecar.cluster.transport.handshake import HandshakeConfig
 from sidecar.config import Config
 from sidecar.errors import PeerUnavailable, StoreError
@@ -304,10 +305,8 @@ class GossipRunner:
         except (BridgeError, PeerUnavailable) as error:
             log.debug("invalid gossip reply from %s: %s", member, error)
             return
-        if response:  # a reply cannot be replied to, so send a new request
-            link = self._transport.connected_link(member)
-            if link is not None:
-                link.request(methods.GOSSIP, response).add_done_callback(partial(self._on_response, member))
+        if response and (link := self._transport.connected_link(member)) is not None:
+            self._send_request(response, link)  # a reply cannot be replied to
 
     def _schedule_refusal(self, seq: int) -> None:
         if seq:  # deferred, to avoid re-entering the rules
@@ -391,9 +390,7 @@ class OwnershipAnnouncer:
         self._seen[task] = fence, seq
         if len(self._seen) > SEEN_MAX:
             oldest = next(iter(self._seen))
-            self._announce_end(
-                oldest, self._seen[oldest][0], OwnershipState.LET_GO
-            )  # evicted: announce its end now
+            self._announce_end(oldest, self._seen[oldest][0], OwnershipState.LET_GO)  # it is evicted
         ownership = _last(log[before[1] if before[0] == fence else 0 : seq], fence)
         if ownership is OwnershipState.OWNS:
             self._cancel_timer(task)
@@ -449,20 +446,6 @@ AFTER_MS = 5
 OUTBOX_MAX = 500
 
 
-class GossipStore(ClusterKeyValue, Protocol):
-    """The part of ``ClusterStore`` that gossip uses."""
-
-    gossiped_owner: Callable[[str], str]
-
-    def refresh_released(self, task: str) -> None:
-        """Reacts to gossip that a handoff's owner has released it."""
-        ...
-
-    def request_sweep(self) -> None:
-        """Triggers an immediate sweep for handoffs that need an owner."""
-        ...
-
-
 class GossipDeps(NamedTuple):
     """The parts of a sidecar that gossip reads from or notifies."""
 
@@ -470,7 +453,7 @@ class GossipDeps(NamedTuple):
     replication: ReplicationContext
     quorum: QuorumVoter
     sessions: ClusterSessions
-    store: GossipStore
+    store: ClusterStore
     observer: Observer
 
 

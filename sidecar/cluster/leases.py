@@ -88,10 +88,7 @@ class LeaseTable:
     def record_release(self, renewal: Renewal) -> None:
         """Records that a session has released its lease."""
         self._rules.record_release(renewal, self.now_ms())
-        known = self._sessions.get(renewal.session)
-        if known is not None and not known.released:
-            known.released = True
-            self._notify_end()
+        self._mark_released(renewal.session)
 
     def blocks(self, holder: str, candidate: str) -> bool:
         """Returns whether the lease of session ``holder`` blocks a claim by ``candidate``."""
@@ -115,8 +112,12 @@ class LeaseTable:
         elif age_ms >= self.ttl_ms + self.margin_ms:
             # A delayed earlier reply made the session look younger, and its expiry is reported only once.
             known.last_seen_ms = at
-        known = self._sessions.get(card.session)
-        if released and known is not None and not known.released:
+        if released:
+            self._mark_released(card.session)
+
+    def _mark_released(self, session: str) -> None:
+        known = self._sessions.get(session)
+        if known is not None and not known.released:
             known.released = True
             self._notify_end()
 
@@ -242,7 +243,7 @@ IDLE_AFTER_MS = 5_000
 
 
 class ClusterSessions:
-    """Implements ``ports.Leases`` and ``replication.election.SessionLease`` over a set of voters.
+    """Implements ``ports.Leases`` and ``replication.context.SessionLease`` over a set of voters.
 
     Args:
         table: this host's session table.
@@ -255,6 +256,7 @@ class ClusterSessions:
     Attributes:
         owns: returns whether this sidecar owns or is claiming a handoff. Always true on a voter, so it always
             renews.
+        dead_after_ms: a session that has been silent for this long counts as dead.
         listens: ids of the voters at which this sidecar holds a subscription.
     """
 
@@ -280,6 +282,7 @@ class ClusterSessions:
         self._changed = asyncio.Event()
         self._contact: list[Callable[[str], None]] = []
         self.owns: Callable[[], bool] = lambda: True
+        self.dead_after_ms = table.ttl_ms + table.margin_ms
         self.listens: Collection[str] = ()
         self._woken_ms = table.now_ms()
         self._voters_with_card: set[str] = set()
@@ -302,10 +305,8 @@ class ClusterSessions:
         Raises:
             StoreError: the number could not be stored.
         """
-        stored, stored_voter = (
-            await self._key_value.get_value(INCARNATION),
-            await self._key_value.get_value(INCARNATION_OF),
-        )
+        stored = await self._key_value.get_value(INCARNATION)
+        stored_voter = await self._key_value.get_value(INCARNATION_OF)
         if stored_voter is not None and stored_voter != self._key_value.voter_id:
             stored = None  # it came from the store that this one was copied from, and may be old
         # A new store has no number, but peers may remember earlier incarnations. Wall-clock milliseconds exceed
@@ -343,10 +344,8 @@ class ClusterSessions:
                 peer_url=self._peer_url(), idle=idle,
             )
         )  # fmt: skip
-        self._accepted_by, self._refused_by = (
-            self._voters_with_card.intersection(self.listens) if idle else set(),
-            set(),
-        )
+        self._accepted_by = self._voters_with_card.intersection(self.listens) if idle else set()
+        self._refused_by = set()
         self._renew_everywhere()
         await self._answers(self._is_decided, self._table.ttl_ms / 4000)
         sets = self._sets()
@@ -365,7 +364,17 @@ class ClusterSessions:
         """Returns all sessions, including ended ones; the synchronous form of ``list``."""
         own_session = self._renewal.session
         rows = [row for row in self._table.rows() if row.session != own_session]
-        return [*rows, *self._own_rows()]
+        if own_session:
+            rows.append(_row(_KnownSession(self._card, 0, self._superseded, self._released), 0))
+        return rows
+
+    def is_alive(self, row: SessionRow) -> bool:
+        """Returns whether a session has neither ended nor been silent for longer than a lease."""
+        return row.evidence is None and row.age_ms < self.dead_after_ms
+
+    def live_sessions(self) -> Rows:
+        """Returns the sessions that are alive."""
+        return [row for row in self.all_sessions() if self.is_alive(row)]
 
     async def row(self, session: str) -> SessionRow | None:
         """Returns one session's row, or None if it is unknown."""
@@ -443,17 +452,6 @@ class ClusterSessions:
     @property
     def _has_ended(self) -> bool:
         return self._released or self._superseded
-
-    def _own_rows(self) -> Sequence[SessionRow]:
-        card = self._card
-        if not card.session:
-            return []
-        return [
-            SessionRow(
-                card.session, card.name, card.incarnation, card.group, card.role, card.url, card.peer_url,
-                card.ready, card.draining, card.capacity, 0, True, False, self._superseded, self._released,
-            )
-        ]  # fmt: skip
 
     def _too_few(self, sets: Sequence[Voters]) -> str:
         voters = all_voters(sets)

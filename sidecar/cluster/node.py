@@ -6,7 +6,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF
 from bridge.consensus.voterset import Voters, all_voters
@@ -17,14 +17,8 @@ from sidecar.cluster.erasure import ERASE, ErasurePropagator
 from sidecar.cluster.forwarding import InboxForwarder
 from sidecar.cluster.gossip import GossipAdapter, GossipDeps
 from sidecar.cluster.leases import ClusterSessions, LeaseTable
-from sidecar.cluster.membership.members import (
-    ActiveMemberLists,
-    LocalIdentity,
-    Members,
-    MembershipSources,
-    retry_window_s,
-    sources_of,
-)
+from sidecar.cluster.membership.catchup import CatchUp
+from sidecar.cluster.membership.members import ActiveMemberLists, Members, retry_window_s
 from sidecar.cluster.membership.nonvoter import (
     SESSIONS,
     WORK,
@@ -33,7 +27,7 @@ from sidecar.cluster.membership.nonvoter import (
     NotificationSubscriber,
 )
 from sidecar.cluster.membership.pair import AnyMembers, Pair
-from sidecar.cluster.membership.rebalance import MOVE, LiveSessions, Rebalancer
+from sidecar.cluster.membership.rebalance import MOVE, Rebalancer
 from sidecar.cluster.membership.reconfigure import (
     Change,
     LostVoterGuard,
@@ -44,8 +38,7 @@ from sidecar.cluster.membership.reconfigure import (
 )
 from sidecar.cluster.membership.restored import RestoredVoter
 from sidecar.cluster.reads.routing import RemoteReads, ReplicaSelector
-from sidecar.cluster.replication.catchup import CatchUp
-from sidecar.cluster.replication.election import ReplicationContext
+from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.cluster.requirements import PEER_REQUEST, RequirementExchange
 from sidecar.cluster.rpc.client import RpcClient
@@ -61,7 +54,7 @@ from sidecar.cluster.transport.tls import PeerTls
 from sidecar.config import Config, peer_secrets
 from sidecar.errors import ConfigError, PeerUnavailable, SidecarError
 from sidecar.ports import Clock, Observer, RemoteVoter, Store
-from sidecar.records import Session, SessionRow
+from sidecar.records import Session
 from sidecar.runtime.concurrency import read_with_retry
 from sidecar.runtime.requirements import GroupRequirement
 from sidecar.store.backends import backend_for
@@ -80,6 +73,7 @@ log = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT_S = 5.0
 
+M = TypeVar("M", bound=Members)
 TaskCallback = Callable[[str], Awaitable[None]]
 
 
@@ -119,7 +113,6 @@ class Cluster:
         self._config, self._observer, self._clock, self._listener = config, observer, clock, listener
         self._tls, self._secrets = PeerTls.load(config), peer_secrets(config)
         lease, proof = config.lease, config.takeover.refused_is_dead
-        self._dead_after_ms = lease.ttl_ms + lease.margin_ms
         self._lease_table = LeaseTable(self._now_ms, lease.ttl_ms, lease.margin_ms, refused_is_dead=proof)
         self._local = store.local.local_voter(self._lease_table, listed=not config.pair)
         self._listeners = NotificationPublisher(self._lease_table, store)
@@ -170,27 +163,23 @@ class Cluster:
         self._sessions.on_contact(self._quorum.contact)
         replicas = ReplicaSelector(self.links, self._members, self._voters_of)
         others = RemoteReads(replicas, self.members, self.links, self.peers.voter, config.name)
-        self._guests = GuestLinks(self.links, self._live_sessions, session.session, self._dial, self._members)
+        self._guests = GuestLinks(
+            self.links, self._sessions.live_sessions, session.session, self._dial, self._members
+        )
         self.peers.guests = self._guests.links
         kind = "pair" if config.pair else "cluster"
         startup = Startup(self.members, self.peers, self._sessions, config.agent.absent_timeout_s, kind)
         policy = self._read_policy(others)
         store.join(self._quorum, self._sessions, self.members, policy, guests=self._guests, startup=startup)
         store.on_change(self._on_commit)
-        self.report = StatusReporter(
-            config.name, store, self.members, self.peers, self._sessions.all_sessions, self._dead_after_ms
-        )
+        self.report = StatusReporter(store, self.members, self.peers, self._sessions)
         self.change = refuse_on_pair if config.pair else refuse_on_nonvoter
         if isinstance(self.members, Members) and not config.join:
-            live_sessions = LiveSessions(
-                self._live_sessions, (self.links, self._guests.links), self._dead_after_ms
-            )
-            deps = ReconfigureDeps(self.members, self._quorum, self.peers, store.local, live_sessions)
+            deps = ReconfigureDeps(self.members, self._quorum, self.peers, store.local, self._sessions)
             await self._restored.suspend_if_restored()
             self.change = Reconfigurer(deps, self._guests).carry_out
-            self.rebalancer = self.report.rebalancer = Rebalancer(
-                self._member_list_parts()[0], self.members, store.local, live_sessions
-            )
+            self.rebalancer = Rebalancer(self.members, store.local, self._sessions, self._guests)
+            self.report.rebalancer = self.rebalancer
         if not config.pair:  # two hosts talk directly and need no gossip
             gossip_deps = GossipDeps(config, replication, self._quorum, self._sessions, store, self._observer)
             self.gossip = self.report.gossip = GossipAdapter(gossip_deps, self._all_links, self._handshake_config)
@@ -202,18 +191,15 @@ class Cluster:
             # The pair's id is made from its URLs, and must not change when they are switched to https.
             urls = [url.replace("https:", "http:", int(config.tls.covers("peer"))) for url in config.peer_urls]
             return Pair(store.voter_id, urls, self.peers, store, self._read, self._clock)
-        return Members(*self._member_list_parts())
+        return self._member_list(Members)
 
     def _read_policy(self, others: RemoteReads) -> MemberReads:
         parts = self.store.local, self._quorum, self.members, others, self.store.swept
         return PairReads(*parts, links=self._peers) if self._config.pair else MemberReads(*parts)
 
-    def _member_list_parts(
-        self,
-    ) -> tuple[LocalIdentity, MembershipSources, PeerConnections, Clock, ActiveMemberLists]:
-        own = LocalIdentity(self.peers.voter, self._config.name, self.session.session)
+    def _member_list(self, kind: type[M]) -> M:
         used = ActiveMemberLists(self._clock, int(retry_window_s(self._config.journal) * 1000))
-        return own, sources_of(self.store.local, self.store), self.peers, self._clock, used
+        return kind(self.session.session, self.store.local, self.store.entries, self.peers, self._clock, used)
 
     async def _read(self, task: str, after: int, limit: int) -> list[Entry]:
         """Returns committed entries from the nearest store."""
@@ -239,9 +225,8 @@ class Cluster:
         """
         if isinstance(self.members, Members) and not self._config.join:  # a pair needs no catch-up
             self._catch_up = CatchUp(
-                self.links, self.store, self.session.session, self.members.votes_for, learn,
-                lambda: self.members.list.version if self.members.is_formed else 0,
-            )  # fmt: skip
+                self.links, self.store.local, self.store.open_handoffs, self.session.session, self.members, learn
+            )
         self._communication = asyncio.ensure_future(self._communicate(deliver, move))
         await self._lost_guard.run_unless_lost(self._communication)
 
@@ -284,9 +269,7 @@ class Cluster:
 
     def dead_sessions(self) -> set[str]:
         """Returns the known sessions that have lost their lease."""
-        return {row.session for row in self._sessions.all_sessions()} - {
-            row.session for row in self._live_sessions()
-        }
+        return {row.session for row in self._sessions.all_sessions() if not self._sessions.is_alive(row)}
 
     async def query_other_voters(self, kind: str, payload: bytes) -> dict[str, bytes | None]:
         """Sends an extension request to the other voters, unless the local store holds every task.
@@ -321,13 +304,6 @@ class Cluster:
     def _parts(self) -> Sequence[Coroutine[Any, Any, None]]:
         """Returns additional background tasks; a hook for subclasses."""
         return ()
-
-    def _live_sessions(self) -> list[SessionRow]:
-        return [
-            row
-            for row in self._sessions.all_sessions()
-            if row.evidence is None and row.age_ms < self._dead_after_ms
-        ]
 
     def _dial(self, url: str) -> PeerLink:
         return PeerLink(url, self._handshake_config, self._observer, on_change=self._guest_changed)
@@ -397,7 +373,7 @@ class Cluster:
         elif link.dial_refused and link.peer is not None:
             self._check_refused_dial(link)
         else:  # the peer may be a dead owner: once its lease has expired, catch up from the other voters
-            self._schedule_catch_up(self._dead_after_ms / 1000)
+            self._schedule_catch_up(self._sessions.dead_after_ms / 1000)
 
     def _update_voters(self) -> None:
         self._peers.clear()
@@ -446,7 +422,7 @@ class NonVoterNode(Cluster):
         return session
 
     def _build_members(self) -> NonVoterMembers:
-        members = NonVoterMembers(*self._member_list_parts())
+        members = self._member_list(NonVoterMembers)
         members.is_subscribed = lambda: self._listening.is_subscribed
         return members
 

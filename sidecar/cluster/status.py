@@ -7,13 +7,13 @@ their member lists concurrently, with a short timeout.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
 from datetime import UTC, datetime
 from urllib.parse import urldefrag
 
 from bridge.lifecycle.summary import WORKING
 from sidecar.cluster.connections import ID_SHOWN, PeerConnections, PeerMemberList
 from sidecar.cluster.gossip import GossipAdapter
+from sidecar.cluster.leases import ClusterSessions
 from sidecar.cluster.membership.pair import AnyMembers, Pair
 from sidecar.cluster.membership.rebalance import Rebalancer
 from sidecar.cluster.rpc.stub import PeerLink
@@ -28,12 +28,10 @@ class StatusReporter:
     """Builds one sidecar's cluster status report.
 
     Args:
-        name: this sidecar's name.
         store: the local store, joined to the cluster.
         members: the local copy of the member list.
         peers: which peers are reachable.
-        sessions: returns all known sessions, including this sidecar's.
-        dead_after_ms: a session that has been silent for this long counts as dead.
+        sessions: the cluster's sessions.
 
     Attributes:
         gossip: the gossip layer, if this sidecar has one.
@@ -43,16 +41,9 @@ class StatusReporter:
     rebalancer: Rebalancer | None = None
 
     def __init__(
-        self,
-        name: str,
-        store: ClusterStore,
-        members: AnyMembers,
-        peers: PeerConnections,
-        sessions: Callable[[], list[SessionRow]],
-        dead_after_ms: int,
+        self, store: ClusterStore, members: AnyMembers, peers: PeerConnections, sessions: ClusterSessions
     ) -> None:
-        self._name, self._store, self._members, self._peers = name, store, members, peers
-        self._sessions, self._dead_after_ms = sessions, dead_after_ms
+        self._store, self._members, self._peers, self._sessions = store, members, peers, sessions
         self.gossip: GossipAdapter | None = None
 
     async def build_report(self) -> Json:
@@ -61,7 +52,7 @@ class StatusReporter:
         Raises:
             StoreError: the local store cannot be read.
         """
-        peer_lists, rows = await self._peers.lists(), self._sessions()
+        peer_lists, rows = await self._peers.lists(), self._sessions.all_sessions()
         itself = [self._own_row()] if self._peers.voter else []
         members = [*itself, *(self._peer(link, peer_list) for link, peer_list in peer_lists)]
         known_voters = {each["voter"] for each in members}
@@ -69,7 +60,7 @@ class StatusReporter:
         problems = self._problems(peer_lists)
         return {
             "at": f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}",
-            "sidecar": self._name,
+            "sidecar": self._peers.name,
             "well": not problems,
             "wrong": problems,
             "joined": not self._peers.voter,
@@ -128,7 +119,7 @@ class StatusReporter:
                 "handoffs in this host's store that have too few voters, or a voter that is no longer a member",
                 lambda: self.rebalancer.pending_moves if self.rebalancer is not None else 0,
             ),
-            ("sessions", "live sidecar sessions, this one included", self._live_count),
+            ("sessions", "live sidecar sessions, this one included", lambda: len(self._sessions.live_sessions())),
         )
         gossip_gauges = self.gossip.gauges() if self.gossip is not None else ()
         return [*(Gauge(f"cluster_{name}", text, value) for name, text, value in rows), *gossip_gauges]
@@ -143,16 +134,10 @@ class StatusReporter:
     def _peers_reached(self) -> int:
         return bool(self._peers.voter) + sum(link.connected for link in self._peers.configured)
 
-    def _live_count(self) -> int:
-        return sum(self._is_alive(row) for row in self._sessions())
-
-    def _is_alive(self, row: SessionRow) -> bool:
-        return row.evidence is None and row.age_ms < self._dead_after_ms
-
     def _own_row(self) -> Json:
         voter = self._peers.voter
         return {
-            "name": self._name, "voter": voter, "address": "", "itself": True, "reached": True, "why": "",
+            "name": self._peers.name, "voter": voter, "address": "", "itself": True, "reached": True, "why": "",
             "member": voter in self._members.list.members, "list": self._members.list.version,
         }  # fmt: skip
 
@@ -176,9 +161,9 @@ class StatusReporter:
 
     def _session(self, row: SessionRow) -> Json:
         return {
-            "name": row.name, "session": row.session, "incarnation": row.boot, "lives": self._is_alive(row),
-            "age_ms": row.age_ms, "ready": row.ready, "draining": row.draining,
-            "over": str(row.evidence) if row.evidence is not None else "",
+            "name": row.name, "session": row.session, "incarnation": row.boot,
+            "lives": self._sessions.is_alive(row), "age_ms": row.age_ms, "ready": row.ready,
+            "draining": row.draining, "over": str(row.evidence) if row.evidence is not None else "",
             "role": row.role, "group": row.group, "url": urldefrag(row.url).url, "peer_url": row.address,
         }  # fmt: skip
 
@@ -194,7 +179,7 @@ class StatusReporter:
             owner = sessions.get(session)
             found.append({
                 "name": owner.name if owner is not None else "", "session": session,
-                "lives": owner is not None and self._is_alive(owner),
+                "lives": owner is not None and self._sessions.is_alive(owner),
                 "at_work": work[session], "waiting": waiting[session],
             })  # fmt: skip
         return sorted(found, key=lambda each: (each["name"], each["session"]))

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from dataclasses import dataclass
 from typing import Any
 
 from aiohttp import ThreadedResolver
@@ -23,12 +22,6 @@ STALE_MAX_S = 300.0
 LookupKey = tuple[str, int, int]
 
 
-@dataclass(slots=True)
-class _CachedAddresses:
-    addresses: list[ResolveResult]
-    at: float
-
-
 class FallbackResolver(AbstractResolver):
     """A resolver with a fallback cache, for one HTTP client session on one event loop.
 
@@ -40,7 +33,7 @@ class FallbackResolver(AbstractResolver):
     def __init__(self, resolver: AbstractResolver | None = None, fallback_after_s: float = SLOW_LOOKUP_S) -> None:
         self._resolver = resolver or ThreadedResolver()
         self._slow_lookup_s = fallback_after_s
-        self._cache: dict[LookupKey, _CachedAddresses] = {}
+        self._cache: dict[LookupKey, tuple[list[ResolveResult], float]] = {}  # with the time of the lookup
         self._lookups: dict[LookupKey, asyncio.Task[list[ResolveResult]]] = {}
 
     async def resolve(
@@ -71,8 +64,8 @@ class FallbackResolver(AbstractResolver):
         await self._resolver.close()
 
     def _recent_addresses(self, key: LookupKey) -> list[ResolveResult] | None:
-        answer = self._cache.get(key)
-        return answer.addresses if answer is not None and time.monotonic() - answer.at < STALE_MAX_S else None
+        addresses, at = self._cache.get(key, (None, 0.0))
+        return addresses if time.monotonic() - at < STALE_MAX_S else None
 
     def _start_lookup(self, key: LookupKey, family: socket.AddressFamily) -> asyncio.Task[list[ResolveResult]]:
         lookup = self._lookups[key] = asyncio.ensure_future(self._resolver.resolve(key[0], key[1], family))
@@ -82,4 +75,4 @@ class FallbackResolver(AbstractResolver):
     def _on_lookup_done(self, key: LookupKey, done: asyncio.Future[Any]) -> None:
         self._lookups.pop(key, None)
         if not done.cancelled() and done.exception() is None:
-            self._cache[key] = _CachedAddresses(done.result(), time.monotonic())
+            self._cache[key] = done.result(), time.monotonic()

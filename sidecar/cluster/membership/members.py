@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import pairwise
-from typing import NamedTuple
 
 from bridge.consensus.placement import (
     MEMBERS,
@@ -28,8 +27,8 @@ from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.config import JournalOptions
 from sidecar.errors import MembersUnchanged, StoreError, StoreUnavailable
 from sidecar.failpoints import reach
-from sidecar.ports import Clock, EntryReader, Voter
-from sidecar.records import HandoffRow, Json
+from sidecar.ports import Clock, Voter
+from sidecar.records import Json
 from sidecar.store.sqlite.database import restore_hint
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.telemetry.context import LogThrottle
@@ -154,44 +153,9 @@ class Bootstrapper:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Inputs of the membership classes: the sidecar's identity and its functions for reading journals.
-
+# Reading of a handoff's voter sets from its journal.
 
 Read = Callable[[str, int, int], Awaitable[list[Entry]]]
-
-
-class LocalIdentity(NamedTuple):
-    """A sidecar's identity.
-
-    Attributes:
-        voter: id of this host's voter, or "" if it has none.
-        name: the sidecar's name.
-        session: boot nonce of this process.
-    """
-
-    voter: str
-    name: str
-    session: str
-
-
-class MembershipSources(NamedTuple):
-    """The store functions that membership uses.
-
-    Attributes:
-        read: reads committed entries from the local store.
-        row: reads a handoff's row from the local store.
-        entries: reads committed entries, from a peer if necessary.
-        get_value: reads a small durable value.
-        keep: writes a small durable value.
-        if_copied: the remedy for an operator if the store is a copy.
-    """
-
-    read: Read
-    row: Callable[[str], Awaitable[HandoffRow | None]]
-    entries: Read
-    get_value: Callable[[str], Awaitable[str | None]]
-    keep: Callable[[str, str], Awaitable[None]]
-    if_copied: str = ""
 
 
 async def sets_of(initial_sets: Sequence[Voters], task: str, read: Read) -> tuple[Voters, ...]:
@@ -205,18 +169,6 @@ async def sets_of(initial_sets: Sequence[Voters], task: str, read: Read) -> tupl
         sets.apply(entries)
         known = entries[-1].seq
     return sets.required_sets(known)
-
-
-def sources_of(local: SqliteStore, cluster: EntryReader) -> MembershipSources:
-    """Returns a store's ``MembershipSources``. Only ``entries`` may query peers."""
-    return MembershipSources(
-        local.entries,
-        local.handoff_row,
-        cluster.entries,
-        local.get_value,
-        local.put_value,
-        restore_hint(local.path),
-    )
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -298,7 +250,7 @@ class MemberListWriter:
             answer = await answering
         except StoreError as error:
             raise StoreUnavailable(
-                f"the outcome of the member list change is unknown: {error}", _CHECK_HINT
+                f"the outcome of the member list change is unknown: {error}", CHECK_HINT
             ) from error
         if not isinstance(answer, Appended):
             await self._is_outbid(entries[0], read)
@@ -314,7 +266,7 @@ class MemberListWriter:
                 if log:
                     entries = await self._append(voter, tip_of(MEMBERS, log), [self._claimed_draft("change")])
                     if lists_of(log, log[-1].seq)[-1].version != version:
-                        raise MembersUnchanged("list_changed", _CONFLICT, _CHECK_HINT)
+                        raise MembersUnchanged("list_changed", _CONFLICT, CHECK_HINT)
                     if entries:
                         return entries[-1].fence, tip_of(MEMBERS, entries)
             except StoreError as error:
@@ -333,7 +285,7 @@ class MemberListWriter:
                 )
             await asyncio.sleep(RETRY_S)
         if anchor[0].hash != change.hash:
-            raise MembersUnchanged("list_changed", _CONFLICT, _CHECK_HINT)
+            raise MembersUnchanged("list_changed", _CONFLICT, CHECK_HINT)
 
     async def _claim(self, voter: Voter) -> list[Entry] | None:
         self._n += 1
@@ -355,7 +307,7 @@ class MemberListWriter:
 
 
 _CONFLICT = "another change of the member list came first; this change was not applied"
-_CHECK_HINT = "check the current state with dhp-sidecar cluster show"
+CHECK_HINT = "check the current state with dhp-sidecar cluster show"
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -487,8 +439,9 @@ class Members:
     """The cluster's voters, and which of them each handoff is placed on.
 
     Args:
-        own: this sidecar's identity.
-        sources: reads journals and stored values.
+        session: this sidecar's session.
+        local: this host's store.
+        entries: reads committed entries, from a peer if necessary.
         peers: the peers met so far and the lists that they hold.
         clock: wall and monotonic time.
         used: tracks which list versions are in force.
@@ -505,8 +458,9 @@ class Members:
 
     def __init__(
         self,
-        own: LocalIdentity,
-        sources: MembershipSources,
+        session: str,
+        local: SqliteStore,
+        entries: Read,
         peers: PeerConnections,
         clock: Clock,
         used: ActiveMemberLists,
@@ -515,16 +469,16 @@ class Members:
         self.cluster = self.warning = ""
         self.problem = unformed_reason(peers, None)
         self.active_lists = used
-        self.listing = MemberListWriter(own.name, own.session, clock)
+        self.listing = MemberListWriter(peers.name, session, clock)
         self.giving_up: Voters = ()
-        self._me, self._sources, self._peers, self._clock = own.voter, sources, peers, clock
+        self._me, self._local, self._entries, self._peers, self._clock = peers.voter, local, entries, peers, clock
         self._sets: tuple[Voters, ...] = ()
         self._known_at: float | None = None
         self._logged_version = 0
         self._peers_polled_at = float("-inf")
         self._torn_since: float | None = None
         self._is_behind = False
-        self._forming = Bootstrapper(own.voter, peers, clock)
+        self._forming = Bootstrapper(peers.voter, peers, clock)
         self._unformed, self._problem_log = LogThrottle(LOG_AFTER_S), LogThrottle()
         self._wakeup = asyncio.Event()
 
@@ -564,7 +518,7 @@ class Members:
         initial_sets = self.initial_voter_sets(task)
         if task == MEMBERS or len(self.active_lists.lists) == 1:
             return initial_sets
-        return await sets_of(initial_sets, task, self._sources.entries)
+        return await sets_of(initial_sets, task, self._entries)
 
     def lost_voters(self, task: str) -> Voters:
         """Returns the voters declared lost. An uncommitted declaration applies only to the list's own journal."""
@@ -613,11 +567,10 @@ class Members:
         waits = not self.active_lists.is_in_force or not (self.list.members or self._forming.obstacle)
         return POLL_S if waits else POLL_FORMED_S
 
-    def _require_list(self) -> MemberList:
+    def _require_list(self) -> None:
         if not self.list.members or not self.active_lists.lists:
             # Clients see this message, so it names no hosts.
             raise StoreUnavailable("This cluster takes no work yet: it is not formed", "ask again in a moment")
-        return self.list
 
     async def load(self) -> None:
         """Loads the list and the version in force from the local store, at start-up.
@@ -625,7 +578,7 @@ class Members:
         Raises:
             StoreError: the store cannot be read.
         """
-        self.active_lists.version = int(await self._sources.get_value(IN_FORCE) or 0)
+        self.active_lists.version = int(await self._local.get_value(IN_FORCE) or 0)
         await self.refresh()
 
     async def refresh(self) -> None:
@@ -634,7 +587,7 @@ class Members:
         Raises:
             StoreError: it cannot be read.
         """
-        entries = await read_member_journal(self._sources.read)
+        entries = await read_member_journal(self._local.entries)
         if entries and entries[-1].seq >= self.list.version:
             self._apply_entries(entries)
         self._update_problem(self._peers.contacted_voters())
@@ -666,7 +619,7 @@ class Members:
 
     async def _use(self) -> None:
         if self.active_lists.update():
-            await self._sources.keep(IN_FORCE, str(self.active_lists.version))
+            await self._local.put_value(IN_FORCE, str(self.active_lists.version))
             log.info("version %d of the member list is in force here", self.active_lists.version)
 
     async def _keep_up(self, voter: Voter) -> None:
@@ -675,7 +628,7 @@ class Members:
         if self.active_lists.is_in_force and now - self._peers_polled_at < PEER_POLL_S:
             return
         await self._poll_peers()
-        row = await self._sources.row(MEMBERS)
+        row = await self._local.handoff_row(MEMBERS)
         torn = row is not None and row.voter.committed < row.voter.tip.seq
         if not self.is_formed or not (torn or self._is_behind):
             self._torn_since = None
@@ -700,7 +653,7 @@ class Members:
         elif not self.is_formed:
             known = any(self._me in each.members for each in self.active_lists.lists)
             gone = REMOVED.format(self._me[:ID_SHOWN], self.cluster[:ID_SHOWN])
-            copied = f"{not_member_message(self._me, self.cluster)}; {self._sources.if_copied}"
+            copied = f"{not_member_message(self._me, self.cluster)}; {restore_hint(self._local.path)}"
             self.problem = gone if known else copied
         elif contacted is not None:
             self.warning = peer_mismatch(self._peers, contacted, self.active_lists.lists)

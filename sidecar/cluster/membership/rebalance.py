@@ -10,21 +10,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
-from itertools import chain
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable
 
 from bridge.consensus.placement import MEMBERS, rebalanced_voters
 from bridge.consensus.voterset import VoterSets
 from bridge.lifecycle.summary import WORKING
-from sidecar.cluster.membership.members import LocalIdentity, Members
+from sidecar.cluster.connections import GuestLinks
+from sidecar.cluster.leases import ClusterSessions
+from sidecar.cluster.membership.members import Members
 from sidecar.cluster.membership.pair import AnyMembers, Pair
 from sidecar.cluster.replication.replicator import Replicator
-from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.records import Json, SessionRow
+from sidecar.records import Json
 from sidecar.store.sqlite.queries import HandoffVoters, handoff_voters_page
-from sidecar.store.sqlite.reads import Reads
+from sidecar.store.sqlite.store import SqliteStore
 from sidecar.util.background import backoff
 
 log = logging.getLogger(__name__)
@@ -48,45 +47,23 @@ TAKEOVER_S = 5.0
 _WORKING = frozenset(map(str, WORKING))
 
 
-class LiveSessions(NamedTuple):
-    """The live sessions and the links to them.
-
-    Attributes:
-        rows: returns the live sessions.
-        links: one or more lists of links.
-        dead_after_ms: a session that has been silent for this long counts as dead.
-    """
-
-    rows: Callable[[], Sequence[SessionRow]]
-    links: Sequence[Sequence[PeerLink]]
-    dead_after_ms: int
-
-    def is_alive(self, session: str) -> bool:
-        """Returns whether a session is alive."""
-        return any(row.session == session for row in self.rows())
-
-    def leading_to(self, session: str) -> PeerLink | None:
-        """Returns the link to a session, or None."""
-        return next((link for link in chain(*self.links) if link.leads_to(session)), None)
-
-
 class Rebalancer:
     """Moves the handoffs in the local store to their new voters.
 
     Args:
-        own: this sidecar's identity.
         members: the current member list.
-        reads: reads the local store.
-        sessions: the live sessions and the links to them.
+        local: this host's store.
+        sessions: the cluster's sessions.
+        links: finds the link to an owner.
 
     Attributes:
         pending_moves: number of local handoffs that have a non-member voter or too few voters, according to the
             last complete scan, or the current one if it has found more.
     """
 
-    def __init__(self, own: LocalIdentity, members: Members, reads: Reads, sessions: LiveSessions) -> None:
+    def __init__(self, members: Members, local: SqliteStore, sessions: ClusterSessions, links: GuestLinks) -> None:
         self.pending_moves = 0
-        self._own, self._members, self._reads, self._sessions = own, members, reads, sessions
+        self._members, self._local, self._sessions, self._links = members, local, sessions, links
         self._since: dict[str, float] = {}
         self._version, self._pauses = 0, backoff(RETRY_S, RETRY_MAX_S)
 
@@ -113,7 +90,7 @@ class Rebalancer:
 
     async def _scan(self, move: Callable[[str], Awaitable[None]]) -> int:
         at, tasks = 0, dict[str, None]()
-        while rows := await handoff_voters_page(self._reads, at, SCANNED_AT_ONCE):
+        while rows := await handoff_voters_page(self._local, at, SCANNED_AT_ONCE):
             at = rows[-1].number
             members = self._members.list.members
             misplaced = [row for row in rows if row.task != MEMBERS and row.voters]
@@ -128,10 +105,10 @@ class Rebalancer:
         return len(tasks)
 
     async def _start_move(self, row: HandoffVoters, move: Callable[[str], Awaitable[None]]) -> None:
-        if row.owner == self._own.session and not row.released:
+        if row.owner == self._sessions.own.session and not row.released:
             await move(row.task)
-        elif self._sessions.is_alive(row.owner) and not row.released:
-            link = self._sessions.leading_to(row.owner)
+        elif not row.released and any(each.session == row.owner for each in self._sessions.live_sessions()):
+            link = self._links.leading_to(row.owner)
             try:
                 if link is not None:
                     await link.call(MOVE, row.task.encode())
@@ -145,7 +122,7 @@ class Rebalancer:
         now = asyncio.get_running_loop().time()
         since = self._since.setdefault(row.task, now)
         staying = [voter for voter in row.voters if voter in self._members.list.members]
-        turn = staying.index(self._own.voter) if self._own.voter in staying else len(staying)
+        turn = staying.index(self._local.voter_id) if self._local.voter_id in staying else len(staying)
         working = TAKEOVER_S if row.state in _WORKING else 0.0
         return now - since >= turn * TURN_S + working
 

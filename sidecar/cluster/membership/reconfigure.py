@@ -11,8 +11,8 @@ from bridge.consensus.forced_reconfiguration import Objection, objection
 from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF
 from bridge.consensus.voterset import Voters, has_majority
 from sidecar.cluster.connections import ID_SHOWN, GuestLinks, PeerConnections
-from sidecar.cluster.membership.members import Members
-from sidecar.cluster.membership.rebalance import LiveSessions
+from sidecar.cluster.leases import ClusterSessions
+from sidecar.cluster.membership.members import CHECK_HINT, Members
 from sidecar.cluster.rpc.server import PeerServer
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import DeclaredLost, MembersUnchanged, PeerUnavailable
@@ -47,14 +47,14 @@ class ReconfigureDeps(NamedTuple):
         voter: writes to a majority.
         peers: which peers are reachable.
         reads: reads the local store.
-        sessions: the live sessions and the links to them.
+        sessions: the cluster's sessions.
     """
 
     members: Members
     voter: Voter
     peers: PeerConnections
     reads: Reads
-    sessions: LiveSessions
+    sessions: ClusterSessions
 
 
 async def force_remove(deps: ReconfigureDeps, order: MemberOrder, lost: Voters) -> Json:
@@ -100,20 +100,14 @@ async def _recently_seen_voters(deps: ReconfigureDeps, lost: Voters) -> set[str]
     peers = deps.peers
     recently_seen = peers.connected_voters()
     answering = [link for link in peers.others if link.connected and link.voter not in lost]
-    names = {
-        name
-        for each in await asyncio.gather(*map(_live_names_at, answering, [deps] * len(answering)))
-        for name in each
-    }
-    names |= {row.name for row in deps.sessions.rows()}
-    known_links = [link for link in peers.others if link.peer is not None]
+    reported = await asyncio.gather(*(_live_names_at(link, deps.sessions.dead_after_ms) for link in answering))
+    names = {row.name for row in deps.sessions.live_sessions()}.union(*reported)
     return recently_seen | {
-        link.voter for link in known_links if link.peer is not None and link.peer.identity.member in names
+        link.voter for link in peers.others if link.peer and link.peer.identity.member in names
     }
 
 
-async def _live_names_at(link: PeerLink, deps: ReconfigureDeps) -> Sequence[str]:
-    dead_after_ms = deps.sessions.dead_after_ms
+async def _live_names_at(link: PeerLink, dead_after_ms: int) -> Sequence[str]:
     try:
         async with asyncio.timeout(QUERY_TIMEOUT_S):
             sessions = await link.sessions()
@@ -229,7 +223,7 @@ class Reconfigurer:
         """
         if self._busy:
             raise MembersUnchanged(
-                "change_under_way", "this sidecar is changing the member list right now", _CHECK_HINT
+                "change_under_way", "this sidecar is changing the member list right now", CHECK_HINT
             )
         self._busy = True
         try:
@@ -265,7 +259,7 @@ class Reconfigurer:
             raise MembersUnchanged("no_vote_here", members.problem, "otherwise run the command on a member's host")
         if version != members.list.version:
             seen = f"the member list is now at version {members.list.version}, not {version}"
-            raise MembersUnchanged("list_changed", f"{seen}; nothing was changed", _CHECK_HINT)
+            raise MembersUnchanged("list_changed", f"{seen}; nothing was changed", CHECK_HINT)
 
     async def _check_last(self) -> None:
         members = self._members
@@ -329,7 +323,7 @@ class Reconfigurer:
     def _resolve_voter(self, target: str) -> str:
         voter = self._member(target)
         if not voter:
-            raise MembersUnchanged("not_a_member", f"{target} is not a member", _CHECK_HINT)
+            raise MembersUnchanged("not_a_member", f"{target} is not a member", CHECK_HINT)
         return voter
 
     def _member(self, target: str) -> str:
@@ -379,7 +373,6 @@ def _matches(link: PeerLink, target: str) -> bool:
     return matches_prefix or (link.peer is not None and link.peer.identity.member == target)
 
 
-_CHECK_HINT = "check the current state with dhp-sidecar cluster show"
 _RETRY_HINT = "the change resumes when enough members are reachable; try again then"
 _START_HINT = "start it with --peers naming this cluster's members and itself, and check its log"
 

@@ -17,17 +17,13 @@ from typing import Protocol
 from bridge.consensus.fences import UsedFences, fully_replicated, used_before
 from bridge.consensus.placement import MEMBERS
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused
-from bridge.consensus.voterset import Voters, without_lost
+from bridge.consensus.voterset import Voters, all_voters, without_lost
 from bridge.journal import Entry, Fence, genesis
-from sidecar.cluster.replication.election import (
-    ReplicationContext,
-    claim_at_tiebreaker,
-    start_candidacy,
-    start_new_journal,
-)
+from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.replicator import Replicator
-from sidecar.errors import StoreUnavailable
+from sidecar.errors import PeerUnavailable, StoreUnavailable
 from sidecar.records import KeyRow, TaskView
+from sidecar.util.background import completed_future
 
 BACKOFF_S = (0.02, 0.27)
 """Range of the random backoff after a lost election, so that two candidates do not collide for ever."""
@@ -87,8 +83,7 @@ class QuorumVoter:
             StoreError: no majority replies; the handoff is not owned.
         """
         task = claim.task
-        refused = self._stale(task, claim.fence)
-        if refused is not None:
+        if (refused := self._stale(task, claim.fence)) is not None:
             return refused
         await asyncio.sleep(max(0.0, self._not_before.get(task, 0.0) - self._loop.time()))
         sets = await self._placement.journal_voter_sets(task)
@@ -97,7 +92,7 @@ class QuorumVoter:
         if refused is not None:
             return refused
         replicator = self._replicator(task, claim.fence, sets)
-        start_candidacy(replicator, claim.seen, known)
+        replicator.start_candidacy(claim.seen, known)
         answer = await self._await_election(replicator)
         if isinstance(answer, Granted) and (refused := used_before(claim.fence, answer)) is not None:
             replicator.drop(refused)
@@ -114,18 +109,17 @@ class QuorumVoter:
         replicator = self.replicators.get(task)
         if replicator is not None and replicator.lost is None and replicator.fence == fence:
             return await self._redispatch(replicator, append, view, keys)
-        refused = self._stale(task, fence)
-        if refused is not None:
+        if (refused := self._stale(task, fence)) is not None:
             return refused
         sets = self._placement.initial_voter_sets(task)
         await self._require_majority(task, sets)
         if len(sets) > 1 and len(sets[-1]) == 1:
-            tiebreak = await claim_at_tiebreaker(self._replication, task, fence, sets)
+            tiebreak = await self._claim_at_tiebreaker(task, fence, sets)
             if tiebreak is not None:
                 await asyncio.sleep(random.uniform(*DUPLICATE_DISPATCH_PAUSE_S))  # noqa: S311 - jitter, not cryptography
                 return tiebreak
         replicator = self._replicator(task, fence, sets)
-        start_new_journal(replicator)
+        replicator.start_new_journal()
         granted = await self._await_election(replicator)
         if isinstance(granted, Refused):
             return granted
@@ -152,10 +146,8 @@ class QuorumVoter:
         replicator = self.replicators.get(append.task)
         if replicator is not None and replicator.fence == append.fence:
             return replicator.offer(append, view, keys, inbox)
-        answer: asyncio.Future[Appended | Refused] = self._loop.create_future()
         promised = max(append.fence, Fence(self._fences.highest(append.task), self._replication.session))
-        answer.set_result(Refused(Refusal.FENCED, promised, genesis(append.task), 0))
-        return answer
+        return completed_future(Refused(Refusal.FENCED, promised, genesis(append.task), 0))
 
     async def append(
         self,
@@ -217,7 +209,7 @@ class QuorumVoter:
             if replicator.needs_new_fence() or self._has_lost_voter(replicator)
         ]
         for replicator in needs_new_fence:
-            replicator.drop(replicator.progress.refusal("fenced", replicator.fence))
+            replicator.resign()
         return [replicator.task for replicator in needs_new_fence]
 
     def _has_lost_voter(self, replicator: Replicator) -> bool:
@@ -254,6 +246,32 @@ class QuorumVoter:
         replicator = self.replicators[task] = Replicator(self._replication, task, fence, sets, self._on_dropped)
         self._replication.lease.wake()
         return replicator
+
+    async def _claim_at_tiebreaker(self, task: str, fence: Fence, sets: Sequence[Voters]) -> Refused | None:
+        """Claims at one fixed voter before all others, to break ties when several voter sets apply.
+
+        In a pair, each host gets its own voter's grant at once. Two hosts that dispatch the same message would
+        otherwise deny each other the second grant on every attempt.
+
+        Returns:
+            The refusal if the dispatch must not proceed, otherwise None.
+
+        Raises:
+            StoreError: that voter does not reply.
+        """
+        first = self._replication.voters.get(min(all_voters(sets)))
+        if first is None:
+            raise PeerUnavailable(
+                f"task {task}: this sidecar has not yet connected to one of the task's voters", "try again later"
+            )
+        claim = Claim(task, fence, fence.session)
+        for call in (first.claim,) if fence.n == 1 else (first.pre_vote, first.claim):
+            answer = await call(claim)
+            if isinstance(answer, Refused):
+                return answer
+            if answer.tip.seq:
+                return Refused(Refusal.FENCED, fence, answer.tip, answer.committed)
+        return None
 
     async def _await_election(self, replicator: Replicator) -> Granted | Refused:
         try:

@@ -14,14 +14,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import weakref
-from bisect import insort
+from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 from bridge.consensus.proposal import (
     AppendAnswered,
+    Began,
+    ClaimAnswered,
     Committed,
     Effect,
     Elapsed,
@@ -30,25 +32,20 @@ from bridge.consensus.proposal import (
     Opened,
     OpenJournal,
     PrefixRead,
+    PreVoted,
     ReadPrefix,
     SendAppend,
     SendClaim,
+    SendPreVote,
 )
 from bridge.consensus.proposer import Proposer, Stage
 from bridge.consensus.quorum import Append, Appended, Granted, Refusal, Refused
+from bridge.consensus.tombstone import tombstone_in
 from bridge.consensus.voterset import Voters, has_majority
 from bridge.errors import BridgeError, InvariantViolation
-from bridge.journal import Entry, Fence, Kind, genesis, tip_of
-from sidecar.cluster.replication.election import (
-    Question,
-    ReplicationContext,
-    call_voter,
-    candidacy_timeout_s,
-    drop_if_exists,
-    drop_if_outvoted,
-    forward_tombstone,
-    remote_of,
-)
+from bridge.journal import NO_FENCE, Entry, Fence, Kind, genesis, tip_of
+from sidecar.cluster.replication.context import ReplicationContext
+from sidecar.cluster.replication.pending import Answer, PendingAppends, commit_reply, missing_entries
 from sidecar.cluster.replication.progress import InflightWindow, PendingMetadata, VoterProgress, size_of
 from sidecar.errors import PeerFull, PeerUnavailable, StoreError, StoreFull
 from sidecar.records import AppendMetadata, KeyRow, TaskView
@@ -57,105 +54,6 @@ from sidecar.resources.limits import SLOWEST_BYTES_PER_S
 from sidecar.util.background import spawn
 
 log = logging.getLogger(__name__)
-
-
-# -----------------------------------------------------------------------------------------------------------------
-# Deduplication of retried appends.
-#
-# A caller that got no reply offers the same entries again, possibly followed by new ones. No entry may be written
-# twice or replaced.
-
-
-def missing_entries(task: str, log: Sequence[Entry], append: Append) -> Sequence[Entry] | None:
-    """Returns the append's entries that the journal lacks, or None if the append does not continue it."""
-    after, entries = append.after_seq, append.entries
-    if after > len(log) or (log[after - 1].hash if after else genesis(task).hash) != append.after_hash:
-        return None
-    existing = log[after : after + len(entries)]
-    if any(own.hash != other.hash for own, other in zip(existing, entries, strict=False)):
-        return None
-    return entries[len(existing) :]
-
-
-def commit_reply(append: Append) -> Appended:
-    """Returns the reply to give once the append is committed."""
-    end = append.after_seq + len(append.entries)
-    return Appended(append.fence, end, append.entries[-1].hash if append.entries else append.after_hash, end)
-
-
-# -----------------------------------------------------------------------------------------------------------------
-# The queue of appends that wait to be committed, ordered by journal position.
-#
-# An append is acknowledged only when its last entry is committed. Otherwise it is refused, failed or expired.
-
-
-Answer = asyncio.Future[Appended | Refused]
-
-
-class _PendingAppend(NamedTuple):
-    seq: int
-    order: int
-    since: float
-    appended: Appended
-    answer: Answer
-
-
-class PendingAppends:
-    """The unanswered appends of one journal."""
-
-    def __init__(self) -> None:
-        self._waiting: list[_PendingAppend] = []
-        self._count = 0
-
-    def __len__(self) -> int:
-        return len(self._waiting)
-
-    def add(self, appended: Appended, answer: Answer, now: float) -> None:
-        """Resolves ``answer`` with ``appended`` once that position is committed."""
-        self._count += 1
-        wait = _PendingAppend(appended.seq, self._count, now, appended, answer)
-        if self._waiting and self._waiting[-1].seq > wait.seq:
-            insort(self._waiting, wait, key=lambda each: each.seq)  # a retry of an earlier append
-        else:
-            self._waiting.append(wait)
-
-    def acknowledge_through(self, seq: int) -> None:
-        """Acknowledges all appends that end at or before ``seq``."""
-        ready = 0
-        for wait in self._waiting:
-            if wait.seq > seq:
-                break
-            ready += 1
-            if not wait.answer.done():
-                wait.answer.set_result(wait.appended)
-        del self._waiting[:ready]
-
-    def refuse(self, refused: Refused) -> None:
-        """Resolves all waiting appends with a refusal, because the fence has ended."""
-        for wait in self._pop_all():
-            wait.answer.set_result(refused)
-
-    def fail(self, error: BaseException) -> None:
-        """Fails all waiting appends with ``error``. Their outcome is unknown."""
-        for wait in self._pop_all():
-            wait.answer.set_exception(error)
-
-    def expire(self, before: float, error: Exception) -> int:
-        """Fails the appends that have waited since before ``before``. Their entries may still be committed.
-
-        Returns:
-            The number of expired appends.
-        """
-        late = [wait for wait in self._waiting if wait.since < before]
-        self._waiting = [wait for wait in self._waiting if wait.since >= before] if late else self._waiting
-        for wait in late:
-            if not wait.answer.done():
-                wait.answer.set_exception(error)
-        return len(late)
-
-    def _pop_all(self) -> list[_PendingAppend]:
-        waiting, self._waiting = self._waiting, []
-        return [wait for wait in waiting if not wait.answer.done()]
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -183,9 +81,8 @@ class EvictionPolicy:
     def __init__(self, replication: ReplicationContext, replicator: Replicator) -> None:
         self.is_idle = False
         self._replication = replication
-        self._replicator: Replicator = weakref.proxy(
-            replicator
-        )  # avoids a cycle; the replicator calls ``stop`` before it goes away
+        # The proxy avoids a cycle; the replicator calls ``stop`` before it goes away.
+        self._replicator: Replicator = weakref.proxy(replicator)
         self._timer: asyncio.TimerHandle | None = None
 
     def mark_idle(self) -> None:
@@ -220,7 +117,7 @@ class EvictionPolicy:
         self._timer = None
         replicator = self._replicator
         if replicator.lost is None and replicator.complete and end == len(replicator.log):
-            replicator.drop(replicator.progress.refusal("fenced", replicator.fence))
+            replicator.resign()
         else:
             self.schedule_if_done()
 
@@ -246,6 +143,9 @@ In a dense stream, notices are thus piggybacked and the spare voter stores many 
 """
 
 
+Question = SendPreVote | SendClaim | ReadPrefix
+
+
 def local_last(effects: Sequence[Effect], own: str) -> Sequence[Effect]:
     """Orders the local append last, so that its writer thread does not contend for the GIL during sends."""
     return sorted(effects, key=lambda effect: isinstance(effect, SendAppend) and effect.voter == own)
@@ -263,7 +163,7 @@ class RequestSender:
     def __init__(self, replication: ReplicationContext, replicator: Replicator) -> None:
         self._replication, self._replicator_ref = replication, weakref.ref(replicator)
         self._loop = asyncio.get_running_loop()
-        self._windows: dict[str, InflightWindow] = {}
+        self._windows = defaultdict[str, InflightWindow](InflightWindow)
         self._requests: set[asyncio.Task[None]] = set()
         self._notice_timer: asyncio.TimerHandle | None = None
 
@@ -280,8 +180,8 @@ class RequestSender:
             effect: the request.
             pipelined: the request follows appends that the proposer believes to be in flight.
         """
-        window = self._window(effect.voter)
-        if isinstance(effect, SendClaim | ReadPrefix) and drop_if_exists(self._replicator):
+        window = self._windows[effect.voter]
+        if isinstance(effect, SendClaim | ReadPrefix) and self._replicator.resign_if_exists():
             pass  # safe to abandon: so far only a pre-vote or a repeat of an existing promise was granted
         elif not isinstance(effect, SendAppend):
             self._spawn(window, self._on_request_done(window, effect))
@@ -304,7 +204,7 @@ class RequestSender:
 
     def contact(self, voter: str) -> None:
         """Sends a voter that has confirmed the lease again its missing entries, or a proof of ownership."""
-        window = self._window(voter)
+        window = self._windows[voter]
         window.reset_backoff()
         window.proving = self._replicator.owner
         self._resume_sending(voter, window)
@@ -318,7 +218,7 @@ class RequestSender:
         """
         now = self._loop.time()
         for voter in self._replicator.proposer.voters:
-            window = self._window(voter)
+            window = self._windows[voter]
             if (reset_backoff or now >= window.retry_at) and (
                 window.needs_send or (including_refused and window.idle)
             ):
@@ -341,19 +241,13 @@ class RequestSender:
         for task in self._requests:
             task.cancel()
 
-    def _window(self, voter: str) -> InflightWindow:
-        window = self._windows.get(voter)
-        if window is None:
-            window = self._windows[voter] = InflightWindow()
-        return window
-
     # --- appends ----------------------------------------------------------------------------------------------
 
     def _append(self, voter: str, window: InflightWindow, append: Append) -> None:
         self._send_deferred(voter, window)
         window.commit_notice = None
         try:
-            remote = remote_of(self._replication, voter)
+            remote = self._replication.remote(voter)
         except PeerUnavailable:
             self._on_failure(window)
             return
@@ -379,7 +273,7 @@ class RequestSender:
         if entries:
             self._append(voter, window, replace(append, entries=entries))
         else:
-            replicator.drop(replicator.progress.refusal("fenced", replicator.fence))
+            replicator.resign()
 
     def _send_deferred(self, voter: str, window: InflightWindow) -> None:
         deferred, window.deferred = window.deferred, None
@@ -429,8 +323,6 @@ class RequestSender:
             replicator.pending_metadata.schedule_resend(voter)  # the metadata was refused along with its entries
             window.gap = answer
             return
-        else:
-            forward_tombstone(self._replication, replicator.task, answer)
         replicator.feed(AppendAnswered(voter, replicator.fence, answer))
 
     def _resume_sending(self, voter: str, window: InflightWindow) -> None:
@@ -514,11 +406,27 @@ class RequestSender:
         self._requests.add(request_task)
         request_task.add_done_callback(self._requests.discard)
 
+    async def _call_voter(self, replicator: Replicator, question: Question) -> Event:
+        """Sends a candidate's request to its voter and returns the reply as a proposer event.
+
+        Raises:
+            StoreError: the voter does not reply.
+        """
+        voter, sent_ms = question.voter, self._replication.now_ms()
+        remote = self._replication.remote(voter)
+        if isinstance(question, ReadPrefix):
+            entries = await remote.read_prefix(replicator.task, question.tip, question.after)
+            return PrefixRead(voter, question.tip, entries, question.after)
+        is_pre_vote = isinstance(question, SendPreVote)
+        answer = await (remote.pre_vote if is_pre_vote else remote.claim)(question.claim)
+        replicator.record_reply(voter, sent_ms, answer)
+        return (PreVoted if is_pre_vote else ClaimAnswered)(voter, replicator.fence, answer)
+
     async def _on_request_done(self, window: InflightWindow, question: Question) -> None:
         replicator = self._replicator  # strong reference: the reply may drop the replicator
         event: Event | None = None
         try:
-            event = await call_voter(self._replication, replicator, question)
+            event = await self._call_voter(replicator, question)
             window.record_success()
         except StoreError as error:
             self._on_failure(window, error)
@@ -540,6 +448,14 @@ class RequestSender:
 
 
 SLOW_VOTER_S = 0.1
+ADOPTED_S = 10.0
+"""Time allowed for a successful candidate to fold the journal that it adopted."""
+
+READING_S = 120.0
+"""Time allowed for one entry of unknown size to arrive. A read from a silent voter fails much sooner."""
+
+SLOW_S = 4.0
+"""Time allowed for connected voters to reply, so that a busy host is not treated as dead."""
 
 _RELINQUISHING_KINDS = (Kind.ORPHANED, Kind.RESOLVED)
 _CANDIDATE = (Stage.IDLE, Stage.ASKING, Stage.CLAIMING, Stage.READING, Stage.ADOPTED)
@@ -561,7 +477,6 @@ class Replicator:
         progress: each voter's progress under this fence.
         pending_metadata: metadata sent along with the entries.
         adopted: resolves to the grant once the journal is adopted, or to the refusal.
-        only_new: the claim is wanted only if the journal is empty.
         eviction: decides when to evict this replicator.
         lost: the refusal that ended this fence; None while it is active.
     """
@@ -579,7 +494,7 @@ class Replicator:
         self.progress = VoterProgress(task, replication.now_ms())
         self.pending_metadata = PendingMetadata(replication.own_voter)
         self.lost: Refused | None = None
-        self.only_new = False
+        self._only_new = False
         self._replication, self._dropped = replication, dropped
         self._loop = asyncio.get_running_loop()
         self.adopted: asyncio.Future[Granted | Refused] = self._loop.create_future()
@@ -645,6 +560,60 @@ class Replicator:
             and not self.progress.is_any_behind(proposer.voters, len(proposer.log))
         )
         return self.owner and self.progress.needs_new_fence(self._replication.now_ms(), is_healthy=healthy)
+
+    # --- candidacy --------------------------------------------------------------------------------------------
+
+    def start_candidacy(self, seen: Fence, read: Sequence[Entry] = ()) -> None:
+        """Starts a candidacy with a pre-vote, which does not disturb the current owner.
+
+        Args:
+            seen: the highest fence of any entry that this sidecar has seen (``quorum.Claim``).
+            read: the verified journal prefix that this sidecar already has.
+        """
+        self.feed(Began(seen, read))
+        self.arm()
+
+    def start_new_journal(self) -> None:
+        """Starts a candidacy for a new journal. Fence 1 cannot disturb an owner, so it skips the pre-vote."""
+        self._only_new = True
+        if self.fence.n > 1:
+            self.start_candidacy(NO_FENCE)
+            return
+        self.proposer.handle(Began())
+        for voter in self.proposer.voters:
+            self.feed(PreVoted(voter, self.fence, Granted(genesis(self.task), 0)))
+        self.arm()
+
+    def resign_if_exists(self) -> bool:
+        """Ends a candidacy for a new journal that exists, before its claim can fence the live owner.
+
+        Returns:
+            Whether the candidacy is over.
+        """
+        if self._only_new and self.progress.tip is not None and self.progress.tip.tip.seq:
+            self.resign()
+        return self.lost is not None
+
+    def _drop_if_outvoted(self) -> bool:
+        """Drops the candidacy if only an unreachable voter could still grant its fence; returns whether it ended.
+
+        Two candidates for a dead host's handoff may each hold one of the two remaining votes. Both would wait for
+        the dead host, whereas a retry with a higher fence can win without it.
+        """
+        sets, fenced, reached = self.proposer.sets, self.progress.fenced, self._replication.connected_voters()
+        is_electing = self.proposer.stage in (Stage.ASKING, Stage.CLAIMING)
+        left = [voter for voter in reached if voter not in fenced]
+        if is_electing and has_majority(sets, [*reached]) and not has_majority(sets, left):
+            self.drop(self.progress.refusal("fenced", max(fenced.values())))
+        return self.lost is not None
+
+    def _candidacy_timeout_s(self) -> float:
+        """Returns how long a candidate may go without progress before it gives up."""
+        if self.proposer.stage is Stage.ADOPTED:
+            return ADOPTED_S + self.transfer_s
+        if not has_majority(self.proposer.sets, [*self._replication.connected_voters()]):
+            return self._replication.candidacy_s
+        return READING_S if self.proposer.stage is Stage.READING else max(self._replication.candidacy_s, SLOW_S)
 
     # --- requests ---------------------------------------------------------------------------------------------
 
@@ -716,7 +685,7 @@ class Replicator:
         # A claim may need a voter to catch up before any other has acknowledged an append.
         for voter in acked if self.owner else dict.fromkeys((*acked, *self.proposer.voters)):
             try:
-                entries = await remote_of(self._replication, voter).read_prefix(self.task, tip, after)
+                entries = await self._replication.remote(voter).read_prefix(self.task, tip, after)
             except StoreError as error:
                 failure = failure or error
                 continue
@@ -752,7 +721,7 @@ class Replicator:
                 extra={"task": self.task, "fence": self.fence.n},
             )  # fmt: skip
             self._pending_appends.fail(violation)
-            self.drop(self.progress.refusal("fenced", self.fence))
+            self.resign()
             raise
         self._carry_out(effects)
 
@@ -771,6 +740,8 @@ class Replicator:
                 min(self.progress.acked_seq(each) for each in self.proposer.voters)
             )
         self.eviction.schedule_if_done()
+        if isinstance(answer, Refused) and (tombstone := tombstone_in(self.task, answer)) is not None:
+            self._replication.on_tombstone(tombstone)
 
     def _carry_out(self, effects: Sequence[Effect], *, pipelined: bool = False) -> None:
         for effect in effects:
@@ -818,9 +789,9 @@ class Replicator:
     def _tick(self) -> None:
         self._timer = None
         now, stage = self._loop.time(), self.proposer.stage
-        if stage in _CANDIDATE and drop_if_outvoted(self, self._replication):
+        if stage in _CANDIDATE and self._drop_if_outvoted():
             return
-        if stage in _CANDIDATE and now - self._moved_at > candidacy_timeout_s(self, self._replication):
+        if stage in _CANDIDATE and now - self._moved_at > self._candidacy_timeout_s():
             if self.progress.has_live_owner:
                 self.drop(self.progress.refusal("held", self.fence))
             else:
@@ -839,7 +810,7 @@ class Replicator:
         """Records that a voter's store is full, and gives a new task up if the others are no majority."""
         self.progress.full.add(voter)
         others = [each for each in self.proposer.voters if each not in self.progress.full]
-        if self.only_new and self.proposer.stage in _CANDIDATE and not has_majority(self.proposer.sets, others):
+        if self._only_new and self.proposer.stage in _CANDIDATE and not has_majority(self.proposer.sets, others):
             text = "new tasks cannot be written: the voters' stores are full (their disks, or store.bytes_max)"
             self.give_up(StoreFull(text, "make room there, or delete finished tasks"))
 
@@ -848,6 +819,10 @@ class Replicator:
         self._pending_appends.fail(error)
         if not self.adopted.done():
             self.adopted.set_exception(error)
+        self.resign()
+
+    def resign(self) -> None:
+        """Ends this replicator as if it had been fenced, so that the next operation claims the handoff again."""
         self.drop(self.progress.refusal("fenced", self.fence))
 
     def drop(self, refused: Refused) -> None:

@@ -351,11 +351,6 @@ class Channel:
         self._observer: Observer | None = None
 
     @property
-    def bytes_queued(self) -> int:
-        """Number of bytes waiting to be sent."""
-        return self._outbox.bytes_queued
-
-    @property
     def part_bytes(self) -> int:
         """Number of bytes received so far as parts of large messages."""
         return self._inbox.part_bytes
@@ -367,7 +362,7 @@ class Channel:
 
     async def wait_for_room(self) -> None:
         """Waits until at most ``ROOM_BYTES`` are queued."""
-        while self.bytes_queued > ROOM_BYTES:
+        while self._outbox.bytes_queued > ROOM_BYTES:
             self._drained.clear()
             await self._drained.wait()
 

@@ -10,11 +10,10 @@ import asyncio
 import ipaddress
 import logging
 import secrets
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import product
-from typing import Protocol
 
 from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
@@ -39,6 +38,7 @@ from sidecar.cluster.transport.channel import (
 from sidecar.cluster.transport.framing import Digest, Malformed, decode_or_raise
 from sidecar.cluster.transport.tls import PLAINTEXT, PeerTls
 from sidecar.errors import StoreError
+from sidecar.ports import KeyValue
 
 log = logging.getLogger(__name__)
 
@@ -56,22 +56,6 @@ PREFIX = "life of "
 RETRY_S = 1.0
 
 
-class IncarnationStore(Protocol):
-    """A durable store of small values (``store.sqlite.operations``)."""
-
-    async def put_value(self, name: str, value: str) -> None:
-        """Stores a value. It is durable when this returns."""
-        ...
-
-    async def get_value(self, name: str) -> str | None:
-        """Returns the value stored under a name, or None."""
-        ...
-
-    async def value_names(self, prefix: str) -> set[str]:
-        """Returns the stored names that start with ``prefix``, with the prefix removed."""
-        ...
-
-
 class Incarnations:
     """Records the newest incarnation (start count) that this sidecar has seen of each voter.
 
@@ -79,7 +63,7 @@ class Incarnations:
         key_value: the local store.
     """
 
-    def __init__(self, key_value: IncarnationStore) -> None:
+    def __init__(self, key_value: KeyValue) -> None:
         self._key_value = key_value
         self._newest: dict[str, tuple[int, str]] = {}
         self._unsaved: set[str] = set()
@@ -234,13 +218,24 @@ async def client_handshake(ws: Socket, config: HandshakeConfig) -> tuple[Peer, C
         Rejected: either side refused the other.
         Broken: the connection was lost.
     """
-    try:
-        async with asyncio.timeout(WITHIN_S):
-            return await _client_handshake(ws, config)
-    except TimeoutError:
-        raise Rejected(Rejection.LATE) from None
-    except Malformed as error:
-        raise Rejected(Rejection.MALFORMED, error.detail) from None
+    async with _bounded():
+        address = host_of(ws.get_extra_info("peername"))
+        _only_loopback(config, address)
+        own_hello = Hello.of(config.identity, secrets.token_bytes(NONCE_BYTES), config.versions)
+        sent_hello = hello_bytes(own_hello)
+        await send(ws, sent_hello)
+        offer = decode_or_raise(_offer, await receive_binary(ws))
+        other = read_hello(offer.hello)
+        with _naming_peer(other):
+            version = negotiate_version(own_hello, other)
+            proofs = offer.proof, *offer.fallback_proofs
+            transcript = _proven(config.transcripts(sent_hello, offer.hello), proofs, of_client=False)
+            await send(ws, _encode(_Proof(transcript.proof(of_client=True))))
+            config.check_lost(other)
+            sealer, opener = transcript.seals(of_client=True)
+            opener.open(await receive_binary(ws))
+            config.record_incarnation(other)
+        return Peer(other.identity(), version, address), Channel(ws, sealer, opener)
 
 
 async def server_handshake(ws: Socket, config: HandshakeConfig, address: str) -> tuple[Peer, Channel]:
@@ -250,54 +245,25 @@ async def server_handshake(ws: Socket, config: HandshakeConfig, address: str) ->
         Rejected: either side refused the other.
         Broken: the connection was lost.
     """
-    try:
-        async with asyncio.timeout(WITHIN_S):
-            return await _server_handshake(ws, config, address)
-    except TimeoutError:
-        raise Rejected(Rejection.LATE) from None
-    except Malformed as error:
-        raise Rejected(Rejection.MALFORMED, error.detail) from None
-
-
-async def _client_handshake(ws: Socket, config: HandshakeConfig) -> tuple[Peer, Channel]:
-    address = host_of(ws.get_extra_info("peername"))
-    _only_loopback(config, address)
-    own_hello = Hello.of(config.identity, secrets.token_bytes(NONCE_BYTES), config.versions)
-    sent_hello = hello_bytes(own_hello)
-    await send(ws, sent_hello)
-    offer = decode_or_raise(_offer, await receive_binary(ws))
-    other = read_hello(offer.hello)
-    with _naming_peer(other):
-        version = negotiate_version(own_hello, other)
-        proofs = offer.proof, *offer.fallback_proofs
-        transcript = _proven(config.transcripts(sent_hello, offer.hello), proofs, of_client=False)
-        await send(ws, _encode(_Proof(transcript.proof(of_client=True))))
-        config.check_lost(other)
-        sealer, opener = transcript.seals(of_client=True)
-        opener.open(await receive_binary(ws))
-        config.record_incarnation(other)
-    return Peer(other.identity(), version, address), Channel(ws, sealer, opener)
-
-
-async def _server_handshake(ws: Socket, config: HandshakeConfig, address: str) -> tuple[Peer, Channel]:
-    _only_loopback(config, address)
-    own_hello = Hello.of(config.identity, secrets.token_bytes(NONCE_BYTES), config.versions)
-    received_hello = await receive_binary(ws)
-    other = read_hello(received_hello)
-    with _naming_peer(other):
-        version = negotiate_version(own_hello, other)
-        sent_hello = hello_bytes(own_hello)
-        transcripts = config.transcripts(received_hello, sent_hello)
-        proof, *fallback_proofs = (each.proof(of_client=False) for each in transcripts)
-        await send(ws, _encode(_Offer(sent_hello, proof, tuple(fallback_proofs))))
-        transcript = _proven(
-            transcripts, [decode_or_raise(_proof, await receive_binary(ws)).proof], of_client=True
-        )
-        config.check_lost(other)
-        config.record_incarnation(other)
-        sealer, opener = transcript.seals(of_client=False)
-        await send(ws, sealer.seal(EMPTY_FRAME))
-    return Peer(other.identity(), version, address), Channel(ws, sealer, opener)
+    async with _bounded():
+        _only_loopback(config, address)
+        own_hello = Hello.of(config.identity, secrets.token_bytes(NONCE_BYTES), config.versions)
+        received_hello = await receive_binary(ws)
+        other = read_hello(received_hello)
+        with _naming_peer(other):
+            version = negotiate_version(own_hello, other)
+            sent_hello = hello_bytes(own_hello)
+            transcripts = config.transcripts(received_hello, sent_hello)
+            proof, *fallback_proofs = (each.proof(of_client=False) for each in transcripts)
+            await send(ws, _encode(_Offer(sent_hello, proof, tuple(fallback_proofs))))
+            transcript = _proven(
+                transcripts, [decode_or_raise(_proof, await receive_binary(ws)).proof], of_client=True
+            )
+            config.check_lost(other)
+            config.record_incarnation(other)
+            sealer, opener = transcript.seals(of_client=False)
+            await send(ws, sealer.seal(EMPTY_FRAME))
+        return Peer(other.identity(), version, address), Channel(ws, sealer, opener)
 
 
 def _proven(transcripts: Sequence[Transcript], proofs: Sequence[bytes], *, of_client: bool) -> Transcript:
@@ -311,6 +277,18 @@ def _proven(transcripts: Sequence[Transcript], proofs: Sequence[bytes], *, of_cl
             transcript.check(proof, of_client=of_client)
             return transcript
     raise Rejected(Rejection.SECRET)
+
+
+@asynccontextmanager
+async def _bounded() -> AsyncIterator[None]:
+    """Rejects a handshake that takes too long or has a malformed message."""
+    try:
+        async with asyncio.timeout(WITHIN_S):
+            yield
+    except TimeoutError:
+        raise Rejected(Rejection.LATE) from None
+    except Malformed as error:
+        raise Rejected(Rejection.MALFORMED, error.detail) from None
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from bridge.consensus.lease import Evidence
 from bridge.consensus.quorum import Appended, Refusal, Refused
 from bridge.journal import Kind
 from sidecar.cluster.leases import INCARNATION, ClusterSessions, LeaseTable
-from sidecar.cluster.replication.election import ReplicationContext
+from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.errors import PeerUnavailable
 from sidecar.records import RenewalResult, Session, SessionCard

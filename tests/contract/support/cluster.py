@@ -13,7 +13,7 @@ from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.consensus.session import Renewal
 from bridge.consensus.voterset import Voters
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis, tip_of
-from sidecar.cluster.replication.election import ReplicationContext
+from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.records import NO_METADATA, AppendMetadata, SessionCard

@@ -25,7 +25,7 @@ async def test_a_host_reads_its_whole_member_list(monkeypatch):
     taken = []
     for count in (3, 1000, 2500):
         await Members(
-            MagicMock(), MagicMock(read=reader(count, 10)), MagicMock(), MagicMock(), MagicMock()
+            "session", MagicMock(entries=reader(count, 10)), MagicMock(), MagicMock(), MagicMock(), MagicMock()
         ).refresh()
     assert taken == [3, 1000, 2500]
 

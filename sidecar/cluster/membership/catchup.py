@@ -12,8 +12,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Protocol
 
+from sidecar.cluster.membership.members import Members
 from sidecar.cluster.rpc.messages import BEHIND_MAX, TaskPosition
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable, StoreError
@@ -32,51 +32,30 @@ CURSOR_PREFIX = "seen "
 """Prefix of the store key that records how far a peer's list of handoffs has been compared."""
 
 
-class CatchUpStore(Protocol):
-    """The part of ``ClusterStore`` that catch-up uses."""
-
-    @property
-    def local(self) -> SqliteStore:
-        """This host's store."""
-        ...
-
-    async def open_handoffs(self) -> list[HandoffRow]:
-        """Returns the handoffs that have no committed terminal entry."""
-        ...
-
-    async def get_value(self, name: str) -> str | None:
-        """Returns the value stored under a name, or None."""
-        ...
-
-    async def put_value(self, name: str, value: str) -> None:
-        """Durably stores a value under a name."""
-        ...
-
-
 class CatchUp:
     """Finds and catches up the handoffs on which this host is behind its peers.
 
     Args:
         links: links to the peers.
-        own: the local store.
+        local: this host's store.
+        open_handoffs: returns the handoffs that have no committed terminal entry.
         session: this sidecar's session; the handoffs that it owns are not compared.
-        votes_on: returns whether this host is a voter of a handoff that a peer has and the local store lacks.
+        members: the member list. A new version restarts the scan, because this host may have become a voter of
+            handoffs that it skipped.
         learn: claims a handoff to fetch its journal, unless it has a live owner.
-        version: returns the member list's version, or 0 if this host's voter is not on it. A new version restarts
-            the scan, because this host may have become a voter of handoffs that it skipped.
     """
 
     def __init__(
         self,
         links: Sequence[PeerLink],
-        own: CatchUpStore,
+        local: SqliteStore,
+        open_handoffs: Callable[[], Awaitable[list[HandoffRow]]],
         session: str,
-        votes_on: Callable[[PeerLink, str], Awaitable[bool]],
+        members: Members,
         learn: Callable[[str], Awaitable[None]],
-        version: Callable[[], int],
     ) -> None:
-        self._links, self._own_voter, self._session = links, own, session
-        self._votes_on, self._learn, self._version = votes_on, learn, version
+        self._links, self._local, self._open_handoffs = links, local, open_handoffs
+        self._session, self._members, self._learn = session, members, learn
         self._wakeup = asyncio.Event()
         self._missing: set[str] = set()
 
@@ -95,6 +74,10 @@ class CatchUp:
                     break
                 await asyncio.sleep(pause_s)
 
+    def _version(self) -> int:
+        """Returns the member list's version, or 0 if this host's voter is not on it."""
+        return self._members.list.version if self._members.is_formed else 0
+
     async def _run_round(self) -> bool:
         """Runs one catch-up round and returns whether another is needed."""
         if not self._version():
@@ -112,7 +95,7 @@ class CatchUp:
         return bool(behind)
 
     async def _open_ones(self) -> set[str]:
-        rows = await self._own_voter.open_handoffs()
+        rows = await self._open_handoffs()
         positions = [(row.task, row.voter.committed) for row in rows if row.owner != self._session]
         found: set[str] = set()
         for link in self._links:
@@ -136,18 +119,18 @@ class CatchUp:
         ``_open_ones`` covers it.
         """
         name, found = f"{CURSOR_PREFIX}{link.voter} {self._version()}", set[str]()
-        at = stored = seen = int(await self._own_voter.get_value(name) or 0)
+        at = stored = seen = int(await self._local.get_value(name) or 0)
         while page := await link.tasks_after(at):
-            known = await committed_positions(self._own_voter.local, [task for _, task, _ in page])
+            known = await committed_positions(self._local, [task for _, task, _ in page])
             for number, task, _ in page:
-                if not known.get(task) and await self._votes_on(link, task):
+                if not known.get(task) and await self._members.votes_for(link, task):
                     found.add(task)
                 seen = number if not found else seen
             at = page[-1][0]
             if len(found) >= BEHIND_MAX:
                 break
         if seen != stored:
-            await self._own_voter.put_value(name, str(seen))
+            await self._local.put_value(name, str(seen))
         return found
 
 
