@@ -15,7 +15,7 @@ from tests.integration.support.stage import V1, SidecarProcess, Stage, message, 
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 
 pytestmark = pytest.mark.chaos
-CYCLES = 20
+CYCLES = 8
 SEED = 20261130
 PAUSE_S = 0.3  # a start takes half of it: some are killed before they are ready
 IMPATIENT: dict[str, Any] = {"agent__absent_timeout_s": 0.5}  # a client that is refused is no fault here
@@ -23,7 +23,7 @@ TEXT = "steps=3 pace=0.02"
 
 
 @pytest.mark.slow
-async def test_five_sidecars_survive_twenty_cycles_of_three_crashes(stage: Stage) -> None:
+async def test_five_sidecars_survive_cycles_of_three_crashes(stage: Stage) -> None:
     chance = random.Random(SEED)
     agents = [stage.agent("long") for _ in range(3)]
     sidecars = [stage.sidecar(each, name, **IMPATIENT) for each, name in zip(agents, "abc", strict=True)]

@@ -7,8 +7,6 @@ import json
 import shutil
 import signal
 import sqlite3
-import subprocess
-import sys
 from functools import partial
 from pathlib import Path
 
@@ -17,7 +15,8 @@ import pytest
 from bridge.lifecycle.handoff import Handoff
 from tests.chaos.dying import PATIENCE_S, Cast, plain, tagged
 from tests.integration.support.agent_card import RPC_PATH
-from tests.integration.support.processes import ROOT, AgentProcess
+from tests.integration.support.commands import command
+from tests.integration.support.processes import AgentProcess
 from tests.integration.support.recording import Json
 from tests.integration.support.stage import Stage, message, wait_for
 
@@ -31,7 +30,7 @@ def runs_of(agent: AgentProcess, params: Json) -> int:
 
 
 @pytest.mark.slow
-async def test_nothing_that_an_agent_has_seen_is_without_its_record(quick: None, tmp_path: Path) -> None:
+async def test_nothing_that_an_agent_has_seen_is_without_its_record(tmp_path: Path) -> None:
     """The sidecar dies 0 to 27 ms after it began to write a dispatch."""
     cast = Cast(tmp_path / "stage", "long", both=False, standby=False)
     try:
@@ -167,7 +166,7 @@ async def test_of_two_answers_at_once_each_reaches_the_agent_once_or_is_refused(
     await stage.verify()
 
 
-async def test_a_message_to_a_task_at_work_outlives_the_sidecar_that_took_it(quick: None, tmp_path: Path) -> None:
+async def test_a_message_to_a_task_at_work_outlives_the_sidecar_that_took_it(tmp_path: Path) -> None:
     cast = Cast(tmp_path / "stage", "long", both=False, standby=False)
     try:
         await cast.stage.ready()
@@ -241,11 +240,11 @@ async def test_one_changed_byte_in_a_copy_of_the_store_is_named(stage: Stage) ->
     for suffix in ("", "-wal"):
         if (source := Path(f"{stage.store}{suffix}")).exists():
             shutil.copy(source, f"{copy}{suffix}")
-    assert _verify(copy) == (0, "")
-    one_byte_is_named(copy, task_id)
+    assert await _verify(copy) == (0, "")
+    await one_byte_is_named(copy, task_id)
 
 
-def one_byte_is_named(store: Path, task_id: str) -> None:
+async def one_byte_is_named(store: Path, task_id: str) -> None:
     """Change a byte of an event in a store that only has this task: verify names the entry."""
     with sqlite3.connect(store) as file:
         rows = file.execute("SELECT position, body FROM entries WHERE kind = 'event' ORDER BY position").fetchall()
@@ -254,14 +253,13 @@ def one_byte_is_named(store: Path, task_id: str) -> None:
         changed[-9] ^= 1
         file.execute("UPDATE entries SET body = ? WHERE position = ?", (bytes(changed), position))
     file.close()
-    status, said = _verify(store)
+    status, said = await _verify(store)
     seq = position & 0xFFFFFFFF
     assert status == 1
     assert task_id in said
     assert f"entry {seq}" in said, said
 
 
-def _verify(store: Path) -> tuple[int, str]:
-    command = [sys.executable, "-m", "sidecar.cli", "verify", "--store", f"sqlite:///{store}"]
-    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    return ended.returncode, ended.stdout + ended.stderr if ended.returncode else ""
+async def _verify(store: Path) -> tuple[int, str]:
+    status, out, err = await command("verify", "--store", f"sqlite:///{store}")
+    return status, out + err if status else ""

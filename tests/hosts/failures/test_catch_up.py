@@ -59,4 +59,4 @@ async def test_an_unknown_task_reaches_a_host_after_its_owner_died(
     await wait_for(partial(completed, stage, c, seen.task_id))
     await verify(stage, [b, c])
     c.kill()
-    one_byte_is_named(stage.directory / "c.db", seen.task_id)
+    await one_byte_is_named(stage.directory / "c.db", seen.task_id)

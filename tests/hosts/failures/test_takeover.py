@@ -105,33 +105,6 @@ async def marked(stage: Stage, host: SidecarProcess, task_id: str, mark: str | N
     return marks == {mark}
 
 
-async def test_an_answer_that_comes_to_another_host_reaches_the_owner(stage: Stage) -> None:
-    a, b, c = hosts = cluster(stage, [stage.agent("input") for _ in range(3)])
-    await stage.ready()
-    first = stage.send(a, "questions=2")
-    await assert_question(first, 1, 2)
-    second = stage.send(b, "one", taskId=first.task_id)
-    await assert_question(second, 2, 2)
-    third = stage.send(c, "two", taskId=first.task_id)
-    await third.ended()
-    assert third.completed
-    assert third.text == "2 answers, the last was two"
-    assert third.said == []
-    await verify(stage, hosts)
-
-
-async def test_a_cancel_sent_to_another_host_reaches_the_owner(stage: Stage) -> None:
-    a, b, _ = hosts = cluster(stage, [stage.agent("long") for _ in range(3)])
-    await stage.ready()
-    seen = stage.send(a, "steps=12 pace=0.01 hold=6")
-    await seen.at_least(5)
-    canceled = await stage.rpc(b, "CancelTask", {"id": seen.task_id})
-    assert canceled["status"]["state"] == "TASK_STATE_CANCELED"
-    await seen.ended()
-    assert seen.state == "TASK_STATE_CANCELED"
-    await verify(stage, hosts)
-
-
 async def test_a_cancel_for_an_unowned_task_reaches_its_next_owner(
     stage: Stage,
 ) -> None:

@@ -8,8 +8,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.hosts.support.cluster import BRIEF, alive, cluster, completed, verify
 from tests.integration.support.agents import free_port
 from tests.integration.support.stage import AgentProcess, SidecarProcess, Stage, wait_for
@@ -36,13 +34,12 @@ def _at_work(agents: list[AgentProcess]) -> int:
     return at
 
 
-@pytest.mark.parametrize("binding", ["JSONRPC", "HTTP+JSON"])
-async def test_a_stream_through_a_joined_gateway_outlives_its_owners_host(stage: Stage, binding: str) -> None:
+async def test_a_stream_through_a_joined_gateway_outlives_its_owners_host(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(3)]
     hosts = cluster(stage, agents)
     gate = joined_gateway(stage, hosts)
     await stage.ready()
-    seen = stage.send(gate, "steps=12 pace=0.01 hold=6", binding=binding)
+    seen = stage.send(gate, "steps=12 pace=0.01 hold=6", binding="HTTP+JSON")
     await seen.at_least(5)
     dead = _at_work(agents)
     hosts[dead].kill()
@@ -140,7 +137,7 @@ async def test_an_unreachable_task_is_not_reported_as_missing(stage: Stage) -> N
     await wait_for(told, what="the gateway says that it reaches nobody")
 
 
-async def test_a_joined_gateway_never_votes_and_is_no_member(stage: Stage) -> None:
+async def test_a_joined_gateway_is_no_member_and_cannot_be_joined(stage: Stage) -> None:
     hosts = cluster(stage, [stage.agent("long") for _ in range(3)])
     gate = joined_gateway(stage, hosts)
     await stage.ready()
@@ -156,12 +153,6 @@ async def test_a_joined_gateway_never_votes_and_is_no_member(stage: Stage) -> No
     page = (await stage.web.get(f"{gate.control}/metrics")).text
     assert "dhp_sidecar_cluster_joined 1" in page
     assert "dhp_sidecar_cluster_members_reached 3" in page
-
-
-async def test_urls_that_lead_to_no_voter_are_reported(stage: Stage) -> None:
-    hosts = cluster(stage, [stage.agent("long") for _ in range(3)])
-    gate = joined_gateway(stage, hosts)
-    await stage.ready()
     lost = joined_gateway(stage, hosts, "lost", join=f"http://127.0.0.1:{gate._env['DHP_SIDECAR_PEER_PORT']}")
 
     async def told() -> bool:

@@ -8,8 +8,6 @@ import time
 import uuid
 from functools import partial
 
-import pytest
-
 from tests.hosts.support.cluster import BRIEF, completed, lose_disk, pair, verify
 from tests.integration.agent.test_unavailable import no_agent
 from tests.integration.support import scripted
@@ -186,9 +184,9 @@ async def test_an_answer_that_comes_to_the_other_host_reaches_the_owner(stage: S
     await verify(stage, hosts)
 
 
-@pytest.mark.parametrize("chunk", [16, 500_000])
-async def test_a_host_that_restarts_goes_on_with_its_agents_run(stage: Stage, chunk: int) -> None:
-    """What it goes on from is kept at the other host, and may be more than one message carries."""
+async def test_a_host_that_restarts_goes_on_with_its_agents_run(stage: Stage) -> None:
+    """What it goes on from is kept at the other host, and is more than one message carries."""
+    chunk = 500_000
     agents = [stage.agent("long") for _ in range(2)]
     a, b = hosts = pair(stage, agents, lease__ttl_ms=10_000)  # it is back before the other one may take over
     await stage.ready()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import subprocess
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from io import BytesIO
@@ -19,6 +18,7 @@ from sidecar.config.tls import TlsOptions
 from sidecar.net.certs import Authority
 from tests.hosts.support.cluster import LEASE, alive, completed
 from tests.hosts.support.faulty_links import BadLine
+from tests.hosts.support.release import server_of
 from tests.hosts.support.rpc_endpoint import link, port, side, until
 from tests.integration.support.agents import free_port
 from tests.integration.support.processes import Process, wait_for
@@ -49,7 +49,7 @@ async def test_a_running_cluster_switches_to_tls_and_to_a_new_secret(stage, rele
     def popen(command, **options):
         """Host c is of the last release until it gets its certificate."""
         if options["env"].get("DHP_SIDECAR_NAME") == "c" and "DHP_SIDECAR_TLS__PORTS" not in options["env"]:
-            return subprocess.Popen(command, **{**options, "cwd": release})
+            return server_of(release).popen(command, **options)
         return usual(command, **options)
 
     monkeypatch.setattr(Process, "popen", staticmethod(popen))

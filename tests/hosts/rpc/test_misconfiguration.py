@@ -18,7 +18,7 @@ from sidecar.cluster.transport.handshake import HandshakeConfig
 from sidecar.errors import PeerUnavailable
 from tests.hosts.membership.test_cluster_show import gauges, report
 from tests.hosts.membership.test_logs import address, alarms
-from tests.hosts.support.cluster import cluster, verify
+from tests.hosts.support.cluster import cluster, journal, lose_disk, verify
 from tests.hosts.support.rpc_endpoint import TASK, append, entries, identity, link
 from tests.integration.ops.test_observability import logged
 from tests.integration.support.agents import free_port
@@ -149,10 +149,9 @@ async def test_a_host_that_comes_back_with_an_empty_disk(stage: Stage) -> None:
     await stage.ready()
     before = await done(stage, c)
     await completed(stage, before, a, b, c)
+    listed = [entry.kind for entry in await journal(stage, a, MEMBERS)]
     c.kill()
-    for file in stage.directory.glob("c.db*"):
-        if file.is_file():
-            file.unlink()
+    lose_disk(stage, c)
     c.start()
     told = await _reason(stage, c, "is not a member of cluster")
     assert "its store file is new or a copy" in told
@@ -170,7 +169,9 @@ async def test_a_host_that_comes_back_with_an_empty_disk(stage: Stage) -> None:
     assert [each["name"] for each in found["members"] if each["reached"] and not each["member"]] == ["c"]
     after = await done(stage, a)
     for task in (before, after):
-        await completed(stage, task, a, b)
+        await completed(stage, task, a, b, c)  # it serves reads from the others' copies
+    for each in (a, b):
+        assert [entry.kind for entry in await journal(stage, each, MEMBERS)] == listed
     assert "error" in await stage.rpc(c, "SendMessage", {"message": {
         "messageId": "1", "role": "ROLE_USER", "parts": [{"text": "steps=1"}]}})  # fmt: skip
     await verify(stage, [a, b])

@@ -1,15 +1,20 @@
 """Runs sidecars from the code of earlier releases."""
 
+import atexit
 import compileall
+import shutil
 import subprocess
+from functools import cache
 
 import pytest
 
+from sidecar.testing import nursery
 from tests.integration.support.forking import PRELOADED, server_with
 from tests.integration.support.processes import ROOT, Process
 
 RELEASE = "5b6cee1"
 LAST_RELEASE = "e70910f1"
+IMPORTED = ("sidecar.cli", "sidecar.main", "alembic.command", "alembic.autogenerate", "alembic.config")
 
 
 @pytest.fixture(scope="session")
@@ -40,6 +45,15 @@ def _checked_out(commit, tmp_path_factory, parts=("sidecar", "bridge")):
     return directory
 
 
+@cache
+def server_of(release):
+    """A fork server with the released code loaded. It runs today's server module, which reports exit statuses."""
+    shutil.copy(nursery.__file__, release / "sidecar" / "testing")
+    server = nursery.ForkServer(IMPORTED, cwd=release)
+    atexit.register(server.close)
+    return server
+
+
 def run_from(release, old, monkeypatch):
     """Makes the sidecars whose one-letter names are in ``old`` run the released code at their next start."""
     usual = Process.popen
@@ -47,7 +61,7 @@ def run_from(release, old, monkeypatch):
 
     def popen(command, **options):
         if options["env"].get("DHP_SIDECAR_NAME") in set(old):
-            return subprocess.Popen(command, **{**options, "cwd": release})
+            return server_of(release).popen(command, **options)
         return usual(command, **options)
 
     monkeypatch.setattr(Process, "popen", staticmethod(popen))

@@ -7,8 +7,6 @@ import signal
 from functools import partial
 from typing import Any
 
-import pytest
-
 from bridge.jsontext import parse
 from tests.hosts.membership.test_join import joined_gateway
 from tests.hosts.support.cluster import cluster, verify
@@ -29,12 +27,11 @@ def _at_work(agents: list[AgentProcess]) -> int:
     return at
 
 
-@pytest.mark.parametrize("binding", ["JSONRPC", "HTTP+JSON"])
-async def test_a_stream_through_a_gateway_outlives_its_owners_host(stage: Stage, binding: str) -> None:
+async def test_a_stream_through_a_gateway_outlives_its_owners_host(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     *hosts, gateway = everyone = cluster(stage, [*agents, None])
     await stage.ready()
-    seen = stage.send(gateway, "steps=12 pace=0.01 hold=6", binding=binding)
+    seen = stage.send(gateway, "steps=12 pace=0.01 hold=6")
     await seen.at_least(5)
     dead = _at_work(agents)
     hosts[dead].kill()

@@ -56,6 +56,7 @@ PRELOADED = {
         "alembic.command",
         "alembic.autogenerate",
     ),
+    "tests.chaos.turns": SDK_AGENT,
     "tests.conformance.agent": ("tests.conformance.agent", *SERVING),
 }
 """The modules that are forked, each with the imports of its server."""
