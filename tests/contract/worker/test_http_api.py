@@ -210,30 +210,37 @@ def test_bad_input_gets_a_typed_error_and_changes_nothing(api):
     assert api.get(handoff, "export") == before
 
 
-def test_schemathesis_finds_no_server_error_and_no_undocumented_answer(api):
+@pytest.fixture(scope="module")
+def operations(apis):
+    """The operations of the served document, by method and path."""
+    schema = schemathesis.openapi.from_dict(apis[0].http.get("/openapi.json").json())
+    found = {(each.ok().method.upper(), each.ok().path): each.ok() for each in schema.get_all_operations()}
+    assert {*found} == {*ROUTES.values()}
+    return found
+
+
+@pytest.mark.parametrize("name", ROUTES)
+def test_schemathesis_finds_no_server_error_and_no_undocumented_answer(api, operations, name):
     """With DHP_TEST_EXAMPLES=200, this is the long run."""
-    schema = schemathesis.openapi.from_dict(api.http.get("/openapi.json").json())
     checks = [not_a_server_error, status_code_conformance, content_type_conformance, response_schema_conformance]
-    operations = [each.ok() for each in schema.get_all_operations()]
-    assert len(operations) == len(ROUTES)
-    for operation in operations:
-        cases = st.one_of([operation.as_strategy(generation_mode=each) for each in schemathesis.GenerationMode])
+    operation = operations[ROUTES[name]]
+    cases = st.one_of([operation.as_strategy(generation_mode=each) for each in schemathesis.GenerationMode])
 
-        @settings(
-            max_examples=int(os.environ.get("DHP_TEST_EXAMPLES", "3")), derandomize=True, database=None,
-            phases=[Phase.generate], suppress_health_check=list(HealthCheck),
-        )  # fmt: skip
-        @given(cases)
-        def check(case):
-            if "{handoff}" in case.path:  # a random id would get no further than 404
-                case.path_parameters["handoff"], fence = api.claimed()
-                if isinstance(case.body, dict):
-                    case.body |= {
-                        name: value for name, value in {"fence": fence, "wait_s": 0}.items() if name in case.body
-                    }
-            case.call_and_validate(base_url=api.url, checks=checks)
+    @settings(
+        max_examples=int(os.environ.get("DHP_TEST_EXAMPLES", "3")), derandomize=True, database=None,
+        phases=[Phase.generate], suppress_health_check=list(HealthCheck),
+    )  # fmt: skip
+    @given(cases)
+    def check(case):
+        if "{handoff}" in case.path:  # a random id would get no further than 404
+            case.path_parameters["handoff"], fence = api.claimed()
+            if isinstance(case.body, dict):
+                case.body |= {
+                    name: value for name, value in {"fence": fence, "wait_s": 0}.items() if name in case.body
+                }
+        case.call_and_validate(base_url=api.url, checks=checks)
 
-        check()
+    check()
 
 
 # The client.
