@@ -39,3 +39,8 @@ def settled_by(entries: Sequence[Entry]) -> dict[str, Any] | None:
         if entry.kind is Kind.RESOLVED and entry.body is not None:
             return parse_stored(entry.body)
     return None
+
+
+def is_open_dead_letter(entries: Sequence[Entry]) -> bool:
+    """Returns whether the journal is a dead letter that has been neither retried nor discarded."""
+    return dead_letter_info(entries) is not None and settled_by(entries) is None

@@ -6,11 +6,10 @@ The calling thread commits. Operations of other threads that arrive meanwhile ar
 from __future__ import annotations
 
 import secrets
-import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from bridge.consensus.lease import LEASE_MARGIN_MS
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
@@ -18,9 +17,10 @@ from bridge.consensus.tombstone import Tombstone
 from bridge.errors import MalformedJson
 from bridge.journal import Entry
 from bridge.jsontext import parse_stored
-from bridge.lifecycle.deadletter import dead_letter_info, settled_by
-from sidecar.errors import StoreError, StoreUnavailable
+from bridge.lifecycle.deadletter import is_open_dead_letter
+from sidecar.errors import StoreError
 from sidecar.records import DeadlineRow, OrphanRow, RenewalResult, TaskView
+from sidecar.store.grouping import GroupCommit, Outcome
 from sidecar.store.postgres.commits import Committer, Operation, append_op, takeover_op
 from sidecar.store.postgres.connection import Database
 from sidecar.store.postgres.maintenance import Maintenance
@@ -45,9 +45,7 @@ class PostgresBlockingStore:
         self._database, self._committer = database, Committer(database)
         self._reads, self._maintenance = Reads(database), Maintenance(database)
         self._sessions = SessionTable(database, ttl_ms, LEASE_MARGIN_MS)
-        self._condition = threading.Condition(threading.Lock())
-        self._waiting: list[Operation] = []
-        self._committing = False
+        self._group = GroupCommit(self._commit_batch)
         self._renewed_at = self._committed_at = time.monotonic()
         # The name is random, so no later process registers under it.
         self.session = self._sessions.register(f"worker-{secrets.token_hex(8)}", role="worker").session
@@ -72,7 +70,7 @@ class PostgresBlockingStore:
             self._maintenance.lock(task)  # or a busy owner would always be ahead
             operation = takeover_op(*prepare(), lambda _: False)
             Committer(self._database).commit([operation])  # the shared one must see only what is committed
-            return _outcome(operation)
+            return cast("Appended | Refused", operation.outcome.result())
 
     def open_work(self) -> list[str]:
         return [task for (task,) in self._database.run(_OPEN)]
@@ -82,7 +80,11 @@ class PostgresBlockingStore:
 
     def purge(self, before_ms: int) -> tuple[int, int]:
         old = self._maintenance.ended_work(before_ms)
-        purged = sum(self._maintenance.purge(task) for task, failed in old if not (failed and self._awaits(task)))
+        purged = sum(
+            self._maintenance.purge(task)
+            for task, failed in old
+            if not (failed and is_open_dead_letter(self.read(task)))
+        )
         return purged, len(old) - purged
 
     def gone(self, session: str) -> str:
@@ -100,11 +102,6 @@ class PostgresBlockingStore:
             self._sessions.release(self.session)
         self._database.close()
 
-    def _awaits(self, task: str) -> bool:
-        """Returns whether a handoff is a dead letter that was neither retried nor discarded."""
-        entries = self.read(task)
-        return dead_letter_info(entries) is not None and settled_by(entries) is None
-
     def _renew_if_due(self) -> None:
         """Renews before a handoff is taken: a worker that owns none lets its lease expire."""
         if time.monotonic() > self._renewed_at + self.ttl_ms / 4000:
@@ -112,33 +109,13 @@ class PostgresBlockingStore:
 
     def _commit(self, operation: Operation) -> Appended | Refused:
         self._database.check_usable()
-        with self._condition:
-            self._waiting.append(operation)
-            while self._committing and not operation.done:
-                self._condition.wait()
-            if operation.done:  # another thread's batch included it
-                return _outcome(operation)
-            batch, self._waiting, self._committing = self._waiting, [], True
-        try:
-            self._committer.commit(batch)
-        except BaseException:  # such as KeyboardInterrupt
-            for each in batch:
-                each.error = StoreUnavailable("the commit was interrupted; its outcome is unknown")
-            raise
-        finally:
-            with self._condition:
-                for each in batch:
-                    each.done = True
-                self._committing, self._committed_at = False, time.monotonic()
-                self._condition.notify_all()
-        return _outcome(operation)
+        answer: Appended | Refused = self._group.run(operation)
+        return answer
 
-
-def _outcome(operation: Operation) -> Appended | Refused:
-    if operation.error is not None:
-        raise operation.error
-    answer: Appended | Refused = operation.answer
-    return answer
+    def _commit_batch(self, batch: list[Operation]) -> list[Outcome]:
+        self._committer.commit(batch)
+        self._committed_at = time.monotonic()
+        return [operation.outcome for operation in batch]
 
 
 # -----------------------------------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import count
 from typing import Any, NamedTuple
 
 import orjson
@@ -39,6 +40,7 @@ from bridge.lifecycle.work import IDLE_STATES
 from sidecar.errors import StoreCorrupt, StoreError, StoreRewound, StoreUnavailable
 from sidecar.failpoints import reach
 from sidecar.records import KeyRow, TaskView
+from sidecar.store.grouping import OPERATION_BYTES, Outcome, size_of
 from sidecar.store.postgres.connection import Database, Row
 from sidecar.store.postgres.rows import COLUMNS, Change, Encoded, HandoffState
 from sidecar.store.postgres.schema import ENDED, entries, handoffs
@@ -51,7 +53,7 @@ log = logging.getLogger(__name__)
 # Operations.
 
 
-OPERATION_BYTES = 512
+_NO_OUTCOME = Outcome(None)
 
 Blocks = Callable[[str], bool]
 """Returns whether a session's lease blocks a claim on its handoffs."""
@@ -74,9 +76,7 @@ class Operation:
     size: int = OPERATION_BYTES
     creates: bool = False
     timed: bool = False
-    answer: Any = None
-    error: BaseException | None = None
-    done: bool = False
+    outcome: Outcome = _NO_OUTCOME
 
 
 def append_op(
@@ -93,8 +93,7 @@ def append_op(
             change.inbox += inbox
         return answer
 
-    size = sum(256 + len(entry.body or b"") for entry in append.entries) + len((view and view.finished) or b"")
-    return Operation(append.task, decide, OPERATION_BYTES + size, creates=dispatch)
+    return Operation(append.task, decide, size_of(append) + len((view and view.finished) or b""), creates=dispatch)
 
 
 def claim_op(claim: Claim, blocks: Blocks) -> Operation:
@@ -191,6 +190,7 @@ class Committer:
         self.commits = self.rewinds = 0
         self._database = database
         self._writer = secrets.randbits(62)
+        self._versions = count(secrets.randbits(62))  # a random number for each would cost a system call
         self._halted: InvariantViolation | None = None
         self._written = BoundedDict[str, HandoffState](TASKS_MAX)  # as acknowledged, newest last
         self._last_acknowledged: tuple[str, Tip] | None = None
@@ -199,7 +199,7 @@ class Committer:
         self._hashes: dict[tuple[str, int], str] = {}
 
     def commit(self, batch: Sequence[Operation]) -> Hints:
-        """Commits a batch, and sets each operation's answer or error. An empty batch is a trial write."""
+        """Commits a batch, and sets each operation's outcome. An empty batch is a trial write."""
         hints = Hints([], [])
         pending: dict[str, list[Operation]] = {}
         for operation in batch:
@@ -216,7 +216,7 @@ class Committer:
                 return hints
             for operation in batch:
                 if operation.task is None or operation.task in pending:
-                    operation.error = type(failed)(failed.message, failed.hint)
+                    operation.outcome = Outcome(None, type(failed)(failed.message, failed.hint))
         return hints
 
     def _write_pending(self, pending: dict[str, list[Operation]], hints: Hints) -> None:
@@ -239,7 +239,7 @@ class Committer:
                 for change in changes:
                     # A refusal counts only if its row was current.
                     if change.task not in conflicts and (change.accepted or change.task in unread):
-                        errors = [each.error for each in pending.pop(change.task)]
+                        errors = [each.outcome.error for each in pending.pop(change.task)]
                         self._halted = next((e for e in errors if isinstance(e, InvariantViolation)), self._halted)
                 if not pending:
                     return
@@ -259,12 +259,11 @@ class Committer:
     def _decide(self, task: str, read: HandoffState | None, operations: list[Operation], now_ms: int) -> Change:
         change = Change(task, read or self._written.get(task) or HandoffState.absent(task), self._read_hash)
         for operation in operations:
-            operation.answer, operation.error = None, lost_error(task) if change.before.lost else None
             try:
-                if operation.error is None:
-                    operation.answer = operation.decide(change, now_ms)
+                lost = lost_error(task) if change.before.lost else None
+                operation.outcome = Outcome(None if lost else operation.decide(change, now_ms), lost)
             except InvariantViolation as error:
-                operation.error = error
+                operation.outcome = Outcome(None, error)
         return change
 
     def _read_hash(self, task: str, seq: int) -> str | None:
@@ -275,7 +274,7 @@ class Committer:
 
     def _write(self, changes: list[Change], hints: Hints) -> set[str]:
         """Writes changes, and returns the tasks whose row had changed meanwhile."""
-        encoded = [change.encode() for change in changes]
+        encoded = [change.encode(next(self._versions)) for change in changes]
         witness = self._last_acknowledged
         if witness and len(changes) == 1 and changes[0].before is self._written.get(witness[0]):
             witness = None  # the row's version vouches for it
@@ -313,8 +312,9 @@ class Committer:
         write_changes(database, [change for change in self._redo if change.task in damaged], self._writer)
         if stopped := missing_tips(database, {task: tips[task] for task in damaged}):
             # A task that was lost whole needs a row too, or a repeat of its message would run it again.
-            write_changes(database, [Change.for_new_handoff(task).encode() for task in stopped], self._writer)
-            database.run(_STOP, tasks=json_list(stopped), version=secrets.randbits(62))
+            rows = [Change.for_new_handoff(task).encode(next(self._versions)) for task in stopped]
+            write_changes(database, rows, self._writer)
+            database.run(_STOP, tasks=json_list(stopped), version=next(self._versions))
         for task in stopped:
             del self._written[task]
             log.error("%s", lost_error(task), extra={"task": task})

@@ -6,6 +6,7 @@ database already has are skipped, so an interrupted copy continues when it is ru
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
@@ -83,7 +84,8 @@ def _batches(handoffs: Iterable[DumpedHandoff]) -> Iterator[list[DumpedHandoff]]
 
 
 def _copy_batch(database: Database, batch: list[DumpedHandoff]) -> None:
-    reads, writes, changes = Reads(database), Maintenance(database), [_change(each).encode() for each in batch]
+    reads, writes = Reads(database), Maintenance(database)
+    changes = [_change(each).encode(secrets.randbits(62)) for each in batch]
     with database.transaction():
         if taken := [task for task, conflict in write_changes(database, changes) if conflict]:
             raise StoreError(f"{database.url} has another history of task {taken[0]}", _EMPTY_HINT)

@@ -104,10 +104,12 @@ class Maintenance:
         found = self._run(_UNREPORTED, before_ms=before_ms, limit=limit) if count else []
         return count, [IdleTask(*row) for row in found]
 
-    def report_idle(self, idle: Sequence[IdleTask]) -> list[IdleTask]:
+    def report_idle(self, tasks: Sequence[IdleTask]) -> list[IdleTask]:
         """Marks tasks as reported, and returns those newly marked."""
-        rows = self._run(_REPORT, tasks=json_list(each.task for each in idle), since=[each.since for each in idle])
-        return [each for each in idle if (each.task,) in rows]
+        rows = self._run(
+            _REPORT, tasks=json_list(each.task for each in tasks), since=[each.since for each in tasks]
+        )
+        return [each for each in tasks if (each.task,) in rows]
 
     def ended_tasks(self, before_ms: int, limit: int) -> list[str]:
         """Returns clients' tasks that ended before a time, including erased ones."""

@@ -23,7 +23,7 @@ from sidecar.store.overview import (
 from sidecar.store.postgres.connection import Database
 from sidecar.store.postgres.sessions import SessionTable
 from sidecar.store.postgres.statements import SCHEMA, Statement, json_list, texts
-from sidecar.store.postgres.threads import Threads
+from sidecar.store.threads import Threads
 
 _LAST = Statement(f"SELECT coalesce(max(id), 0) FROM {SCHEMA}.handoffs")
 # LIMIT and OFFSET keep the planner from turning a subquery into a scan of the whole table.

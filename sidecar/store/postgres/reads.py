@@ -110,7 +110,7 @@ class Reads:
         self._run, self._fetch = database.run, partial(shared.fetch, database)
 
     def entries(
-        self, task: str, after: int, limit: int, bytes_max: int | None = None, *, erased: bool = False
+        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None, *, erased: bool = False
     ) -> list[Entry]:
         """Returns entries after a position; with ``erased``, those that an erased journal has left."""
         found: list[Entry] = []
@@ -161,11 +161,11 @@ class Reads:
         """Returns the handoffs that have entries but no end."""
         return _summaries(self._run(_OPEN))
 
-    def handoffs_at_work(self, but_of: Collection[str], promised: str) -> list[HandoffRow]:
+    def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
         """Returns the handoffs that need an owner."""
         return _summaries(self._run(_AT_WORK, but_of=json_list(but_of), promised=promised))
 
-    def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None) -> ViewPage:
+    def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
         """Returns one page of a caller's tasks."""
         context = () if query.context_id is None else (query.context_id,)
         page, total = _list_statements(
@@ -193,7 +193,7 @@ class Reads:
         """Returns the tasks whose inbox is not empty."""
         return [task for (task,) in self._run(_INBOX_WAITING)]
 
-    def task_ids(self, after: str, limit: int, with_receivers: bool) -> list[str]:
+    def task_ids(self, after: str = "", limit: int = 1000, *, with_receivers: bool = False) -> list[str]:
         """Returns one page of sorted task ids."""
         return [task for (task,) in self._run(_TASK_IDS, after=after, limit=limit, with_receivers=with_receivers)]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -139,9 +138,9 @@ class Change:
             self.state = self.state._replace(worker=is_workers(shown), ended_ms=ended_ms)
         return appended
 
-    def encode(self) -> Encoded:
-        """Gives the row its next version, and returns the change for the server."""
-        self.state = self.state._replace(version=secrets.randbits(62))
+    def encode(self, version: int) -> Encoded:
+        """Gives the row a version that it has never had, and returns the change for the server."""
+        self.state = self.state._replace(version=version)
         bodies = bytearray()
 
         def place(body: bytes | None) -> tuple[int | None, int | None]:

@@ -6,31 +6,23 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Coroutine, Sequence
-from contextlib import AbstractContextManager
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, TypeVar
 
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
-from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
 from sidecar.errors import StoreUnavailable
-from sidecar.ports import OnChange, OnDeath, StoreOverview
+from sidecar.ports import OnDeath, StoreOverview
 from sidecar.records import (
-    Caller,
-    HandoffRow,
-    IdleTask,
-    InboxRow,
     KeyRow,
-    ListQuery,
     RenewalResult,
     Session,
     SessionRow,
     TaskView,
-    ViewPage,
 )
-from sidecar.resources.limits import FAILOVER_S, QUEUE_CHARGE_MAX
-from sidecar.store.grouping import OperationBuffer
+from sidecar.resources.limits import FAILOVER_S
+from sidecar.store.grouping import OperationBuffer, Queued, take_batch
 from sidecar.store.placement import SingleVoterPlacement
 from sidecar.store.postgres.commits import Blocks, Committer, Operation, append_op, claim_op, lost_error
 from sidecar.store.postgres.connection import Database
@@ -38,9 +30,9 @@ from sidecar.store.postgres.maintenance import Maintenance
 from sidecar.store.postgres.queue import QueueReads
 from sidecar.store.postgres.reads import UNLIMITED, Reads
 from sidecar.store.postgres.sessions import SessionTable
-from sidecar.store.postgres.threads import Threads
 from sidecar.store.postgres.wakeups import Wakeups
-from sidecar.util.background import awaited, spawn
+from sidecar.store.threads import Threads
+from sidecar.util.background import awaited, failed_future, spawn
 from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
@@ -58,45 +50,26 @@ class PostgresInspector:
     """A ``ports.StoreInspector``, and the reads that a sidecar shares with it."""
 
     def __init__(self, database: Database) -> None:
-        self._database, self._reads, self._queue = database, Reads(database), QueueReads(database)
+        self._database, self._reads, self._maintenance = database, Reads(database), Maintenance(database)
         self._readers = Threads(READERS, "store-reader")
+        threaded = self._readers.wrap
+        self.entries = threaded(self._reads.entries)
+        self.view = threaded(self._reads.view)
+        self.handoff_row = threaded(self._reads.handoff_row)
+        self.open_handoffs = threaded(self._reads.open_handoffs)
+        self.list_tasks = threaded(self._reads.list_tasks)
+        self.task_ids = threaded(self._reads.task_ids)
+        self.callers = threaded(self._reads.callers)
+        self.ended_work = threaded(self._reads.ended_work)
+        self.value_names = threaded(self._maintenance.value_names)
 
     def overview(self) -> StoreOverview:
         from sidecar.store.postgres.overview import PostgresOverview  # noqa: PLC0415 - only the console needs it
 
         return PostgresOverview(self._database, self._readers)
 
-    async def entries(
-        self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
-    ) -> list[Entry]:
-        return await self._readers.run(self._reads.entries, task, after, limit, bytes_max)
-
-    async def value_names(self, prefix: str) -> set[str]:
-        return await self._readers.run(Maintenance(self._database).value_names, prefix)
-
     async def erased_entries(self, task: str) -> Sequence[Entry]:
-        return await self._readers.run(self._reads.entries, task, 0, UNLIMITED, erased=True)
-
-    async def view(self, task: str) -> TaskView | None:
-        return await self._readers.run(self._reads.view, task)
-
-    async def handoff_row(self, task: str) -> HandoffRow | None:
-        return await self._readers.run(self._reads.handoff_row, task)
-
-    async def open_handoffs(self) -> list[HandoffRow]:
-        return await self._readers.run(self._reads.open_handoffs)
-
-    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
-        return await self._readers.run(self._reads.list_tasks, query, caller, body_max)
-
-    async def task_ids(self, after: str = "", limit: int = 1000, *, with_receivers: bool = False) -> list[str]:
-        return await self._readers.run(self._reads.task_ids, after, limit, with_receivers)
-
-    async def callers(self) -> list[Caller]:
-        return await self._readers.run(self._reads.callers)
-
-    async def ended_work(self) -> list[str]:
-        return await self._readers.run(self._reads.ended_work)
+        return await self.entries(task, 0, UNLIMITED, erased=True)
 
     async def close(self) -> None:
         self._database.close()
@@ -107,14 +80,7 @@ class PostgresInspector:
 # The voter. One batch is under way at a time, and the operations that arrive meanwhile form the next.
 
 
-QUEUED_BYTES_MAX = 64 << 20
 BATCH_BYTES_MAX = 1 << 20
-
-
-class _Queued(NamedTuple):
-    operation: Operation
-    future: asyncio.Future[Any]
-    size: int
 
 
 class PostgresVoter:
@@ -128,13 +94,11 @@ class PostgresVoter:
 
     def __init__(self, database: Database, reads: PostgresInspector, blocks: Blocks, wakeups: Wakeups) -> None:
         self.committer = Committer(database)
-        self._url, self._reads, self._blocks, self._wakeups = database.url, reads, blocks, wakeups
-        self._loop, self._thread = asyncio.get_running_loop(), Threads(1, "store-writer")
-        self._buffer: OperationBuffer[Any] = OperationBuffer(self._enqueue)
-        self._backlog: deque[_Queued] = deque()
-        self._queued_bytes = 0
+        self.read, self._blocks, self._wakeups = reads.entries, blocks, wakeups
+        self._thread = Threads(1, "store-writer")
+        self._buffer: OperationBuffer[Operation] = OperationBuffer(database.url, self._enqueue)
+        self._backlog: deque[Queued[Operation]] = deque()
         self._writing: asyncio.Task[None] | None = None
-        self._closed = False
 
     def claim(self, claim: Claim, known: Sequence[Entry] = ()) -> Coroutine[Any, Any, Granted | Refused]:  # noqa: ARG002
         return awaited(self.submit(claim_op(claim, self._blocks)))
@@ -155,49 +119,30 @@ class PostgresVoter:
     ) -> asyncio.Future[Appended | Refused]:  # fmt: skip
         return self.submit(append_op(append, view, keys, inbox), may_wait=may_wait)
 
-    async def read(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
-        return await self._reads.entries(task, after, limit)
-
     def submit(self, operation: Operation, *, may_wait: bool = False) -> asyncio.Future[Any]:
         """Queues an operation behind all earlier ones, and returns the future of its answer."""
-        future = self._loop.create_future()
-        if self._closed or self._queued_bytes > QUEUED_BYTES_MAX:
-            problem = "the store is closed" if self._closed else "the write queue is full"
-            future.set_exception(StoreUnavailable(f"{self._url}: {problem}"))
-        else:
-            self._queued_bytes += min(operation.size, QUEUE_CHARGE_MAX)
-            self._buffer.add(_Queued(operation, future, operation.size), may_wait=may_wait)
-        return future
+        if (refusal := self._buffer.refusal()) is not None:
+            return failed_future(refusal)
+        return self._buffer.add(operation, operation.size, may_wait=may_wait)
 
     async def close(self) -> None:
         """Commits the queued operations."""
-        self._closed = True
-        self._buffer.pass_on()
+        self._buffer.close()
         if self._writing is not None:
             await self._writing
         await self._thread.close()
 
-    def _enqueue(self, queued: list[_Queued]) -> None:
+    def _enqueue(self, queued: list[Queued[Operation]]) -> None:
         self._backlog += queued
         if self._writing is None:
             self._writing = spawn(self._write_backlog())
 
     async def _write_backlog(self) -> None:
         while self._backlog:
-            batch, size = list[_Queued](), 0
-            while self._backlog and size < BATCH_BYTES_MAX:
-                batch.append(self._backlog.popleft())
-                size += batch[-1].size
+            batch = take_batch(self._backlog, BATCH_BYTES_MAX)
             hints = await self._thread.run(self.committer.commit, [each.operation for each in batch])
             self._wakeups.on_commit(*hints)
-            for operation, future, size in batch:
-                self._queued_bytes -= min(size, QUEUE_CHARGE_MAX)
-                if future.done():
-                    continue
-                if operation.error is None:
-                    future.set_result(operation.answer)
-                else:
-                    future.set_exception(operation.error)
+            self._buffer.resolve(batch, [each.operation.outcome for each in batch])
         self._writing = None
 
 
@@ -261,11 +206,25 @@ class PostgresStore(PostgresInspector, SingleVoterPlacement):
 
     def __init__(self, database: Database, voter_id: str, table: SessionTable) -> None:
         super().__init__(database)
-        self._maintenance, self._wakeups = Maintenance(database), Wakeups(database)
+        self._wakeups = Wakeups(database)
         self._served = BoundedDict[tuple[str, int], str](SERVED_MAX)
         self.voter_id = voter_id
         self.voter = PostgresVoter(database, self, table.blocks, self._wakeups)
         self.sessions = PostgresLeases(table, self._wakeups)
+        self.on_change, self.watch = self._wakeups.on_change, self._wakeups.watch
+        threaded, queue = self._readers.wrap, QueueReads(database)
+        self.handoffs_at_work = threaded(self._reads.handoffs_at_work)
+        self.keys = threaded(self._reads.keys)
+        self.inbox_take = threaded(self._reads.inbox_take)
+        self.inbox_waiting = threaded(self._reads.inbox_waiting)
+        self.queue_page = threaded(queue.page)
+        self.queue_size = threaded(queue.size)
+        self.put_value = threaded(self._maintenance.put_value)
+        self.get_value = threaded(self._maintenance.get_value)
+        self.purgeable_tasks = threaded(self._maintenance.ended_tasks)
+        self.purge = threaded(self._maintenance.purge)
+        self.idle_tasks = threaded(self._maintenance.idle_tasks)
+        self.report_idle = threaded(self._maintenance.report_idle)
 
     @property
     def commits(self) -> int:
@@ -298,59 +257,17 @@ class PostgresStore(PostgresInspector, SingleVoterPlacement):
                     raise
                 await asyncio.sleep(TAIL_RETRY_S)
 
-    async def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
-        return await self._readers.run(self._reads.handoffs_at_work, but_of, promised)
-
-    async def queue_page(self, query: QueueQuery) -> QueuePage:
-        return await self._readers.run(self._queue.page, query)
-
-    async def queue_size(self, group: str) -> QueueSize | None:
-        return await self._readers.run(self._queue.size, group)
-
-    async def keys(self, key_hash: str) -> list[KeyRow]:
-        return await self._readers.run(self._reads.keys, key_hash)
-
     async def inbox_put(self, task: str, kind: str, body: bytes) -> int:
         await self._readers.run(self._maintenance.inbox_put, task, kind, body)
         self._wakeups.on_commit(urgent=[task])
         return 0
 
-    async def inbox_take(self, task: str) -> list[InboxRow]:
-        return await self._readers.run(self._reads.inbox_take, task)
-
-    async def inbox_waiting(self) -> list[str]:
-        return await self._readers.run(self._reads.inbox_waiting)
-
-    def on_change(self, listener: OnChange) -> None:
-        self._wakeups.on_change(listener)
-
-    def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
-        return self._wakeups.watch(task, after)
-
-    async def put_value(self, name: str, value: str) -> None:
-        await self._readers.run(self._maintenance.put_value, name, value)
-
-    async def get_value(self, name: str) -> str | None:
-        return await self._readers.run(self._maintenance.get_value, name)
-
     async def check_writable(self) -> None:
         await self.voter.submit(Operation())
-
-    async def purgeable_tasks(self, before_ms: int, limit: int) -> list[str]:
-        return await self._readers.run(self._maintenance.ended_tasks, before_ms, limit)
-
-    async def purge(self, task: str) -> bool:
-        return await self._readers.run(self._maintenance.purge, task)
 
     async def erase(self, tombstone: Tombstone) -> Sequence[str]:
         await self._readers.run(self._maintenance.erase, tombstone.task)
         return ()
-
-    async def idle_tasks(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
-        return await self._readers.run(self._maintenance.idle_tasks, before_ms, limit)
-
-    async def report_idle(self, tasks: Sequence[IdleTask]) -> list[IdleTask]:
-        return await self._readers.run(self._maintenance.report_idle, tasks)
 
     async def close(self) -> None:
         await self.voter.close()

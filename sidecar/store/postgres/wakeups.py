@@ -23,7 +23,7 @@ from sidecar.errors import StoreError
 from sidecar.ports import OnChange, OnDeath
 from sidecar.store.postgres.connection import HAS_ROOM, Database, Row, conninfo
 from sidecar.store.postgres.statements import SCHEMA, Statement, escape, json_list, texts, unescape
-from sidecar.store.postgres.threads import Threads
+from sidecar.store.threads import Threads
 from sidecar.util.background import spawn, wait_for_event
 
 log = logging.getLogger(__name__)
@@ -95,7 +95,7 @@ class Wakeups:
         self._to_send.set()
 
     @contextmanager
-    def watch(self, task: str, after: int) -> Iterator[None]:
+    def watch(self, task: str = "", after: int = 0) -> Iterator[None]:
         """Notifies the listeners during the block if a task has entries after a position."""
         self._waiting.setdefault(task, []).append(after)
         if task not in self._followed:

@@ -635,5 +635,17 @@ def _task_row(id_: int, view: TaskView) -> tuple[Any, ...]:
     )  # fmt: skip
 
 
+def view_from_row(row: Sequence[Any]) -> TaskView:
+    """Converts a row of ``tasks``, without its id and followed by the final Task."""
+    task, tenant, principal, context, state, task_state, status_at, listed, finished = row
+    return TaskView(task, tenant, principal, context, state, task_state, status_at, bool(listed), finished)
+
+
+def key_from_row(row: Sequence[Any]) -> KeyRow:
+    """Converts a row of ``keys``."""
+    key_hash, generation, task, intent, answered = row
+    return KeyRow(key_hash, generation, task, intent, bool(answered))
+
+
 def _key_row(row: KeyRow) -> tuple[Any, ...]:
     return row.key_hash, row.generation, row.task_id, row.intent, row.answered

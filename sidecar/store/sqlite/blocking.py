@@ -5,31 +5,34 @@ from __future__ import annotations
 import json
 import os
 import secrets
-import threading
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
+
+from sqlalchemy import Connection
 
 from bridge.consensus.lease import LEASE_MARGIN_MS, Evidence
 from bridge.consensus.quorum import Append, Appended, Claim, Refused, VoterView, decide_append, decide_dispatch
 from bridge.consensus.takeover import decide_takeover
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
+from bridge.lifecycle.deadletter import is_open_dead_letter
 from bridge.lifecycle.work import IDLE_STATES, PRINCIPAL
-from sidecar.errors import StoreCorrupt, StoreError, StoreUnavailable
+from sidecar.errors import StoreError, StoreUnavailable
 from sidecar.records import DeadlineRow, OrphanRow, RenewalResult, SessionRow, TaskView
 from sidecar.store.changes import Changes
+from sidecar.store.grouping import GroupCommit, Outcome
 from sidecar.store.sqlite import entries, retention
 from sidecar.store.sqlite.batch import RowCache
-from sidecar.store.sqlite.connection import path_of, reading_engine, translate_errors
+from sidecar.store.sqlite.connection import ReadConnections, path_of
 from sidecar.store.sqlite.queries import OPEN_WORK
 from sidecar.store.sqlite.schema import AT_WORK, ORPHANED, TO_DO
 from sidecar.store.sqlite.sessions import SessionFile
 from sidecar.store.sqlite.store import StoreFiles, open_files
 from sidecar.store.sqlite.voter import Decision, apply_append
-from sidecar.store.sqlite.writer import Operation, Outcome, Transactions
+from sidecar.store.sqlite.writer import Operation, Transactions
 from sidecar.util.host import boot_id, uptime_ms
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -42,9 +45,11 @@ from sidecar.util.host import boot_id, uptime_ms
 # share one store.
 
 
+T = TypeVar("T")
+
 _DISPATCH, _APPEND = partial(decide_dispatch, voters=1), partial(decide_append, voters=1)
 
-READERS = 4
+READERS = 8
 
 TTL_MS = 10_000
 """The lease of a worker's session.
@@ -68,30 +73,23 @@ class DirectVoter:
         self.ttl_ms = ttl_ms
         self._path, self._use, self._files = path, files.use, files.files
         self._transactions = Transactions(path, boot_id())
-        self._read_engine = reading_engine(path, READERS)
-        self._activity, self._pid = f"reading from {path}", os.getpid()
-        self._waiting: list[_Request] = []
-        self._queue, self._committing = threading.Lock(), threading.Lock()
-        self._closed = False
+        self._readers = ReadConnections(path, READERS)
+        self._group = GroupCommit(self._commit)
+        self._closed, self._pid = False, os.getpid()
         # The name is random, so no later process registers under it.
         self.session = self._files.register(f"worker-{secrets.token_hex(8)}", role="worker").session
 
     @classmethod
-    def open(cls, url: str | Path, *, ttl_ms: int = TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> Self:
+    def open(cls, url: str | Path, *, ttl_ms: int = TTL_MS) -> Self:
         """Opens a store, creating or migrating it. Arguments and errors are those of ``SqliteStore.open``."""
         path = path_of(url)
-        files = open_files(path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=True)
+        files = open_files(path, ttl_ms, LEASE_MARGIN_MS, alone=True)
         try:
             return cls(path, files, ttl_ms)
         except BaseException:
             files.files.close()
-            files.use.end()
+            files.use.close()
             raise
-
-    @property
-    def commits(self) -> int:
-        """The number of commits so far."""
-        return self._transactions.commits
 
     def read(self, task: str, after: int = 0) -> list[Entry]:
         """Returns all committed entries of a journal after a position.
@@ -99,9 +97,7 @@ class DirectVoter:
         Raises:
             StoreError: the read failed.
         """
-        self._check()
-        with translate_errors(self._activity), closing(self._read_engine.raw_connection()) as connection:
-            return entries.entries(entries.driver(connection), task, after, _ALL)
+        return self._read(lambda connection: entries.entries(entries.driver(connection), task, after, _ALL))
 
     def dispatch(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
         """Starts a new journal. The append is refused if the journal exists.
@@ -130,9 +126,7 @@ class DirectVoter:
 
     def open_work(self) -> list[str]:
         """Returns the task ids of the workers' handoffs that have not ended, oldest first."""
-        self._check()
-        with translate_errors(self._activity), self._read_engine.connect() as connection:
-            return [*connection.exec_driver_sql(OPEN_WORK).scalars()]
+        return self._read(lambda connection: [*connection.exec_driver_sql(OPEN_WORK).scalars()])
 
     def erase(self, tombstone: Tombstone) -> None:
         """Erases the content of a finished handoff; see ``retention``."""
@@ -148,12 +142,8 @@ class DirectVoter:
         Raises:
             StoreError: some handoffs may have been deleted. It is safe to retry.
         """
-        self._check()
-        with translate_errors(self._activity), closing(self._read_engine.raw_connection()) as connection:
-            old = retention.purgeable_work(entries.driver(connection), before_ms)
-        purgeable = [
-            task for task, doubtful in old if not (doubtful and retention.is_open_dead_letter(self.read(task)))
-        ]
+        old = self._read(lambda connection: retention.purgeable_work(entries.driver(connection), before_ms))
+        purgeable = [task for task, doubtful in old if not (doubtful and is_open_dead_letter(self.read(task)))]
         for task in purgeable:
             retention.carry_out_blocking(self._run, retention.purge_op(task))
         return len(purgeable), len(old) - len(purgeable)
@@ -190,7 +180,7 @@ class DirectVoter:
 
     def close(self) -> None:
         """Ends the session and closes the store. Handoffs that the session still owns become claimable."""
-        with self._committing:
+        with self._group.committing:
             if self._closed:
                 return
             self._closed = True
@@ -199,8 +189,8 @@ class DirectVoter:
                     self._files.release(self.session)
                 self._transactions.close()
             self._files.close()
-            self._read_engine.dispose()
-            self._use.end()
+            self._readers.close()
+            self._use.close()
 
     def _check(self) -> None:
         if self._closed:
@@ -209,43 +199,26 @@ class DirectVoter:
             message = f"{self._path} was opened by process {self._pid}, of which this one is a fork"
             raise StoreUnavailable(message, "open the store in the process that uses it")
 
+    def _read(self, read: Callable[[Connection], T]) -> T:
+        self._check()
+        return self._readers.run(read)
+
     def _run(self, operation: Operation) -> Appended | Refused:
-        request = _Request(operation)
-        with self._queue:
-            self._waiting.append(request)
-        with self._committing:
-            if request.outcome is None:  # no other thread's batch included it
-                with self._queue:
-                    batch, self._waiting = self._waiting, []
-                self._commit(batch)
-        assert request.outcome is not None
-        if request.outcome.error is not None:
-            raise request.outcome.error
-        answer: Appended | Refused = request.outcome.answer
+        answer: Appended | Refused = self._group.run(operation)
         return answer
 
-    def _commit(self, batch: Sequence[_Request]) -> None:
-        operations, transactions = [each.operation for each in batch], self._transactions
+    def _commit(self, batch: Sequence[Operation]) -> list[Outcome]:
+        transactions = self._transactions
         try:
             self._check()
-            if transactions.halted is not None:
-                message = f"{self._path}: this voter has halted: {transactions.halted}"
-                raise StoreCorrupt(message, "verify the store")
+            if (refusal := transactions.refusal()) is not None:
+                raise refusal
             with transactions.write_lock():
-                outcomes = transactions.commit(operations)
-            transactions.changes = Changes()  # workers have no subscribers; do not accumulate changes
+                outcomes = transactions.commit(batch)
         except Exception as error:  # noqa: BLE001 - every thread in the batch receives the error
-            outcomes = transactions.fail_all(operations, error)
-        for request, outcome in zip(batch, outcomes, strict=True):
-            request.outcome = outcome
-
-
-class _Request:
-    __slots__ = ("operation", "outcome")
-
-    def __init__(self, operation: Operation) -> None:
-        self.operation = operation
-        self.outcome: Outcome | None = None
+            return transactions.fail_all(batch, error)
+        transactions.changes = Changes()  # workers have no subscribers; do not accumulate changes
+        return outcomes
 
 
 def _take_over(
@@ -304,9 +277,10 @@ class SqliteMonitor:
     """
 
     def __init__(self, url: str | Path, name: str) -> None:
-        self.path = path_of(url)
-        self._files = SessionFile(self.path, TTL_MS, LEASE_MARGIN_MS)
-        self._read_engine = reading_engine(self.path, 1)
+        path = path_of(url)
+        self.location = str(path)
+        self._files = SessionFile(path, TTL_MS, LEASE_MARGIN_MS)
+        self._readers = ReadConnections(path, 1)
         # Sessions are listed by name, so the timestamp puts the oldest supervisor first. The name must be unique:
         # registering it again would fence the earlier supervisor for good.
         unique = f"{ROLE}-{uptime_ms():015}-{name}-{secrets.token_hex(4)}"
@@ -315,11 +289,6 @@ class SqliteMonitor:
         self._dead_sessions: frozenset[str] = frozenset()
         self._unsettled = True
         self._newest: int | None = None
-
-    @property
-    def location(self) -> str:
-        """The path of the database."""
-        return str(self.path)
 
     def first(self) -> bool:
         """Renews this supervisor's session and returns whether it is the oldest live supervisor.
@@ -377,11 +346,10 @@ class SqliteMonitor:
         """Releases the session, so that another supervisor takes over, and closes the store."""
         self._files.release(self._session)
         self._files.close()
-        self._read_engine.dispose()
+        self._readers.close()
 
     def _read(self, statement: str, *values: object) -> list[Any]:
-        with translate_errors(f"reading from {self.path}"), self._read_engine.connect() as connection:
-            return [*connection.exec_driver_sql(statement, values)]
+        return self._readers.run(lambda connection: [*connection.exec_driver_sql(statement, values)])
 
 
 def _is_alive(row: SessionRow) -> bool:

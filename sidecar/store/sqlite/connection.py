@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 from urllib.parse import quote
 
 from sqlalchemy import Connection, Engine, create_engine, event
-from sqlalchemy.exc import DBAPIError, DisconnectionError, SQLAlchemyError
-from sqlalchemy.pool import ConnectionPoolEntry, QueuePool
+from sqlalchemy.exc import DBAPIError, SQLAlchemyError
+from sqlalchemy.pool import NullPool, QueuePool
 
 from sidecar.config.store_url import redacted
 from sidecar.errors import (
@@ -27,6 +27,8 @@ from sidecar.errors import (
     StoreUnavailable,
 )
 from sidecar.util.host import FileStat, open_descriptors, stat_file
+
+T = TypeVar("T")
 
 
 def file_identity(path: Path | bytes) -> tuple[int, int]:
@@ -110,62 +112,48 @@ def connect(
     return connection
 
 
-def reading_engine(path: Path, threads: int) -> Engine:
-    """Returns a SQLAlchemy engine with one read-only connection per reader thread.
-
-    Each statement reads its own snapshot. If the database file was replaced, a connection is reopened before its
-    next use.
-    """
-    engine = create_engine(
-        "sqlite://",
-        creator=lambda: connect(path, readonly=True),
-        poolclass=QueuePool,
-        pool_size=threads,
-        max_overflow=threads,
-    )
-
-    def checked_out(_: object, record: ConnectionPoolEntry, __: object) -> None:
-        place = file_identity(path)
-        if record.info.setdefault("place", place) != place:
-            raise DisconnectionError(f"{path} was replaced")
-
-    event.listen(engine, "checkout", checked_out)
-    return engine
-
-
 class ReadConnections:
-    """A cache of one ``reading_engine`` connection per reader thread.
+    """Lends read-only connections, up to ``size`` at a time. Each statement reads its own snapshot.
 
-    Checking a connection out of the pool and back in costs more than most reads.
+    It does not use SQLAlchemy's pool, because checking a connection out and back in costs more than most reads.
     """
 
-    def __init__(self, path: Path, threads: int) -> None:
-        self._path, self._engine = path, reading_engine(path, threads)
-        self._by_thread: dict[int, Connection] = {}
+    def __init__(self, path: Path, size: int) -> None:
+        self._path, self._slots = path, threading.Semaphore(size)
+        self._engine = create_engine("sqlite://", creator=lambda: connect(path, readonly=True), poolclass=NullPool)
+        self._idle: list[Connection] = []
 
-    @contextmanager
-    def of_this_thread(self) -> Iterator[Connection]:
-        """Yields this thread's connection, reopened if the file was replaced.
+    def run(self, read: Callable[[Connection], T]) -> T:
+        """Calls a function with a connection, which is reopened if the file was replaced or a read has failed.
 
-        After a failed read the connection goes back to the pool.
+        Raises:
+            StoreError: the read failed.
         """
-        thread = threading.get_ident()
-        connection = self._by_thread.pop(thread, None) or self._engine.connect()
-        try:
-            if connection.info["place"] != file_identity(self._path):
+        with self._slots, translate_errors(f"reading from {self._path}"):
+            connection = self._take()
+            try:
+                found = read(connection)
+            except BaseException:
                 connection.close()
-                connection = self._engine.connect()
-            yield connection
-        except BaseException:
-            connection.close()
-            raise
-        self._by_thread[thread] = connection
+                raise
+            self._idle.append(connection)
+            return found
 
     def close(self) -> None:
-        """Closes all connections. No read may be in progress."""
-        while self._by_thread:
-            self._by_thread.popitem()[1].close()
-        self._engine.dispose()
+        """Closes the idle connections."""
+        with suppress(IndexError):
+            while True:
+                self._idle.pop().close()
+
+    def _take(self) -> Connection:
+        place = file_identity(self._path)
+        with suppress(IndexError):
+            while (connection := self._idle.pop()).info["place"] != place:
+                connection.close()
+            return connection
+        connection = self._engine.connect()
+        connection.info["place"] = place
+        return connection
 
 
 def writing_engine(path: Path) -> Engine:
@@ -266,9 +254,6 @@ def translate_errors(operation: str) -> Iterator[None]:
 # When a process closes any descriptor of a file, it loses all its POSIX locks on that file. Another process could
 # then believe that it holds the last connection and delete the WAL. So an existing database is never opened
 # outside SQLite; it is inspected through one of SQLite's own descriptors.
-
-
-T = TypeVar("T")
 
 
 def create(path: Path) -> None:

@@ -15,7 +15,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -26,14 +26,15 @@ from bridge.consensus.voterid import VoterFile, resolve_identity
 from sidecar.errors import NetworkFilesystem, SchemaNewer, StoreCorrupt, StoreError, StoreUnavailable
 from sidecar.store.sqlite import queue, shared, totals
 from sidecar.store.sqlite.connection import (
+    ReadConnections,
     auxiliary_path,
     check_access,
     create,
-    reading_engine,
     translate_errors,
     with_descriptor,
     writing_engine,
 )
+from sidecar.store.sqlite.operations import KEEP
 from sidecar.store.sqlite.schema import APPLICATION_ID
 from sidecar.util import host
 
@@ -51,7 +52,6 @@ log = logging.getLogger(__name__)
 
 VOTER_ID, FORMER_IDS, _VOTER_LOCATION = "voter", "voter_former", "voter_place"
 _READ = "SELECT value FROM meta WHERE name = ?"
-_WRITE = "INSERT INTO meta (name, value) VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
 
 
 def restore_hint(path: Path) -> str:
@@ -74,10 +74,10 @@ def identify(connection: Connection, path: Path, place: str, *, alone: bool = Fa
     found = resolve_identity(stored, place, secrets.token_hex(16))
     if found != stored:
         for name, value in zip((VOTER_ID, _VOTER_LOCATION), found, strict=True):
-            connection.exec_driver_sql(_WRITE, (name, value))
+            connection.exec_driver_sql(KEEP, (name, value))
         if stored is not None:
             former = connection.exec_driver_sql(_READ, (FORMER_IDS,)).scalar() or ""
-            connection.exec_driver_sql(_WRITE, (FORMER_IDS, " ".join([stored.id, *former.split()[:8]])))
+            connection.exec_driver_sql(KEEP, (FORMER_IDS, " ".join([stored.id, *former.split()[:8]])))
             level = logging.DEBUG if alone else logging.WARNING
             template = "this store is a copy of voter %s; it gets the new voter id %s; %s"
             log.log(level, template, stored.id, found.id, restore_hint(path))
@@ -100,16 +100,24 @@ class StoreLock:
         try:
             fcntl.flock(self._descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
         except BlockingIOError:
-            self.end()
+            self.close()
             reason = "a running sidecar with peers is using it" if shared else "another process has it open"
             hint = "a sidecar with peers needs a store of its own: give --store another file, or stop that process"
             raise StoreUnavailable(f"{path}: {reason}", hint) from None
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Releases the lock."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
+
+
+def lock_exclusively(path: Path) -> StoreLock:
+    """Keeps other processes from opening a store. Raises StoreUnavailable if it is in use."""
+    try:
+        return StoreLock(path, shared=False)
+    except StoreUnavailable as error:
+        raise StoreUnavailable(error.message, "stop its sidecars, workers and supervisors first") from None
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -180,16 +188,10 @@ def recognise(path: Path) -> None:
     """
     with translate_errors(f"reading the store {path}"):
         check_format(path)
-        engine = reading_engine(path, 1)
-        try:
-            with engine.connect() as connection:
-                if check_schema(connection, path) != SCHEMA_HEAD:
-                    raise StoreError(
-                        f"{path} has an older schema than this release reads",
-                        "start a sidecar on it once, or use a copy",
-                    )
-        finally:
-            engine.dispose()
+    with closing(ReadConnections(path, 1)) as connections:
+        if connections.run(lambda connection: check_schema(connection, path)) != SCHEMA_HEAD:
+            hint = "start a sidecar on it once, or use a copy"
+            raise StoreError(f"{path} has an older schema than this release reads", hint)
 
 
 def check_filesystem(path: Path, mounts: Sequence[tuple[str, str]] | None = None) -> None:

@@ -13,12 +13,12 @@ from bridge.consensus.placement import MEMBERS
 from bridge.journal import Entry
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.work import GROUP
-from sidecar.errors import ConfigError, StoreUnavailable
+from sidecar.errors import ConfigError
 from sidecar.records import KeyRow, TaskView
 from sidecar.store.sqlite import entries
-from sidecar.store.sqlite.batch import COLUMNS, HandoffState, state_from_row
+from sidecar.store.sqlite.batch import COLUMNS, HandoffState, key_from_row, state_from_row, view_from_row
 from sidecar.store.sqlite.connection import auxiliary_path, connect, translate_errors
-from sidecar.store.sqlite.database import StoreLock
+from sidecar.store.sqlite.database import lock_exclusively
 from sidecar.store.sqlite.retention import ERASED, REMOVING, UNSCRUBBED
 from sidecar.store.sqlite.store import readable_path
 
@@ -70,7 +70,7 @@ class Dump:
             else:
                 journal = entries.entries(self._connection, state.task, 0, state.view.tip.seq)
             shown = read(_VIEW, (state.id,)).fetchone()
-            view = shown and TaskView(*(*shown[:7], bool(shown[7]), shown[8]))
+            view = shown and view_from_row(shown)
             inbox = read("SELECT kind, body FROM inbox WHERE task = ? ORDER BY id", (state.task,)).fetchall()
             yield DumpedHandoff(state, journal, view, inbox)
 
@@ -78,9 +78,7 @@ class Dump:
         """Yields the message keys, in pages."""
         cursor = self._connection.execute("SELECT key_hash, generation, task, intent, answered FROM keys")
         while rows := cursor.fetchmany(1000):
-            yield [
-                KeyRow(key, generation, task, intent, bool(done)) for key, generation, task, intent, done in rows
-            ]
+            yield [*map(key_from_row, rows)]
 
     def values(self) -> dict[str, str]:
         """Returns the kept values."""
@@ -104,10 +102,7 @@ def open_dump(url: str | Path) -> Iterator[Dump]:
     path = readable_path(url)
     with ExitStack() as cleanup, translate_errors(f"reading the store {path}"):
         if os.access(path.parent, os.W_OK):  # otherwise it is a read-only copy
-            try:
-                cleanup.callback(StoreLock(path, shared=False).end)
-            except StoreUnavailable as error:
-                raise StoreUnavailable(error.message, "stop its sidecars, workers and supervisors first") from None
+            cleanup.callback(lock_exclusively(path).close)
         connection = connect(path, readonly=True)
         cleanup.callback(connection.close)
         if connection.execute(_REPLICATED, (MEMBERS, "incarnation")).fetchone():

@@ -10,7 +10,7 @@ from itertools import accumulate
 from typing import Any, cast
 
 import orjson
-from sqlalchemy import Connection, PoolProxiedConnection
+from sqlalchemy import Connection
 
 from bridge.consensus.catchup import DEFAULT_BOUNDS, HEADER_BYTES, holds
 from bridge.consensus.quorum import VoterView
@@ -78,10 +78,9 @@ SELECT lower(hex(e.hash)) FROM handoffs h JOIN entries e ON e.position = (h.id <
 """  # noqa: S608
 
 
-def driver(connection: Connection | PoolProxiedConnection) -> sqlite3.Connection:
-    """Returns the sqlite3 connection behind a pooled one, to avoid SQLAlchemy's overhead per result."""
-    proxied = connection.connection if isinstance(connection, Connection) else connection
-    return cast("sqlite3.Connection", proxied.driver_connection)
+def driver(connection: Connection) -> sqlite3.Connection:
+    """Returns the sqlite3 connection behind SQLAlchemy's, to avoid its overhead per result."""
+    return cast("sqlite3.Connection", connection.connection.driver_connection)
 
 
 def entries(connection: sqlite3.Connection, task: str, after: int, limit: int) -> list[Entry]:

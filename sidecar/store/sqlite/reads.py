@@ -6,9 +6,7 @@ committed entries, except where a method says otherwise.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -23,10 +21,11 @@ from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
 from sidecar.failpoints import reach
 from sidecar.records import Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
 from sidecar.store.sqlite import queue, totals
-from sidecar.store.sqlite.batch import state_from_row
-from sidecar.store.sqlite.connection import ReadConnections, translate_errors
+from sidecar.store.sqlite.batch import key_from_row, state_from_row, view_from_row
+from sidecar.store.sqlite.connection import ReadConnections
 from sidecar.store.sqlite.entries import driver, entries, entry_chunk, erased_entries, prefix
 from sidecar.store.sqlite.schema import AT_WORK, HAS_JOURNAL, LISTED, OPEN, handoffs, inbox, meta, tasks
+from sidecar.store.threads import Threads
 
 # -----------------------------------------------------------------------------------------------------------------
 # Frequently used queries, compiled once to SQL with named parameters.
@@ -58,7 +57,15 @@ AT_WORK_OF_OTHERS = _sql(_AT_WORK.where(_OTHERS))
 _INBOX = select(inbox.c.id, inbox.c.task, inbox.c.kind, inbox.c.body)
 INBOX_OF_ONE = _sql(_INBOX.where(text("inbox.task = :task")).order_by(inbox.c.id))
 INBOX_WAITING = _sql(select(inbox.c.task).distinct().order_by(inbox.c.task))
-_VALUE = select(meta.c.value).where(meta.c.name == bindparam("name"))
+_VALUE = _sql(select(meta.c.value).where(meta.c.name == bindparam("name")))
+_KEYS = """
+SELECT key_hash, generation, task, intent, answered FROM keys WHERE key_hash = :key_hash
+ORDER BY generation DESC LIMIT :limit
+"""
+_ONE_VIEW = """
+SELECT t.task, t.tenant, t.principal, t.context_id, t.state, t.task_state, t.status_at, t.listed, f.body
+FROM handoffs h JOIN tasks t ON t.handoff = h.id LEFT JOIN finished f ON f.handoff = h.id WHERE h.task = :task
+"""
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -99,7 +106,7 @@ def task_filter(query: ListQuery, caller: Caller) -> TaskFilter:
 
 
 def page(connection: Connection, query: ListQuery, caller: Caller, body_max: int | None) -> ViewPage:
-    """Implements ``Reads.list_tasks``. The connection must be inside a snapshot."""
+    """Implements ``Reads.list_tasks``."""
     whole = task_filter(query, caller)
     wanted = (
         whole if query.page_after is None else whole.and_where("(status_at, task) < (?, ?)", *query.page_after)
@@ -110,13 +117,10 @@ def page(connection: Connection, query: ListQuery, caller: Caller, body_max: int
 SELECT {_COLUMNS}, {body} FROM tasks LEFT JOIN finished f ON f.handoff = tasks.handoff
 WHERE {wanted.condition} {_NEWEST_FIRST}
 """  # noqa: S608 - built from constants in this module
-    rows = connection.exec_driver_sql(statement, (*wanted.values, query.page_size + 1)).all()
-    views = [
-        TaskView(task, tenant, principal, context, state, task_state, at, bool(listed), text)
-        for task, tenant, principal, context, state, task_state, at, listed, text in rows[: query.page_size]
-    ]
-    more = len(rows) > query.page_size
-    total = len(views) if query.page_after is None and not more else _count(connection, query, caller)
+    with _snapshot(connection):  # the page and the total must be consistent
+        rows = connection.exec_driver_sql(statement, (*wanted.values, query.page_size + 1)).all()
+        views, more = [*map(view_from_row, rows[: query.page_size])], len(rows) > query.page_size
+        total = len(views) if query.page_after is None and not more else _count(connection, query, caller)
     return views, total, (views[-1].status_at, views[-1].task_id) if more else None
 
 
@@ -158,7 +162,7 @@ class Reads:
         self._path = path
         self._boot = boot
         self._connections = ReadConnections(path, READERS)
-        self._threads = ThreadPoolExecutor(READERS, thread_name_prefix="store-reader")
+        self._threads = Threads(READERS, "store-reader")
 
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
@@ -180,7 +184,7 @@ class Reads:
 
     async def view(self, task: str) -> TaskView | None:
         """Returns a task's view, including the final Task once it has finished; None if there is none."""
-        return await self.run(lambda connection: _view(connection, task))
+        return next(map(view_from_row, await self._rows(_ONE_VIEW, task=task)), None)
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
         """Returns a handoff's summary, or None if the store does not know the handoff."""
@@ -223,27 +227,26 @@ class Reads:
         Returns:
             The page, the total number of matches, and the cursor of the next page (None on the last).
         """
-        return await self.run(lambda connection: _page(connection, query, caller, body_max))
+        return await self.run(lambda connection: page(connection, query, caller, body_max))
 
     async def keys(self, key_hash: str) -> list[KeyRow]:
         """Returns the last ``KEYS_MAX`` dispatches under a message key, oldest generation first.
 
         The limit exists because some clients use one id for all their messages; only recent ones are retried.
         """
-        return await self.run(lambda connection: _keys(connection, key_hash))
+        return [*map(key_from_row, reversed(await self._rows(_KEYS, key_hash=key_hash, limit=KEYS_MAX)))]
 
     async def inbox_take(self, task: str) -> list[InboxRow]:
         """Returns a handoff's inbox items, oldest first. They stay until an append names their ids."""
-        rows = await self.run(lambda connection: _rows(connection, INBOX_OF_ONE, task=task))
-        return [InboxRow(*row) for row in rows]
+        return [InboxRow(*row) for row in await self._rows(INBOX_OF_ONE, task=task)]
 
     async def inbox_waiting(self) -> list[str]:
         """Returns the ids of the tasks whose inbox is not empty."""
-        return [task for (task,) in await self.run(lambda connection: _rows(connection, INBOX_WAITING))]
+        return [task for (task,) in await self._rows(INBOX_WAITING)]
 
     async def get_value(self, name: str) -> str | None:
         """Returns the value stored under a name, or None."""
-        return await self.run(lambda connection: connection.execute(_VALUE, {"name": name}).scalar_one_or_none())
+        return next((value for (value,) in await self._rows(_VALUE, name=name)), None)
 
     async def value_names(self, prefix: str) -> set[str]:
         """Returns the stored names that start with a prefix, with the prefix removed."""
@@ -269,43 +272,19 @@ class Reads:
 
     async def close(self) -> None:
         """Waits for running reads and closes the connections."""
-        await asyncio.to_thread(self._threads.shutdown)
+        await self._threads.close()
         self._connections.close()
 
     async def run(self, read: Callable[[Connection], T]) -> T:
-        """Runs a read function in a reader thread, with that thread's connection."""
-        return await asyncio.get_running_loop().run_in_executor(self._threads, self._run_read, read)
+        """Runs a read function in a reader thread, with a read-only connection."""
+        return await self._threads.run(self._run_read, read)
+
+    async def _rows(self, statement: str, **parameters: object) -> list[Any]:
+        return await self.run(lambda connection: driver(connection).execute(statement, parameters).fetchall())
 
     def _run_read(self, read: Callable[[Connection], T]) -> T:
         reach("store.before_read")
-        with translate_errors(f"reading from {self._path}"), self._connections.of_this_thread() as connection:
-            return read(connection)
-
-
-# Per-request queries are plain SQL: building a statement costs ten times as much as running it.
-_KEYS = """
-SELECT key_hash, generation, task, intent, answered FROM keys WHERE key_hash = ? ORDER BY generation DESC LIMIT ?
-"""
-_ONE_VIEW = """
-SELECT t.task, t.tenant, t.principal, t.context_id, t.state, t.task_state, t.status_at, t.listed, f.body
-FROM handoffs h JOIN tasks t ON t.handoff = h.id LEFT JOIN finished f ON f.handoff = h.id WHERE h.task = ?
-"""
-
-
-def _keys(connection: Connection, key_hash: str) -> list[KeyRow]:
-    rows = driver(connection).execute(_KEYS, (key_hash, KEYS_MAX)).fetchall()
-    return [
-        KeyRow(row_key, generation, task, intent, bool(answered))
-        for row_key, generation, task, intent, answered in reversed(rows)
-    ]
-
-
-def _view(connection: Connection, task: str) -> TaskView | None:
-    rows = driver(connection).execute(_ONE_VIEW, (task,)).fetchall()
-    if not rows:
-        return None
-    id_, tenant, principal, context, state, task_state, status_at, listed, body = rows[0]
-    return TaskView(id_, tenant, principal, context, state, task_state, status_at, bool(listed), body)
+        return self._connections.run(read)
 
 
 def _prefix(connection: Connection, boot: str, task: str, tip: Tip, after: int) -> tuple[Entry, ...] | None:
@@ -324,13 +303,9 @@ def _snapshot(connection: Connection) -> Iterator[None]:
         connection.exec_driver_sql("COMMIT")
 
 
-def _rows(connection: Connection, statement: str, **parameters: object) -> list[Any]:
-    return driver(connection).execute(statement, parameters).fetchall()
-
-
 def _handoffs(connection: Connection, boot: str, statement: str, **parameters: object) -> list[HandoffRow]:
     rows: list[HandoffRow] = []
-    for *row, task_state, status_at in _rows(connection, statement, **parameters):
+    for *row, task_state, status_at in driver(connection).execute(statement, parameters).fetchall():
         state = state_from_row(row, boot)
         rows.append(
             HandoffRow(
@@ -340,8 +315,3 @@ def _handoffs(connection: Connection, boot: str, statement: str, **parameters: o
             )
         )  # fmt: skip
     return rows
-
-
-def _page(connection: Connection, query: ListQuery, caller: Caller, body_max: int | None) -> ViewPage:
-    with _snapshot(connection):  # the page and the total must be consistent
-        return page(connection, query, caller, body_max)

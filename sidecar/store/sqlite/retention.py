@@ -9,10 +9,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from sqlalchemy import Connection
+
 from bridge.consensus.quorum import VoterView
 from bridge.consensus.tombstone import Tombstone, adopt_tombstone, decide_purge
-from bridge.journal import Entry, Kind
-from bridge.lifecycle.deadletter import dead_letter_info, settled_by
+from bridge.journal import Kind
 from bridge.lifecycle.erasure import keeps_body
 from bridge.lifecycle.push import DeliveryStatus
 from bridge.lifecycle.states import State
@@ -21,7 +22,6 @@ from sidecar.errors import ErasurePending
 from sidecar.store.sqlite import shared
 from sidecar.store.sqlite.batch import ENTRIES, HandoffState, RowCache
 from sidecar.store.sqlite.operations import KEEP
-from sidecar.store.sqlite.reads import Reads
 from sidecar.store.sqlite.schema import SEQ_BITS, first_position, last_position
 from sidecar.store.sqlite.space import Need
 from sidecar.store.sqlite.writer import BATCH_BYTES_MAX, Operation, Writer
@@ -272,17 +272,15 @@ def _delete(rows: RowCache, task: str, tombstone: Tombstone | None = None) -> tu
     return True, _piece(rows)
 
 
-async def purgeable_tasks(reads: Reads, before_ms: int, limit: int) -> list[str]:
+def purgeable_tasks(before_ms: int, limit: int, connection: Connection) -> list[str]:
     """Returns client tasks that ended before ``before_ms`` and have no pending push notifications.
 
     The result has up to ``limit`` finished tasks, oldest first, followed by up to ``limit`` erased ones.
     """
-    return await reads.run(
-        lambda connection: [
-            *connection.exec_driver_sql(_ENDED_TASKS, (before_ms, limit)).scalars(),
-            *connection.exec_driver_sql(_ERASED, (before_ms, limit)).scalars(),
-        ]
-    )
+    return [
+        *connection.exec_driver_sql(_ENDED_TASKS, (before_ms, limit)).scalars(),
+        *connection.exec_driver_sql(_ERASED, (before_ms, limit)).scalars(),
+    ]
 
 
 def purgeable_work(connection: sqlite3.Connection, before_ms: int) -> list[tuple[str, bool]]:
@@ -293,8 +291,3 @@ def purgeable_work(connection: sqlite3.Connection, before_ms: int) -> list[tuple
         *((task, state in _DEAD_LETTER_STATES) for task, state in ended),
         *((task, False) for (task,) in erased),
     ]
-
-
-def is_open_dead_letter(entries: Sequence[Entry]) -> bool:
-    """Returns whether the journal is a dead letter that has been neither retried nor discarded."""
-    return dead_letter_info(entries) is not None and settled_by(entries) is None

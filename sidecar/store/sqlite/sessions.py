@@ -6,16 +6,12 @@ their own thread and database, so a busy journal cannot make a healthy owner loo
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 import sqlite3
 import threading
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Lease, may_claim
 from sidecar.failpoints import reach
@@ -33,6 +29,7 @@ from sidecar.store.sqlite.connection import (
 from sidecar.store.sqlite.locks import DeathWatch, LockState, SessionLocks
 from sidecar.store.sqlite.notify import ChangeNotifier
 from sidecar.store.sqlite.space import with_reserve
+from sidecar.store.threads import Threads
 from sidecar.util.host import boot_id, stat_file, uptime_ms
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -104,7 +101,7 @@ class SessionFile:
 
     def __init__(self, path: Path, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS) -> None:
         self._store, self._path = path, auxiliary_path(path, "sessions")
-        self._locks = SessionLocks(auxiliary_path(path, "locks"))
+        self.locks = SessionLocks(auxiliary_path(path, "locks"))
         self._ttl_ms, self._margin_ms = ttl_ms, margin_ms
         self._host_boot = boot_id()
         self._mutex = threading.Lock()
@@ -112,7 +109,7 @@ class SessionFile:
         self._identity: tuple[int, int] | None = None
         self._own_sessions: dict[str, tuple[str, int, tuple[str, str, str, str]]] = {}
         with translate_errors(f"opening {self._path}"):
-            self._locks.create()
+            self.locks.create()
             self._execute("SELECT 1")
 
     def register(self, name: str, *, group: str = "", role: str = "", url: str = "", address: str = "") -> Session:
@@ -123,12 +120,12 @@ class SessionFile:
         """
         session, described = secrets.token_hex(16), (group, role, url, address)
         with translate_errors(f"registering {name!r} in {self._path}"):
-            self._locks.hold(session)
+            self.locks.hold(session)
             try:
                 with self._mutex:
                     boot = with_reserve(self._store, lambda: self._register(session, name, described))
             except BaseException:
-                self._locks.let_go(session)
+                self.locks.let_go(session)
                 raise
         self._own_sessions[session] = name, boot, described
         return Session(session, name, boot)
@@ -140,10 +137,10 @@ class SessionFile:
             (boot,) = connection.execute(_NEXT_BOOT, (name,)).fetchone()
             connection.execute(_REGISTER, (session, name, boot, *described, self._host_boot, uptime_ms()))
             old = connection.execute(_OLD, (session, self._host_boot, uptime_ms() - RETENTION_MS)).fetchall()
-            gone = [row for row in old if self._locks.state_of(row[0]) is not LockState.HELD]
+            gone = [row for row in old if self.locks.state_of(row[0]) is not LockState.HELD]
             connection.executemany("DELETE FROM sessions WHERE session = ?", gone)
         for (each,) in gone:
-            self._locks.remove(each)
+            self.locks.remove(each)
         self._checkpoint(connection, above=WAL_BYTES)
         return int(boot)
 
@@ -171,7 +168,7 @@ class SessionFile:
         """
         reach("session.before_renew")
         with suppress(OSError):  # a timely renewal is enough; the next one retries the lock file
-            self._locks.keep(session)
+            self.locks.keep(session)
         values = (uptime_ms(), ready, draining, capacity, group, session, self._host_boot)
         for _ in range(2):
             if self._execute(_RENEW, values).rowcount == 1:
@@ -199,7 +196,7 @@ class SessionFile:
         """Ends a session, so that other processes may take over its handoffs at once."""
         self._execute("UPDATE sessions SET released = 1 WHERE session = ?", (session,))
         self._own_sessions.pop(session, None)
-        self._locks.let_go(session)
+        self.locks.let_go(session)
 
     def rows(self, session: str | None = None) -> list[SessionRow]:
         """Returns all sessions, or only the given one."""
@@ -214,20 +211,16 @@ class SessionFile:
         """Returns whether a session still blocks claims on its handoffs (``bridge.consensus.lease``)."""
         rows = self.rows(session)
         if not rows:
-            return self._locks.state_of(session) is LockState.HELD
+            return self.locks.state_of(session) is LockState.HELD
         row, now = rows[0], uptime_ms()
         lease = Lease(
             session, now - row.age_ms, self._ttl_ms, self._margin_ms, self._host_boot if row.this_boot else "-"
         )
         return not may_claim(lease, row.evidence, now, boot=self._host_boot)
 
-    def wait_for_death(self, session: str) -> None:
-        """Blocks until no process holds a session's lock. Any thread may call it."""
-        self._locks.wait(session)
-
     def close(self) -> None:
         """Frees the locks and closes the database. Unreleased sessions look as if their process had died."""
-        self._locks.close()
+        self.locks.close()
         with self._mutex:
             if self._connection is not None:
                 self._connection.close()
@@ -236,7 +229,7 @@ class SessionFile:
     def _row(self, row: Any, now: int) -> SessionRow:
         (session, name, boot, group, role, url, address, host_boot, renewed, *flags) = row
         ready, draining, capacity, released, fenced = flags
-        age_ms, hold = max(0, now - renewed), self._locks.state_of(session)
+        age_ms, hold = max(0, now - renewed), self.locks.state_of(session)
         # A session that renewed in time is alive, even if its lock file was removed.
         silent = released or age_ms >= self._ttl_ms + self._margin_ms
         free = hold is LockState.FREE or (hold is LockState.MISSING and bool(silent))
@@ -300,9 +293,6 @@ class SessionFile:
 # The asynchronous interface.
 
 
-T = TypeVar("T")
-
-
 class Sessions:
     """The sessions of a store, for use from the event loop.
 
@@ -315,14 +305,16 @@ class Sessions:
         self._files = files
         self._wake = wake
         # A dedicated thread, so that a renewal never queues behind other blocking work.
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="store-sessions")
-        self._deaths = DeathWatch(files.wait_for_death)
+        self._thread = Threads(1, "store-sessions")
+        self._deaths = DeathWatch(files.locks.wait)
         self._own_sessions: set[str] = set()
 
     async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
         """Starts a session and fences all older sessions of the same name."""
         address = self._wake.address
-        session = await self._run(self._files.register, name, group=group, role=role, url=url, address=address)
+        session = await self._thread.run(
+            self._files.register, name, group=group, role=role, url=url, address=address
+        )
         self._own_sessions.add(session.session)
         await self.list()
         return session
@@ -332,7 +324,7 @@ class Sessions:
         group: str | None = None,
     ) -> RenewalResult:  # fmt: skip
         """Renews a session's lease and records its sidecar's status."""
-        renewal = await self._run(
+        renewal = await self._thread.run(
             self._files.renew, session.session, ready=ready, draining=draining, capacity=capacity, group=group
         )
         await self.list()
@@ -340,7 +332,7 @@ class Sessions:
 
     async def list(self) -> list[SessionRow]:
         """Returns all sessions, including ended ones, and updates the wake-up peers and death watchers."""
-        rows = await self._run(self._files.rows)
+        rows = await self._thread.run(self._files.rows)
         live = [row for row in rows if row.evidence is None]
         self._wake.set_peers({row.session: row.address for row in live})
         self._deaths.watch(row.session for row in live if row.session not in self._own_sessions)
@@ -352,17 +344,14 @@ class Sessions:
 
     async def row(self, session: str) -> SessionRow | None:
         """Returns one session, or None if it is unknown."""
-        rows = await self._run(self._files.rows, session)
+        rows = await self._thread.run(self._files.rows, session)
         return rows[0] if rows else None
 
     async def release(self, session: Session) -> None:
         """Ends a session, so that other processes may take over its handoffs at once."""
-        await self._run(self._files.release, session.session)
+        await self._thread.run(self._files.release, session.session)
 
     async def close(self) -> None:
         """Frees the locks of all this process's sessions and stops the thread."""
-        await self._run(self._files.close)
-        self._thread.shutdown()
-
-    async def _run(self, work: Callable[..., T], /, *values: object, **parameters: object) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._thread, partial(work, *values, **parameters))
+        await self._thread.run(self._files.close)
+        await self._thread.close()

@@ -18,10 +18,10 @@ from typing import Final
 from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF, member_list
 from bridge.consensus.voterset import Voters
 from bridge.journal import Fence
-from sidecar.errors import ConfigError, StoreCorrupt, StoreUnavailable
+from sidecar.errors import ConfigError, StoreCorrupt
 from sidecar.store.sqlite import entries
 from sidecar.store.sqlite.connection import auxiliary_path, connect, create, translate_errors
-from sidecar.store.sqlite.database import FORMER_IDS, VOTER_ID, StoreLock, check_filesystem, prepare
+from sidecar.store.sqlite.database import FORMER_IDS, VOTER_ID, check_filesystem, lock_exclusively, prepare
 from sidecar.store.sqlite.operations import KEEP
 from sidecar.store.sqlite.store import readable_path
 from sidecar.util.files import sync
@@ -142,14 +142,8 @@ def replacing(path: Path) -> Iterator[None]:
     with translate_errors(f"restoring {path}"):
         check_filesystem(path)
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    try:
-        lock = StoreLock(path, shared=False)
-    except StoreUnavailable as error:
-        raise StoreUnavailable(error.message, "stop its sidecars, workers and supervisors first") from None
-    try:
+    with closing(lock_exclusively(path)):
         yield
-    finally:
-        lock.end()
 
 
 def install(snapshot: Snapshot, path: Path) -> None:

@@ -8,7 +8,7 @@ sessions database (``<db>-sessions``), the writers' fair lock (``-turns``), the 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Coroutine, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
@@ -21,6 +21,7 @@ from sidecar.errors import StoreUnavailable
 from sidecar.ports import Leases, OnChange, Voter
 from sidecar.records import IdleTask
 from sidecar.store.changes import Changes, TailCache, cut
+from sidecar.store.grouping import OPERATION_BYTES
 from sidecar.store.placement import SingleVoterPlacement
 from sidecar.store.sqlite import operations, queries, retention
 from sidecar.store.sqlite.connection import auxiliary_path, path_of, translate_errors
@@ -30,7 +31,7 @@ from sidecar.store.sqlite.reads import Reads
 from sidecar.store.sqlite.sessions import SessionFile, Sessions
 from sidecar.store.sqlite.space import with_reserve
 from sidecar.store.sqlite.voter import HolderBlocks, LeaseView, LocalVoter, SqlVoter
-from sidecar.store.sqlite.writer import OPERATION_BYTES, Writer
+from sidecar.store.sqlite.writer import Writer
 from sidecar.util.background import awaited
 from sidecar.util.host import boot_id
 
@@ -91,9 +92,7 @@ class SqliteStore(Reads, SingleVoterPlacement):
             ConfigError: the URL does not name a SQLite file.
         """
         path = path_of(url)
-        files = await asyncio.to_thread(
-            open_files, path, lambda: SessionFile(path, ttl_ms, margin_ms), alone=alone
-        )
+        files = await asyncio.to_thread(open_files, path, ttl_ms, margin_ms, alone=alone)
         return cls(path, files, holder_blocks, alone=alone)
 
     def local_voter(self, leases: LeaseView, *, listed: bool = True) -> LocalVoter:
@@ -113,7 +112,7 @@ class SqliteStore(Reads, SingleVoterPlacement):
             self.wake.close()
             await super().close()
             await self.sessions.close()
-            self._use.end()
+            self._use.close()
 
     @property
     def commits(self) -> int:
@@ -150,7 +149,7 @@ class SqliteStore(Reads, SingleVoterPlacement):
 
     async def purgeable_tasks(self, before_ms: int, limit: int) -> list[str]:
         """Returns client tasks that ended before ``before_ms`` and have no pending push notifications."""
-        return await retention.purgeable_tasks(self, before_ms, limit)
+        return await self.run(partial(retention.purgeable_tasks, before_ms, limit))
 
     async def idle_tasks(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
         """Returns the number of tasks idle since before ``before_ms``, and the unreported ones, oldest first."""
@@ -208,14 +207,16 @@ class StoreFiles(NamedTuple):
     use: StoreLock
 
 
-def open_files(path: Path, files: Callable[[], SessionFile], *, alone: bool) -> StoreFiles:
+def open_files(path: Path, ttl_ms: int, margin_ms: int, *, alone: bool) -> StoreFiles:
     """Opens a store's files. The arguments are those of ``SqliteStore.open``."""
     check(path)
     use = StoreLock(path, shared=alone)
     try:
-        return with_reserve(path, lambda: StoreFiles(prepare(path, alone=alone), files(), use))
+        return with_reserve(
+            path, lambda: StoreFiles(prepare(path, alone=alone), SessionFile(path, ttl_ms, margin_ms), use)
+        )
     except BaseException:
-        use.end()
+        use.close()
         raise
 
 
@@ -228,11 +229,8 @@ def readable_path(url: str | Path) -> Path:
     """
     path = path_of(url)
     with translate_errors(f"reading the store {path}"):
-        exists = path.exists()
-    if not exists:
-        raise StoreUnavailable(
-            f"{path}: no such store", "no sidecar has run with this store; give --store or DHP_SIDECAR_STORE"
-        )
-    with translate_errors(f"reading the store {path}"):
+        if not path.exists():
+            hint = "no sidecar has run with this store; give --store or DHP_SIDECAR_STORE"
+            raise StoreUnavailable(f"{path}: no such store", hint)
         with_reserve(path, lambda: recognise(path))  # the first reader creates the WAL's index
     return path

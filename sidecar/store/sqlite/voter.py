@@ -28,9 +28,10 @@ from bridge.errors import BrokenChain
 from bridge.journal import NO_FENCE, Entry, Kind, Tip, check_link
 from sidecar.errors import StoreCorrupt, StoreUnavailable
 from sidecar.records import NO_METADATA, AppendMetadata, KeyRow, SessionCard, TaskView
+from sidecar.store.grouping import OPERATION_BYTES, size_of
 from sidecar.store.sqlite.batch import HandoffState, RowCache
 from sidecar.store.sqlite.reads import Reads
-from sidecar.store.sqlite.writer import OPERATION_BYTES, Writer
+from sidecar.store.sqlite.writer import Writer
 from sidecar.util.background import awaited, completed_future, failed_future
 from sidecar.util.caches import BoundedDict
 from sidecar.util.host import uptime_ms
@@ -162,11 +163,6 @@ def apply_append(
     rows.key(keys)
     rows.inbox_done(inbox)
     return appended
-
-
-def size_of(append: Append) -> int:
-    """Returns the approximate memory, in bytes, that a queued append occupies."""
-    return OPERATION_BYTES + sum([256 + len(entry.body or b"") for entry in append.entries])
 
 
 def _apply_claim(

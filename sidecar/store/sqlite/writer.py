@@ -8,21 +8,21 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from bridge.errors import InvariantViolation
 from sidecar.errors import StoreCorrupt, StoreError, StoreUnavailable
 from sidecar.failpoints import reach
 from sidecar.resources.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
 from sidecar.store.changes import Changes
-from sidecar.store.grouping import OperationBuffer
+from sidecar.store.grouping import OPERATION_BYTES, OperationBuffer, Outcome, Queued, take_batch
 from sidecar.store.sqlite.batch import RowCache
 from sidecar.store.sqlite.connection import FileIdentityGuard, auxiliary_path, connect, is_full, translate
 from sidecar.store.sqlite.locks import TicketLock
 from sidecar.store.sqlite.space import Space, with_reserve
+from sidecar.util.background import failed_future
 
 # -----------------------------------------------------------------------------------------------------------------
 # A watchdog that fails pending writes when the writer thread hangs.
@@ -119,13 +119,6 @@ Operation = Callable[[RowCache], Any]
 """Changes rows inside a transaction and returns the result. If it raises, it must not have changed anything."""
 
 
-class Outcome(NamedTuple):
-    """The result of one operation, or the error that it raised."""
-
-    answer: Any
-    error: BaseException | None = None
-
-
 class Transactions:
     """Runs write transactions on one connection. Only one thread may use it at a time.
 
@@ -137,14 +130,13 @@ class Transactions:
     Attributes:
         commits: the total since creation.
         longest_wait_s: the longest wait for the fair lock.
-        halted: the invariant violation that occurred, if any. No further writes are allowed after one.
         changes: the changes of recent commits. The caller takes them and sends the notifications.
     """
 
     def __init__(self, path: Path, boot: str, *, replaceable: bool = True) -> None:
         self.commits = 0
         self.longest_wait_s = 0.0
-        self.halted: BaseException | None = None
+        self._halted: BaseException | None = None
         self.changes = Changes()
         self._path, self._space = path, Space(path)
         self._rows = RowCache(boot, self._space)
@@ -184,6 +176,12 @@ class Transactions:
             self._space.make_room(self._connection)
         # Retry each operation separately, so that only a malformed one fails, or one that there is no room for.
         return [self._run_singly(operation) for operation in batch]
+
+    def refusal(self) -> StoreCorrupt | None:
+        """Returns the error for a new operation after an invariant violation, which ends all writing."""
+        if self._halted is None:
+            return None
+        return StoreCorrupt(f"{self._path}: this voter has halted: {self._halted}", "verify the store")
 
     def fail_all(self, batch: Sequence[object], error: Exception) -> list[Outcome]:
         """Drops the connection after a failed commit and returns an error outcome for each operation."""
@@ -263,7 +261,7 @@ class Transactions:
                         raise
                     outcomes.append(Outcome(None, error))
                     if isinstance(error, InvariantViolation):
-                        self.halted = error
+                        self._halted = error
             rows.flush()
             self._space.before_commit(connection, rows.space_need, retry=retry)
             reach("store.before_commit")
@@ -290,19 +288,12 @@ class Transactions:
 # recovers.
 
 
-QUEUED_BYTES_MAX = 64 << 20
 BATCH_BYTES_MAX = 512 << 10
 """A batch ends at this size, so that each of eight saturating processes gets the lock within half a second."""
 
-OPERATION_BYTES, CLOSE_POLL_S = 512, 0.005
+CLOSE_POLL_S = 0.005
 
-
-@dataclass(slots=True)
-class _Queued:
-    operation: Operation
-    future: asyncio.Future[Any]
-    size: int
-
+_Queued = Queued[Operation]
 
 Committed = Callable[[Changes], None]
 """Called in the event loop after a commit."""
@@ -319,15 +310,12 @@ class Writer:
     """
 
     def __init__(self, path: Path, boot: str, committed: Committed, *, replaceable: bool = True) -> None:
-        self._path = path
         self._transactions = Transactions(path, boot, replaceable=replaceable)
         self._committed = committed
         self._loop = asyncio.get_running_loop()
         self._queue: SimpleQueue[list[_Queued] | None] = SimpleQueue()
-        self._buffer: OperationBuffer[_Queued] = OperationBuffer(self._queue.put)
-        self._queued_bytes = 0
+        self._buffer: OperationBuffer[Operation] = OperationBuffer(path, self._queue.put)
         self._pending = PendingOperations(path)
-        self._closed = False
         self._backlog: deque[_Queued] = deque()
         self._thread = threading.Thread(target=self._work, name="store-writer", daemon=True)
         self._thread.start()
@@ -355,42 +343,29 @@ class Writer:
         Returns:
             A future for the committed result. It raises StoreError if the write failed or its outcome is unknown.
         """
-        future: asyncio.Future[T] = self._loop.create_future()
         if (refusal := self._refusal()) is not None:
-            future.set_exception(refusal)
-        else:
-            self._queued_bytes += min(size, QUEUE_CHARGE_MAX)
-            self._pending.wait_for(future, size)
-            self._buffer.add(_Queued(operation, future, size), may_wait=may_wait)
+            return failed_future(refusal)
+        future = self._buffer.add(operation, size, may_wait=may_wait)
+        self._pending.wait_for(future, size)
         return future
 
     def request_poll(self) -> None:
         """Asks the writer to check for other processes' commits when it is idle."""
-        if not self._closed:
+        if not self._buffer.closed:
             self._queue.put([])
 
     async def close(self) -> None:
         """Commits the queued operations and stops the thread. A stuck thread is abandoned."""
-        if not self._closed:
-            self._closed = True
-            self._buffer.pass_on()
+        if not self._buffer.closed:
+            self._buffer.close()
             self._queue.put(None)
         while self._thread.is_alive() and not self._pending.stuck:  # noqa: ASYNC110 - waits for a thread
             await asyncio.sleep(CLOSE_POLL_S)
 
     def _refusal(self) -> BaseException | None:
-        if self._closed:
-            return StoreUnavailable(f"{self._path}: the store is closed")
-        if (halted := self._transactions.halted) is not None:
-            return StoreCorrupt(f"{self._path}: this voter has halted: {halted}", "verify the store")
         if self._pending.stuck:
             return self._pending.refusal()
-        if self._queued_bytes > QUEUED_BYTES_MAX:
-            return StoreUnavailable(
-                f"{self._path}: the write queue is full ({self._queued_bytes} bytes)",
-                "try again in a moment",
-            )
-        return None
+        return self._transactions.refusal() or self._buffer.refusal()
 
     def _work(self) -> None:
         accepting, transactions = True, self._transactions
@@ -408,10 +383,10 @@ class Writer:
                 with transactions.write_lock():
                     while accepting and not self._queue.empty():
                         accepting = self._collect(self._queue.get())
-                    batch = self._next_batch()
+                    batch = take_batch(self._backlog, BATCH_BYTES_MAX)
                     outcomes = transactions.commit([each.operation for each in batch])
             except Exception as error:  # noqa: BLE001 - the thread must survive; the operations receive the error
-                batch = batch or self._next_batch()
+                batch = batch or take_batch(self._backlog, BATCH_BYTES_MAX)
                 outcomes = transactions.fail_all(batch, error)
             self._answer(batch, outcomes)
         transactions.close()
@@ -422,14 +397,6 @@ class Writer:
         self._backlog.extend(operations)
         return True
 
-    def _next_batch(self) -> list[_Queued]:
-        batch: list[_Queued] = []
-        size = 0
-        while self._backlog and size < BATCH_BYTES_MAX:
-            batch.append(self._backlog.popleft())
-            size += batch[-1].size
-        return batch
-
     def _answer(self, batch: list[_Queued], outcomes: list[Outcome]) -> None:
         changes, self._transactions.changes = self._transactions.changes, Changes()
         with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
@@ -438,12 +405,4 @@ class Writer:
     def _resolve(self, batch: list[_Queued], outcomes: list[Outcome], changes: Changes) -> None:
         self._committed(changes)
         self._pending.on_completed(len(batch))
-        for queued, (answer, error) in zip(batch, outcomes, strict=True):
-            self._queued_bytes -= min(queued.size, QUEUE_CHARGE_MAX)
-            future = queued.future
-            if future.done():
-                continue
-            if error is None:
-                future.set_result(answer)
-            else:
-                future.set_exception(error)
+        self._buffer.resolve(batch, outcomes)

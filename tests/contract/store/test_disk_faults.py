@@ -25,6 +25,7 @@ from sidecar.errors import (
     StoreUnavailable,
 )
 from sidecar.records import Caller, ListQuery
+from sidecar.store import grouping
 from sidecar.store.sqlite import writer
 from sidecar.store.sqlite.connection import connect, translate, translate_errors
 from sidecar.store.sqlite.store import SqliteStore
@@ -217,7 +218,7 @@ async def test_queued_operations_are_written_on_close(url: str) -> None:
 async def test_a_queue_that_is_full_refuses_and_forgets_nothing(
     store: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writer, "QUEUED_BYTES_MAX", 10_000)
+    monkeypatch.setattr(grouping, "QUEUED_BYTES_MAX", 10_000)
     first = beginning("t", A)
     appends, tip = [first], after(first)
     for _ in range(20):

@@ -170,7 +170,7 @@ def test_one_supervisor_acts_and_the_next_takes_over_at_its_death(where: Path, w
 def test_running_handoffs_add_no_cost_to_a_scan(where: Path, supervisor: Supervisor, worker: Store) -> None:
     """Ten thousand running handoffs are gone through when a process has died, and at no other time."""
     settled: list[str] = []
-    engine = supervisor.store_monitor._read_engine
+    engine = supervisor.store_monitor._readers._engine
     event.listen(engine, "before_cursor_execute", lambda *events: settled.append(events[2]))
     work = claim(worker, dispatch(worker, "count"), "w1")
     assert supervisor.twice() == []

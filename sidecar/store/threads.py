@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from sidecar.errors import StoreUnavailable
 
@@ -27,6 +27,14 @@ class Threads:
             return loop.run_in_executor(self._executor, partial(work, *args, **kwargs))
         except RuntimeError:
             raise StoreUnavailable("the store is closed") from None
+
+    def wrap(self, work: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
+        """Returns the coroutine function that runs a blocking function on these threads."""
+
+        async def call(*args: P.args, **kwargs: P.kwargs) -> T:
+            return await self.run(work, *args, **kwargs)
+
+        return call
 
     async def close(self) -> None:
         """Waits for the queued calls."""
