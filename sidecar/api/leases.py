@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn, cast
 from weakref import WeakValueDictionary
 
-from bridge.consensus.quorum import Append, Claim, Refused
-from bridge.journal import Fence, Kind, chain
+from bridge.consensus.quorum import Refused
+from bridge.journal import Fence, Kind
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work, task_of_work
@@ -30,7 +30,8 @@ from sidecar.worker.approval import expire
 from sidecar.worker.claims import CLAIM_TRIES, claim_drafts, claim_handoff
 from sidecar.worker.context import TaskContext
 from sidecar.worker.effects import Effect
-from sidecar.worker.journal import OwnedHandoff, ended_error, row_after
+from sidecar.worker.fences import claim_request
+from sidecar.worker.journal import OwnedHandoff, ended_error
 from sidecar.worker.ledger import AwaitingApproval, UnknownOutcome
 from sidecar.worker.queries import inspect_fold, status_of, unknown
 from sidecar.worker.store import Store
@@ -240,16 +241,10 @@ class Leases:
         self._left_s[folded.handoff_id] = lease.seconds  # first, in case the outcome stays unknown
         with store.claiming(folded.task_id):
             for _ in range(CLAIM_TRIES):
-                entries = chain(tip, fence, validation.now_ms(), drafts)
-                claim = Claim(folded.task_id, fence, fence.session, folded.fence)
-                build = (
-                    claim,
-                    Append(claim.task, fence, tip.seq, tip.hash, entries, tip.seq),
-                    row_after(folded, entries),
-                )
+                build = claim_request(folded, fence, drafts)
                 answer = cast("BlockingStore", store.voter).seize(lambda build=build: build)  # type: ignore[misc]
                 if not isinstance(answer, Refused):
-                    work.read_on(entries)
+                    work.read_on(build[1].entries)
                     if folded.terminal is not None:  # a cap was exceeded meanwhile
                         self._refuse(work, ended_error(work))
                     context = TaskContext(store, OwnedHandoff(store.voter, work, lease.stall_s), _never)

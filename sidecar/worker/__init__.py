@@ -67,10 +67,10 @@ if TYPE_CHECKING:
     from sidecar.worker.intents import dispatch
     from sidecar.worker.ledger import NOT_DONE, NoReceipt, RunInfo, UnknownOutcome
     from sidecar.worker.net import DHPConfig, NetShipper, TransportServer
-    from sidecar.worker.queries import Status, last_checkpoint, status
+    from sidecar.worker.queries import Status, export, last_checkpoint, status
     from sidecar.worker.runner import Runner3
     from sidecar.worker.store import Store
-    from sidecar.worker.transfer import export, receive, resume
+    from sidecar.worker.transfer import receive, resume
     from sidecar.worker.transport import transport_ingest, transport_ship_checkpoint, transport_ship_envelope
     from sidecar.worker.voter import StoreBackend, Voter
 
@@ -150,9 +150,9 @@ _HOMES = {
     "sidecar.worker.decorator": ("recorded",),
     "sidecar.worker.durable": ("DurableRun", "durable_run"),
     "sidecar.worker.ledger": ("NOT_DONE", "NoReceipt", "RunInfo", "UnknownOutcome"),
-    "sidecar.worker.transfer": ("export", "receive", "resume"),
+    "sidecar.worker.transfer": ("receive", "resume"),
     "sidecar.worker.claims": ("claim", "recover"),
-    "sidecar.worker.queries": ("Status", "last_checkpoint", "status"),
+    "sidecar.worker.queries": ("Status", "export", "last_checkpoint", "status"),
     "sidecar.worker.store": ("Store",),
     "sidecar.worker.voter": ("StoreBackend", "Voter"),
     "sidecar.worker.errors": (

@@ -6,14 +6,14 @@ the current worker, however busy it is; the worker finds out on its next call.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping
+from copy import copy
 from typing import Any, Final
 
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
 from bridge.consensus.tombstone import Tombstone
 from bridge.errors import Unsettled
-from bridge.journal import Draft, Entry, Fence, Kind, chain
+from bridge.journal import Draft, Entry, Fence, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.approval import question_of
 from bridge.lifecycle.deadletter import dead_letter_info, settled_by
@@ -24,9 +24,8 @@ from bridge.lifecycle.work import GROUP, Work, task_of_work
 from bridge.review import resolution
 from sidecar.errors import BadInput, OrderRefused
 from sidecar.records import TaskOrder, TaskView
-from sidecar.worker.fences import under_next_fence
+from sidecar.worker.fences import claim_request, under_next_fence
 from sidecar.worker.intents import dispatch_intent
-from sidecar.worker.journal import row_after
 from sidecar.worker.store import Store
 from sidecar.worker.validation import moment, now_ms
 
@@ -51,10 +50,9 @@ def carry_out(store: Store, order: TaskOrder) -> Json:
         raise OrderRefused(
             "no_such_task", f"task {order.task} is not in this store", "list the tasks with dhp-sidecar tasks"
         )
-    if order.action == "fork":
-        raise _refusal(
-            "not_a_task", work, "a worker's handoff cannot be forked", "dhp-sidecar dlq retry sends it again"
-        )
+    if order.action in _UNSUPPORTED:
+        code, reason, hint = _UNSUPPORTED[order.action]
+        raise _refusal(code, work, reason, hint)
     done = _ORDERS[order.action](store, work, order)
     return {"task": order.task, "state": str(work.handoff.state), **done}
 
@@ -105,15 +103,6 @@ def _release(store: Store, work: Work, order: TaskOrder) -> Json:
     return _write(store, work, Kind.ORPHANED, {"reason": OPERATOR, "by": order.by})
 
 
-def _move(store: Store, work: Work, order: TaskOrder) -> Json:  # noqa: ARG001
-    raise _refusal(
-        "no_such_host",
-        work,
-        "cannot move a worker's handoff, because workers claim handoffs themselves",
-        "release it, then let another worker claim it",
-    )
-
-
 def _retry(store: Store, work: Work, order: TaskOrder) -> Json:
     _dead_letter(store, work)
     contract = work.intent["contract"]
@@ -136,10 +125,6 @@ def _discard(store: Store, work: Work, order: TaskOrder) -> Json:
     return _write(store, work, Kind.RESOLVED, {"by": order.by})
 
 
-def _accept(_: Store, work: Work, __: TaskOrder) -> Json:
-    raise _refusal("no_review", work, "only a worker can complete it", "dhp-sidecar review resolve")
-
-
 def _erase(store: Store, work: Work, order: TaskOrder) -> Json:
     if work.handoff.state not in FINAL:
         raise _refusal("not_ended", work, f"it is {work.handoff.state}", "end it first: dhp-sidecar cancel")
@@ -156,9 +141,18 @@ def _erase(store: Store, work: Work, order: TaskOrder) -> Json:
 
 
 _ORDERS: Final[Mapping[str, Callable[[Store, Work, TaskOrder], Json]]] = {
-    "resolve": _resolve, "cancel": _cancel, "fail": _fail, "release": _release, "move": _move, "retry": _retry,
-    "discard": _discard, "erase": _erase, "accept": _accept,
+    "resolve": _resolve, "cancel": _cancel, "fail": _fail, "release": _release, "retry": _retry,
+    "discard": _discard, "erase": _erase,
 }  # fmt: skip
+_UNSUPPORTED: Final = {
+    "fork": ("not_a_task", "a worker's handoff cannot be forked", "dhp-sidecar dlq retry sends it again"),
+    "accept": ("no_review", "only a worker can complete it", "dhp-sidecar review resolve"),
+    "move": (
+        "no_such_host",
+        "cannot move a worker's handoff, because workers claim handoffs themselves",
+        "release it, then let another worker claim it",
+    ),
+}
 
 
 def _require_open(work: Work) -> None:
@@ -193,8 +187,7 @@ def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
     folded = work.handoff
     claimed = {"owner": folded.owner or OPERATOR, "attempt": folded.attempts, "reason": OPERATOR}
     drafts = [Draft(Kind.CLAIMED, write(claimed)), Draft(kind, write(body))]
-    judged, entries = (folded.fence, folded.state), list[Entry]()
-    seen, tip = folded.fence, folded.tip
+    judged, entries = copy(folded), list[Entry]()
 
     def build(fence: Fence) -> tuple[Claim, Append, TaskView | None]:
         """Builds the request that claims the handoff and appends the entry at the journal's current tip.
@@ -202,10 +195,10 @@ def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
         If the owner or state has changed meanwhile, uses the old tip, so that the store refuses the write.
         """
         store.catch_up(work)
-        end = folded.tip if (folded.fence, folded.state) == judged else tip
-        entries[:] = chain(end, fence, time.time_ns() // 1_000_000, drafts)
-        claim = Claim(folded.task_id, fence, fence.session, seen)
-        return claim, Append(claim.task, fence, end.seq, end.hash, [*entries], end.seq), row_after(folded, entries)
+        is_unchanged = (folded.fence, folded.state) == (judged.fence, judged.state)
+        request = claim_request(folded if is_unchanged else judged, fence, drafts)
+        entries[:] = request[1].entries
+        return request
 
     def claim(fence: Fence) -> Appended | Refused:
         ready = build(fence)  # do most of the reading before other writers are blocked

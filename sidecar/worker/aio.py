@@ -14,20 +14,36 @@ Example::
 from __future__ import annotations
 
 from asyncio import to_thread
-from collections.abc import Callable, Generator
-from functools import partial
+from collections.abc import Callable, Coroutine, Generator
+from functools import partial, wraps
 from inspect import isawaitable
 from types import TracebackType
-from typing import Any
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from sidecar.worker import approval, claims, intents, queries, transfer
 from sidecar.worker.adapters import SqlEffect
 from sidecar.worker.context import TaskContext
 from sidecar.worker.effects import check
 from sidecar.worker.ledger import NOT_DONE
-from sidecar.worker.queries import Status
 from sidecar.worker.store import Store
 from sidecar.worker.threads import run_in_thread
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _threaded(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
+    @wraps(function)
+    async def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        return await to_thread(function, *args, **kwargs)
+
+    return call
+
+
+export = _threaded(queries.export)
+receive = _threaded(transfer.receive)
+last_checkpoint = _threaded(queries.last_checkpoint)
+status = _threaded(queries.status)
 
 
 async def dispatch(store: Store, task_kind: str, *args: Any, **kwargs: Any) -> str:
@@ -52,16 +68,6 @@ def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float
     return Claiming(transfer.resume, store, handoff, worker_id, stall_s=stall_s)
 
 
-async def export(store: Store, handoff: str) -> bytes:
-    """Returns a handoff's journal; the async form of ``sidecar.worker.export``."""
-    return await to_thread(transfer.export, store, handoff)
-
-
-async def receive(store: Store, exported: bytes) -> str:
-    """Imports a journal exported from another store; the async form of ``sidecar.worker.receive``."""
-    return await to_thread(transfer.receive, store, exported)
-
-
 async def approve(store: Store, handoff: str, approver: str, request: str) -> None:
     """Approves a handoff's pending request; the async form of ``sidecar.worker.approve``."""
     await to_thread(approval.approve, store, handoff, approver, request)
@@ -72,22 +78,22 @@ async def deny(store: Store, handoff: str, approver: str, request: str) -> None:
     await to_thread(approval.deny, store, handoff, approver, request)
 
 
-async def last_checkpoint(store: Store, handoff: str) -> Any:
-    """Returns a handoff's latest checkpoint or None; the async form of ``sidecar.worker.last_checkpoint``."""
-    return await to_thread(queries.last_checkpoint, store, handoff)
-
-
-async def status(store: Store, handoff: str) -> Status:
-    """Returns a handoff's status; the async form of ``sidecar.worker.status``."""
-    return await to_thread(queries.status, store, handoff)
-
-
 Call = Callable[[str], Any]
 
 
 async def _call(call: Call, key: str) -> Any:
     found = await run_in_thread(partial(call, key))
     return await found if isawaitable(found) else found
+
+
+def _threaded_method(
+    method: Callable[Concatenate[TaskContext, P], T],
+) -> Callable[Concatenate[AsyncTaskContext, P], Coroutine[Any, Any, T]]:
+    @wraps(method)
+    async def call(self: AsyncTaskContext, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await to_thread(getattr(self.blocking, method.__name__), *args, **kwargs)  # it may be overridden
+
+    return call
 
 
 class AsyncTaskContext:
@@ -140,9 +146,16 @@ class AsyncTaskContext:
         """The latest checkpoint by any worker, or None if there is none."""
         return self.blocking.last_checkpoint
 
-    async def checkpoint(self, state: Any) -> int:
-        """Records the state that a later worker continues from, like ``TaskContext.checkpoint``."""
-        return await to_thread(self.blocking.checkpoint, state)
+    checkpoint = _threaded_method(TaskContext.checkpoint)
+    heartbeat = _threaded_method(TaskContext.heartbeat)
+    note_step = _threaded_method(TaskContext.note_step)
+    note_spend = _threaded_method(TaskContext.note_spend)
+    require_capability = _threaded_method(TaskContext.require_capability)
+    complete = _threaded_method(TaskContext.complete)
+    fail = _threaded_method(TaskContext.fail)
+    release = _threaded_method(TaskContext.release)
+    suspend = _threaded_method(TaskContext.suspend)
+    stop_shipping = _threaded_method(TaskContext.stop_shipping)
 
     async def effect(
         self,
@@ -175,14 +188,6 @@ class AsyncTaskContext:
         finally:
             await run_in_thread(effect.__exit__)  # a remote store is told of an effect that raised
 
-    async def suspend(self, reason: str = "") -> bytes:
-        """Suspends the handoff and returns its exported journal, like ``TaskContext.suspend``."""
-        return await to_thread(self.blocking.suspend, reason)
-
-    async def stop_shipping(self) -> None:
-        """Lets the handoff complete without the host that it was shipped to; see ``TaskContext.stop_shipping``."""
-        await to_thread(self.blocking.stop_shipping)
-
     async def require_approval(
         self, action: str, details: Any = None, *, action_class: str | None = None, wait_s: float = 300.0
     ) -> None:
@@ -190,37 +195,9 @@ class AsyncTaskContext:
         require = self.blocking.require_approval
         await run_in_thread(partial(require, action, details, action_class=action_class, wait_s=wait_s))
 
-    async def require_capability(self, domain: str, resource: str) -> None:
-        """Checks that the dispatcher allowed a resource, like ``TaskContext.require_capability``."""
-        await to_thread(self.blocking.require_capability, domain, resource)
-
-    async def heartbeat(self) -> None:
-        """Checks that this worker still owns the handoff, like ``TaskContext.heartbeat``."""
-        await to_thread(self.blocking.heartbeat)
-
-    async def note_step(self, count: int = 1) -> None:
-        """Counts steps against ``max_steps``, like ``TaskContext.note_step``."""
-        await to_thread(self.blocking.note_step, count)
-
-    async def note_spend(self, usd: float) -> None:
-        """Counts spend against ``max_spend_usd``, like ``TaskContext.note_spend``."""
-        await to_thread(self.blocking.note_spend, usd)
-
     def note_activity(self) -> None:
         """Resets the claim's ``stall_s`` timer, like ``TaskContext.note_activity``."""
         self.blocking.note_activity()
-
-    async def complete(self, result: Any) -> None:
-        """Ends the handoff with a result, like ``TaskContext.complete``."""
-        await to_thread(self.blocking.complete, result)
-
-    async def fail(self, reason: str) -> None:
-        """Ends the handoff as failed, like ``TaskContext.fail``."""
-        await to_thread(self.blocking.fail, reason)
-
-    async def release(self, reason: str = "") -> None:
-        """Releases the handoff so that another worker can continue, like ``TaskContext.release``."""
-        await to_thread(self.blocking.release, reason)
 
 
 class Claiming:

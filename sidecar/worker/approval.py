@@ -35,17 +35,6 @@ from sidecar.worker.validation import now_ms
 POLL_S: Final = 0.05
 
 
-def is_required(work: Work, action_class: str | None) -> bool:
-    """Returns whether an action class needs approval, which is the case if the dispatcher listed it.
-
-    Approval is also needed if the dispatcher gave no list or the action has no class.
-    """
-    listed = work.intent["contract"].get("approvals")
-    if action_class is not None:
-        validation.name("action_class", action_class)
-    return needs_approval(listed, action_class)
-
-
 class Request:
     """A worker's approval request.
 
@@ -80,7 +69,7 @@ class Request:
         return True
 
     def submit(self, hold: OwnedHandoff, action_class: str | None, wait_s: float) -> bool:
-        """Puts the request unless it needs no approval or has one, and returns whether it did.
+        """Puts the handoff in review for up to ``wait_s``. Returns False if no approval is needed or it has one.
 
         Raises:
             ApprovalDenied: the request was denied or timed out.
@@ -88,23 +77,22 @@ class Request:
         """
         with hold.lock:
             hold.confirm()
-            if not is_required(hold.work, action_class) or self.is_approved(hold.work):
+            if action_class is not None:
+                validation.name("action_class", action_class)
+            if not needs_approval(hold.work.intent["contract"].get("approvals"), action_class) or self.is_approved(
+                hold.work
+            ):
                 return False
             if hold.effects:
                 name = f"handoff {hold.work.handoff.handoff_id[:12]}"
                 hint = "request approval before the effect starts: a waiting handoff cannot store a receipt"
                 raise NotNow(f"{name}: effect {min(hold.effects)!r} is still running", hint)
-            self.put(hold, wait_s)
-            return True
-
-    def put(self, hold: OwnedHandoff, wait_s: float) -> None:
-        """Puts the handoff in review until the request is answered or ``wait_s`` has passed."""
-        effects = [{"step": f"{REASON} {self.id}: {self.action}", "key": self._key}]
-        detail = f"{hold.work.handoff.owner} asks: {self.action}"
-        body = {"reason": REASON, "detail": detail, "attempt": hold.work.handoff.attempts, "effects": effects}
-        with hold.lock:
+            effects = [{"step": f"{REASON} {self.id}: {self.action}", "key": self._key}]
+            detail = f"{hold.work.handoff.owner} asks: {self.action}"
+            body = {"reason": REASON, "detail": detail, "attempt": hold.work.handoff.attempts, "effects": effects}
             hold.write(Kind.REVIEW, {**body, "asked": self._details, "expires_ms": now_ms() + int(wait_s * 1000)})
             hold.end_reason = "it waits for an approval"
+            return True
 
 
 def action_of(mark: dict[str, Any]) -> str:

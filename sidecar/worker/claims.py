@@ -11,17 +11,18 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeVar
 
-from bridge.consensus.quorum import Append, Claim, Refusal, Refused
-from bridge.journal import Draft, Entry, Fence, Kind, chain
+from bridge.consensus.quorum import Refusal, Refused
+from bridge.journal import Draft, Fence, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work, task_of_work
-from sidecar.errors import Held, NotNow, WorkError
+from sidecar.errors import BudgetExhausted, Ended, Held, NotNow
 from sidecar.failpoints import reach
 from sidecar.worker import validation
 from sidecar.worker.approval import expire, is_reserved_for_requester
 from sidecar.worker.context import TaskContext
-from sidecar.worker.journal import DEADLINE, Json, OwnedHandoff, ended_error, row_after, used_up
+from sidecar.worker.fences import claim_request
+from sidecar.worker.journal import DEADLINE, Json, OwnedHandoff, ended_error, used_up
 from sidecar.worker.ledger import AwaitingApproval
 from sidecar.worker.queries import unknown
 from sidecar.worker.remote import RemoteContext
@@ -69,9 +70,13 @@ def claim_handoff(
     if store.remote:
         return RemoteContext(store, "resume" if resuming else "claim", handoff, worker_id, stall_s)
     with store.claiming(task):
-        hold = OwnedHandoff(
-            store.voter, _append_claim(store, handoff, worker_id, extra_fields, resuming=resuming), stall_s
-        )
+        work = store.take_fold(task, fresh=False)
+        try:
+            _append_claim(store, handoff, work, worker_id, extra_fields, resuming=resuming)
+        except (Held, NotNow, Ended, BudgetExhausted):
+            store.cache_fold(work)
+            raise
+        hold = OwnedHandoff(store.voter, work, stall_s)
         context = TaskContext(store, hold, partial(_reclaim, store, handoff, worker_id, stall_s))
         store.keep(hold)
         hold.worked_on(context)
@@ -132,11 +137,10 @@ def _reclaim(store: Store, handoff: str, worker_id: str, stall_s: float | None) 
 
 
 def _append_claim(
-    store: Store, handoff: str, worker_id: str, extra_fields: Json | None, *, resuming: State | None
-) -> Work:
-    """Appends this process's claim to the journal, retrying on conflicts, and returns the fold."""
-    task = task_of_work(handoff)
-    work, fresh, n = store.take_fold(task, fresh=False), False, 0
+    store: Store, handoff: str, work: Work, worker_id: str, extra_fields: Json | None, *, resuming: State | None
+) -> None:
+    """Appends this process's claim to the journal and to its fold, which may be stale. Retries on conflicts."""
+    fresh, n = False, 0
     for _ in range(CLAIM_TRIES):
         folded = work.handoff
         if not fresh and folded.state is not State.DISPATCHED:
@@ -144,76 +148,60 @@ def _append_claim(
             fresh = True
         expire(store, work)
         continues = folded.state is resuming
-        reason = _may_claim(store, handoff, work, resuming=continues)
+        reason = "resumed" if continues and resuming is State.SUSPENDED else _check_claimable(store, handoff, work)
+        if not continues and is_reserved_for_requester(store, work):
+            raise _held(handoff, f"worker {folded.owner!r} has received its answer and is alive")
         fence = Fence(max(folded.fence.n + 1, n), store.voter.session)
         drafts = claim_drafts(work, worker_id, reason, extra_fields, resuming=continues)
-        entries = chain(folded.tip, fence, time.time_ns() // 1_000_000, drafts)
-        append = Append(task, fence, folded.tip.seq, folded.tip.hash, entries, folded.tip.seq)
+        claimed, append, view = claim_request(folded, fence, drafts)
         reach("claim.before_commit")
-        claimed = Claim(task, fence, fence.session, folded.fence)
-        answer = store.voter.claim(claimed, append, row_after(folded, entries))
+        answer = store.voter.claim(claimed, append, view)
         if not isinstance(answer, Refused):
             reach("claim.after_commit")
-            return _owned(store, work, entries)
+            for entry in append.entries:
+                work.apply(entry, trusted=True)
+            if folded.terminal is not None:
+                raise ended_error(work)
+            return
         if answer.reason is Refusal.PURGED:  # only a cached fold gets this far
             raise unknown(handoff)
         if fresh and answer.reason is Refusal.HELD:
             break
         fresh, n = True, answer.promised.n + 1
         store.catch_up(work)
-    store.cache_fold(work)
-    raise Held(f"handoff {handoff[:12]}: another worker claimed it first", "wait for it with recover(…, wait_s=…)")
+    raise _held(handoff, "another worker claimed it first")
 
 
-def _owned(store: Store, work: Work, entries: list[Entry]) -> Work:
-    for entry in entries:
-        work.apply(entry, trusted=True)
-    if work.handoff.terminal is not None:
-        store.cache_fold(work)
-        raise ended_error(work)
-    return work
+def _held(handoff: str, reason: str) -> Held:
+    return Held(f"handoff {handoff[:12]}: {reason}", "wait for it with recover(…, wait_s=…)")
 
 
-def _may_claim(store: Store, handoff: str, work: Work, *, resuming: bool) -> str:
+def _check_claimable(store: Store, handoff: str, work: Work) -> str:
     """Checks that the handoff can be claimed and returns the reason to record. Raises the errors of ``claim``."""
-    suspended = resuming and work.handoff.state is State.SUSPENDED
-    reason, refused = ("resumed", None) if suspended else _check_claimable(store, handoff, work)
-    if refused is None and not resuming and is_reserved_for_requester(store, work):
-        message = f"handoff {handoff[:12]}: worker {work.handoff.owner!r} has received its answer and is alive"
-        refused = Held(message, "wait for it with recover(…, wait_s=…)")
-    if refused is not None:
-        store.cache_fold(work)
-        raise refused
-    return reason
-
-
-def _check_claimable(store: Store, handoff: str, work: Work) -> tuple[str, WorkError | None]:
     folded, name = work.handoff, f"handoff {handoff[:12]}"
     holder = folded.fence.session
     if folded.terminal is not None:
-        return "", ended_error(work)
+        raise ended_error(work)
     match folded.state:
         case State.ABSENT:
-            return "", unknown(handoff)
+            raise unknown(handoff)
         case State.DISPATCHED:
-            return "accepted", None
+            return "accepted"
         case State.ORPHANED | State.CLAIMED:  # only a sidecar that settles a journal claims it without a run
-            return "released", None
+            return "released"
         case State.REVIEW:
             details = (folded.review or {}).get("reason")
             refusal = AwaitingApproval if work.requester else NotNow
-            return "", refusal(f"{name} waits for an operator: {details}", "see `dhp-sidecar show` for details")
+            raise refusal(f"{name} waits for an operator: {details}", "see `dhp-sidecar show` for details")
         case State.SUSPENDED:
-            return "", NotNow(f"{name} is suspended", "continue it with resume(…)")
+            raise NotNow(f"{name} is suspended", "continue it with resume(…)")
         case _:
             pass
     # If this session is the holder, no thread here still owns the handoff: ``Store.claiming`` checked that.
     reason = "released" if holder == store.voter.session else store.voter.gone(holder)
     if reason:
-        return reason, None
-    return "", Held(
-        f"{name}: worker {folded.owner!r} owns it and is alive", "wait for it with recover(…, wait_s=…)"
-    )
+        return reason
+    raise _held(handoff, f"worker {folded.owner!r} owns it and is alive")
 
 
 def claim_drafts(

@@ -13,7 +13,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self
 
-from bridge.journal import Draft, Kind, to_line
+from bridge.journal import Draft, Kind
 from bridge.jsontext import parse, write
 from bridge.lifecycle.work import NOTHING_TO_PARSE
 from sidecar.errors import ApprovalRequired, BadInput, CapabilityDenied, Ended, ResultRejected, SidecarError
@@ -23,6 +23,7 @@ from sidecar.worker.contract import problem
 from sidecar.worker.effects import Effect, check, check_settled
 from sidecar.worker.journal import OwnedHandoff
 from sidecar.worker.ledger import NOT_DONE, Receipts
+from sidecar.worker.queries import export
 from sidecar.worker.store import Store
 
 AwaitAnswer = Callable[["TaskContext"], None]
@@ -45,7 +46,7 @@ class TaskContext:
     _requested: tuple[str, AwaitAnswer] | None = None
 
     def __init__(self, store: Store, hold: OwnedHandoff, reclaim: Callable[[], TaskContext]) -> None:
-        self._store, self._voter, self.hold, self._reclaim = store, store.voter, hold, reclaim
+        self._store, self.hold, self._reclaim = store, hold, reclaim
         folded, self._inherited = hold.work.handoff, len(hold.work.marks)
         self.handoff, self.worker_id, self.fence = folded.handoff_id, folded.owner, hold.fence.n
 
@@ -236,9 +237,8 @@ class TaskContext:
             BadInput: ``reason`` is not valid text.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        task = self.hold.work.handoff.task_id
         self.hold.leave(Kind.SUSPENDED, "suspended", validation.text("reason", reason, empty=True))
-        return b"".join(to_line(task, entry) + b"\n" for entry in self._voter.read(task))
+        return export(self._store, self.handoff)
 
     def stop_shipping(self) -> None:
         """Lets the handoff complete without the host that it was shipped to. That host must never ingest it.

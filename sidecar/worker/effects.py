@@ -155,7 +155,7 @@ class Effect:
                 checkpoint.
         """
         if result is NOT_DONE:
-            self._record(REVOKED)
+            self._revoke()
             return NOT_DONE
         try:
             self._result = validation.json("result", result)
@@ -164,10 +164,16 @@ class Effect:
         try:
             checkpoint = None if state is None else validation.checkpoint(state(self.result))
         except BaseException:
-            self._record(DONE, by=self._hold.work.handoff.owner)
+            self._store_receipt(None, due=True)
             raise
-        self._record(DONE, checkpoint, **({"by": self._hold.work.handoff.owner} if due else {}))
+        self._store_receipt(checkpoint, due=due)
         return self.result
+
+    def _revoke(self) -> None:
+        self._record(REVOKED)
+
+    def _store_receipt(self, checkpoint: bytes | None, *, due: bool) -> None:
+        self._record(DONE, checkpoint, **({"by": self._hold.work.handoff.owner} if due else {}))
 
     def _record(self, phase: str, checkpoint: bytes | None = None, **fields: str) -> None:
         mark: dict[str, Any] = {"step": self._step, "phase": phase, "key": self.key, **fields}

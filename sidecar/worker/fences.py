@@ -1,15 +1,24 @@
-"""Claims that only add entries to a handoff: a supervisor's finding, an approval or an operator's order."""
+"""Claims of a handoff: by a worker, or only to add a supervisor's finding, an approval or an operator's order."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
 from bridge.journal import Draft, Fence, chain
 from bridge.lifecycle.handoff import Handoff
+from sidecar.records import TaskView
 from sidecar.worker.journal import row_after
+from sidecar.worker.validation import now_ms
 from sidecar.worker.voter import Voter
+
+
+def claim_request(folded: Handoff, fence: Fence, drafts: Sequence[Draft]) -> tuple[Claim, Append, TaskView | None]:
+    """Returns the arguments of ``Voter.claim`` that append drafts at a journal's tip, under a new fence."""
+    task, tip = folded.task_id, folded.tip
+    entries = chain(tip, fence, now_ms(), drafts)
+    append = Append(task, fence, tip.seq, tip.hash, entries, tip.seq)
+    return Claim(task, fence, fence.session, folded.fence), append, row_after(folded, entries)
 
 
 def under_next_fence(voter: Voter, folded: Handoff, claim: Callable[[Fence], Appended | Refused]) -> bool:
@@ -26,11 +35,4 @@ def under_next_fence(voter: Voter, folded: Handoff, claim: Callable[[Fence], App
 
 def claim_and_append(voter: Voter, folded: Handoff, drafts: Sequence[Draft]) -> bool:
     """Appends drafts that begin with ``claimed``. Returns False if another writer came first."""
-
-    def claim(fence: Fence) -> Appended | Refused:
-        task, tip = folded.task_id, folded.tip
-        entries = chain(tip, fence, time.time_ns() // 1_000_000, drafts)
-        append = Append(task, fence, tip.seq, tip.hash, entries, tip.seq)
-        return voter.claim(Claim(task, fence, fence.session, folded.fence), append, row_after(folded, entries))
-
-    return under_next_fence(voter, folded, claim)
+    return under_next_fence(voter, folded, lambda fence: voter.claim(*claim_request(folded, fence, drafts)))

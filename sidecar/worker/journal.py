@@ -24,7 +24,7 @@ from bridge.lifecycle.summary import SUMMARY_KINDS, HandoffSummary, fold_summary
 from bridge.lifecycle.work import PRINCIPAL, Work
 from sidecar.errors import BudgetExhausted, Ended, Fenced, NotNow, SidecarError
 from sidecar.records import TaskView
-from sidecar.worker.validation import has_passed
+from sidecar.worker.validation import has_passed, now_ms
 from sidecar.worker.voter import Voter
 
 if TYPE_CHECKING:
@@ -136,7 +136,6 @@ _RELINQUISHING_KINDS: Final = frozenset({Kind.ORPHANED, Kind.SUSPENDED, Kind.REV
 class _UnacknowledgedAppend(NamedTuple):
     """An append that was sent to the store and has not been acknowledged."""
 
-    drafts: list[Draft]
     bodies: Sequence[Json | None]
     append: Append
     view: TaskView | None
@@ -392,16 +391,14 @@ class OwnedHandoff:
         if self._request:
             tag = write({"request": self._request})[:-1] + b","
             drafts, bodies = [Draft(each.kind, tag + each.body[1:]) for each in drafts], ()
-        handoff, now_ms = self.work.handoff, time.time_ns() // 1_000_000
-        entries = chain(handoff.tip, self.fence, now_ms, drafts)
+        handoff = self.work.handoff
+        entries = chain(handoff.tip, self.fence, now_ms(), drafts)
         completes = drafts[-1].kind is Kind.COMPLETED
         if completes and self.work.peer:
             with self._shipping() as mirror:
                 entries = mirror.offer(entries)
         append = Append(handoff.task_id, self.fence, handoff.tip.seq, handoff.tip.hash, entries, handoff.tip.seq)
-        self._unsure = _UnacknowledgedAppend(
-            [*drafts], bodies or [None] * len(drafts), append, row_after(handoff, entries)
-        )
+        self._unsure = _UnacknowledgedAppend(bodies or [None] * len(drafts), append, row_after(handoff, entries))
         self._flush_unacknowledged()
         if self._mirror and not completes and not self._in_upkeep:  # upkeep's thread also renews the session
             harmless = (Fenced,) if self.end_reason else ()  # a worker that has just let go has nothing to lose
@@ -416,7 +413,7 @@ class OwnedHandoff:
         """Sends the unacknowledged append, if any, and folds its entries once the store accepts it."""
         if self._unsure is None:
             return
-        drafts, bodies, append, view = self._unsure
+        bodies, append, view = self._unsure
         try:
             answer = self._voter.append(append, view)
         except SidecarError:
@@ -433,8 +430,8 @@ class OwnedHandoff:
             raise Fenced(f"handoff {self._name}: {self.end_reason}", "earlier writes are kept")
         for entry, body in zip(append.entries, bodies, strict=True):
             self.work.apply(entry, body, trusted=True)
-        if drafts[-1].kind in _RELINQUISHING_KINDS:
-            self.end_reason = parse_stored(drafts[-1].body)["reason"]
+        if (last := append.entries[-1]).kind in _RELINQUISHING_KINDS:
+            self.end_reason = parse_stored(last.body or b"")["reason"]
         elif self.work.handoff.terminal is not None:
             self.on_upkeep_due()
 

@@ -1,6 +1,6 @@
-"""Read-only queries of a handoff's status and last checkpoint.
+"""Read-only queries of a handoff's status, last checkpoint and journal.
 
-Results come from the journal, and every entry is verified. The fold is cached, so polling reads only new entries.
+A status or checkpoint comes from the verified journal. The fold is cached, so polling reads only new entries.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from collections.abc import Callable
 from copy import deepcopy
 from typing import Any, TypedDict, TypeVar, cast
 
+from bridge.journal import to_line
 from bridge.lifecycle.approval import question_of
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work, task_of_work
@@ -77,6 +78,22 @@ def status(store: Store, handoff: str) -> Status:
     if remote := check_store(store).remote:
         return cast("Status", remote.call("status", handoff=handoff))
     return inspect_fold(store, handoff, lambda work: status_of(store, work))
+
+
+def export(store: Store, handoff: str) -> bytes:
+    """Returns a handoff's journal, to keep as evidence or to import into another store.
+
+    Raises:
+        BadInput, UnknownHandoff, StoreError: see their classes.
+    """
+    check_store(store)
+    task = task_of_work(validation.identity(handoff))
+    if store.remote:
+        return str(store.remote.call("export", handoff=handoff)["journal"]).encode()
+    entries = store.voter.read(task)
+    if not entries:
+        raise unknown(handoff)
+    return b"".join(to_line(task, entry) + b"\n" for entry in entries)
 
 
 def inspect_fold(store: Store, handoff: str, inspect: Callable[[Work], T]) -> T:

@@ -12,14 +12,15 @@ import threading
 from contextlib import suppress
 from copy import deepcopy
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
 from bridge.jsontext import parse, write
 from sidecar.errors import BadInput, BudgetExhausted, Ended, Fenced, ResultRejected, StoreError, WorkError
 from sidecar.worker import validation
 from sidecar.worker.context import AwaitAnswer, TaskContext
-from sidecar.worker.effects import Effect, State
-from sidecar.worker.ledger import NOT_DONE, NoReceipt, UnknownOutcome
+from sidecar.worker.effects import Effect
+from sidecar.worker.ledger import UnknownOutcome
+from sidecar.worker.queries import export
 from sidecar.worker.store import Store
 from sidecar.worker.threads import pause
 
@@ -118,7 +119,7 @@ class RemoteContext(TaskContext):
 
     def suspend(self, reason: str = "") -> bytes:
         self._send("suspend", reason=validation.text("reason", reason, empty=True))
-        return str(self._client.call("export", handoff=self.handoff)["journal"]).encode()
+        return export(self._store, self.handoff)
 
     def _request_approval(
         self, action: str, details: Any, action_class: str | None, wait_s: float
@@ -143,7 +144,7 @@ class RemoteContext(TaskContext):
         self._client.renewals.discard(self._renewal)
 
     def _effect(self, step: str, key: str | None) -> Effect:
-        return cast("Effect", _RemoteEffect(self, step, key))
+        return _RemoteEffect(self, step, key)
 
     def _send(self, operation: str, **arguments: Any) -> Json:
         """Sends a request under the claim's fence. The repeat of a call that got a store error keeps its key."""
@@ -166,7 +167,7 @@ class RemoteContext(TaskContext):
             return answer
 
 
-class _RemoteEffect:
+class _RemoteEffect(Effect):
     """``Effect`` for a remote store, which describes the members. The sidecar journals a new effect's intent."""
 
     def __init__(self, context: RemoteContext, step: str, key: str | None) -> None:
@@ -174,13 +175,11 @@ class _RemoteEffect:
         with context._lock:
             if step in context._steps:
                 raise BadInput(f"effect {step!r}: another thread is running it", "give each effect its own name")
-            self._begin_reply = context._send("begin_effect", step=step, key=key)
+            reply = context._send("begin_effect", step=step, key=key)
             context._steps.add(step)
-        self.key, state = self._begin_reply["key"], self._begin_reply["state"]
+        self.key, state = reply["key"], reply["state"]
+        self._result, self._checkpoint_due = write(reply["result"]), reply["checkpoint_due"]
         self.has_receipt, self.open, self._running = state == "done", state == "open", state != "done"
-
-    def __enter__(self) -> Self:
-        return self
 
     def __exit__(self, *_: object) -> None:
         try:
@@ -190,10 +189,6 @@ class _RemoteEffect:
         finally:
             self._context._steps.discard(self._step)
 
-    def stored_result(self, state: State | None) -> Any:
-        result = self._begin_reply["result"]
-        return self.done(result, state) if self._begin_reply["checkpoint_due"] else result
-
     def review(self) -> NoReturn:
         self._end("abandon_effect", outcome="unknown")
         raise UnknownOutcome(self._step, self.key)
@@ -202,23 +197,14 @@ class _RemoteEffect:
         if self.open:
             self._context._send("begin_effect", step=self._step, again=True)
 
-    def done(self, result: Any, state: State | None) -> Any:
-        if result is NOT_DONE:
-            self._end("abandon_effect", outcome="not_done")
-            return NOT_DONE
-        try:
-            text = validation.json("result", result)
-        except BadInput as error:
-            raise NoReceipt(self._step, self.key, error.message) from None
-        try:
-            checkpoint = None if state is None else validation.checkpoint(state(parse(text)))
-        except BaseException:
-            self._end("record_effect", result=parse(text), checkpoint_due=True)
-            raise
+    def _revoke(self) -> None:
+        self._end("abandon_effect", outcome="not_done")
+
+    def _store_receipt(self, checkpoint: bytes | None, *, due: bool) -> None:
+        fields = {"checkpoint_due": True} if due else {"checkpoint": checkpoint and parse(checkpoint)}
         with self._context._lock:
-            self._end("record_effect", result=parse(text), checkpoint=checkpoint and parse(checkpoint))
+            self._end("record_effect", result=self.result, **fields)
             self._context._checkpoint = checkpoint or self._context._checkpoint
-        return parse(text)
 
     def _end(self, operation: str, **arguments: Any) -> None:
         self._running = False

@@ -1,4 +1,4 @@
-"""Export and import of a handoff's journal, to move the handoff between stores.
+"""Import of a handoff's exported journal, to move the handoff between stores.
 
 An export has one line per entry, in the format of ``dhp-sidecar export``. An export of a running handoff cannot be
 imported, because its owner is still at work. A store accepts an export that extends its own copy of the journal
@@ -12,35 +12,18 @@ from io import BytesIO
 
 from bridge.consensus.quorum import Append, Claim, Refusal, Refused
 from bridge.errors import BridgeError
-from bridge.journal import NO_FENCE, Entry, from_line, genesis, to_line
+from bridge.journal import NO_FENCE, Entry, from_line
 from bridge.lifecycle.states import State
-from bridge.lifecycle.work import Work, task_of_work
+from bridge.lifecycle.work import Work
 from sidecar.errors import BadInput, Held, NotNow
 from sidecar.util.text_files import lines
 from sidecar.worker import validation
 from sidecar.worker.claims import claim_handoff
 from sidecar.worker.context import TaskContext
 from sidecar.worker.journal import row_after
-from sidecar.worker.queries import unknown
 from sidecar.worker.store import Store, check_store
 
 _AT_REST = (State.DISPATCHED, State.ORPHANED, State.SUSPENDED)
-
-
-def export(store: Store, handoff: str) -> bytes:
-    """Returns a handoff's journal, to keep as evidence or to import into another store.
-
-    Raises:
-        BadInput, UnknownHandoff, StoreError: see their classes.
-    """
-    check_store(store)
-    task = task_of_work(validation.identity(handoff))
-    if store.remote:
-        return str(store.remote.call("export", handoff=handoff)["journal"]).encode()
-    entries = store.voter.read(task)
-    if not entries:
-        raise unknown(handoff)
-    return b"".join(to_line(task, entry) + b"\n" for entry in entries)
 
 
 def receive(store: Store, exported: bytes) -> str:
@@ -60,25 +43,21 @@ def receive(store: Store, exported: bytes) -> str:
     """
     check_store(store)
     task, entries, work = _read(exported)
+    handoff, folded = work.handoff.handoff_id, work.handoff
     if store.remote:
         return str(store.remote.call("receive", journal=exported.decode())["handoff"])
     known = store.voter.read(task)
     common = min(len(known), len(entries))
     if common and known[common - 1].hash != entries[common - 1].hash:
-        message = (
-            f"handoff {work.handoff.handoff_id[:12]}: it continued both here and in another store, with different "
-            "results"
-        )
+        message = f"handoff {handoff[:12]}: it continued both here and in another store, with different results"
         raise BadInput(message, "compare both with `dhp-sidecar show`; this store is unchanged")
     if len(known) >= len(entries):
-        return work.handoff.handoff_id
-    if work.handoff.terminal is None and work.handoff.state not in _AT_REST:
-        message = (
-            f"handoff {work.handoff.handoff_id[:12]}: worker {work.handoff.owner!r} owned it when it was exported"
-        )
+        return handoff
+    if folded.terminal is None and folded.state not in _AT_REST:
+        message = f"handoff {handoff[:12]}: worker {folded.owner!r} owned it when it was exported"
         raise NotNow(message, "suspend it in the source store, then export it again")
     import_entries(store, task, known, entries)
-    return work.handoff.handoff_id
+    return handoff
 
 
 def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float | None = None) -> TaskContext:
@@ -120,16 +99,13 @@ def import_entries(store: Store, task: str, known: Sequence[Entry], entries: Seq
     if not getattr(store.voter, "imports", True):
         message = f"task {task}: a cluster cannot import entries that were written in another store"
         raise NotNow(message, "dispatch the remaining work there, with the last checkpoint as an input")
-    existing = Work.fold(task, known)
-    after = known[-1] if known else None
-    seq, last = (after.seq, after.hash) if after else (0, genesis(task).hash)
-    fence, more = entries[-1].fence, entries[len(known) :]
-    append = Append(task, fence, seq, last, more, seq)
-    view = row_after(existing.handoff, more)
+    existing, fence, more = Work.fold(task, known).handoff, entries[-1].fence, entries[len(known) :]
+    append = Append(task, fence, existing.tip.seq, existing.tip.hash, more, existing.tip.seq)
+    view = row_after(existing, more)
     if fence == NO_FENCE:
         answer = store.voter.dispatch(append, view)
     else:
-        answer = store.voter.claim(Claim(task, fence, fence.session, existing.handoff.fence), append, view)
+        answer = store.voter.claim(Claim(task, fence, fence.session, existing.fence), append, view)
     if isinstance(answer, Refused):
         if answer.reason is Refusal.PURGED:
             raise NotNow(f"task {task} was purged or erased here", "it cannot be imported into this store again")

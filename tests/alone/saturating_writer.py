@@ -54,7 +54,6 @@ async def main(url: str, name: str, seconds: float) -> None:
         "commits": store.writer.commits,
         "p99_ms": round(waits[int(len(waits) * 0.99)] * 1e3, 1),
         "longest_ms": round(waits[-1] * 1e3, 1),
-        "longest_turn_ms": round(store.writer.longest_wait_s * 1e3, 1),
     }
     await store.close()
     os.write(1, json.dumps(report).encode() + b"\n")

@@ -95,15 +95,6 @@ def is_installed(database: Database, table: str = TABLE) -> bool:
     return bool(database.run(_INSTALLED, schema=database.url.schema, table=table))
 
 
-def install(database: Database, lock: int, table: str = TABLE, script: str = SCRIPT) -> None:
-    """Adds such a table to a store that lacks it, under an advisory lock. Only the tables' owner may do so."""
-    with database.transaction() as connection:
-        connection.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
-        connection.execute(f"SELECT pg_advisory_xact_lock({lock})".encode())
-        if not is_installed(database, table):
-            connection.execute(f'SET LOCAL search_path = "{database.url.schema}", pg_temp;{script}'.encode())
-
-
 class QueueReads:
     """The reads of ``ports.QueueIndex``. Thread-safe."""
 

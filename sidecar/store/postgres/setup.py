@@ -140,10 +140,15 @@ def repair(database: Database) -> bool:
 
 
 def add_tables(database: Database) -> bool:
-    """Adds the index of queued tasks and the shared bodies, and returns whether that was necessary."""
+    """Adds the index of queued tasks and the shared bodies, as only the owner may. Returns whether it did."""
     missing = [table for table in _ADDED_TABLES if not queue.is_installed(database, table)]
     for table in missing:
-        queue.install(database, _MIGRATION_LOCK, table, _ADDED_TABLES[table])
+        with database.transaction() as connection:
+            connection.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+            connection.execute(f"SELECT pg_advisory_xact_lock({_MIGRATION_LOCK})".encode())
+            if not queue.is_installed(database, table):
+                search_path = f'SET LOCAL search_path = "{database.url.schema}", pg_temp'
+                connection.execute(f"{search_path};{_ADDED_TABLES[table]}".encode())
     return bool(missing)
 
 

@@ -52,17 +52,11 @@ class TicketLock:
     Args:
         path: the lock file that all processes of the store share; created if missing.
 
-    Attributes:
-        waited_s: how long the last ``acquire`` waited.
-        timeouts: how many times ``acquire`` timed out and proceeded without the lock.
-
     Raises:
         OSError: the file cannot be created or locked.
     """
 
     def __init__(self, path: Path) -> None:
-        self.waited_s = 0.0
-        self.timeouts = 0
         self._floor = 0
         self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -74,28 +68,25 @@ class TicketLock:
         self._futex = ctypes.c_uint32.from_buffer(self._shared)
         self._tickets = host.RangeLocks(self._file)
 
-    def acquire(self) -> None:
+    def __enter__(self) -> None:
         """Waits for the lock, or until the queue has not moved for ``STALL_TIMEOUT_S``."""
-        began = time.monotonic()
         _, _, last = _COUNTERS.unpack_from(self._shared)
         ticket = last + 1
         while not self._lock(ticket, 1):
             ticket += 1
         struct.pack_into("=Q", self._shared, 8, ticket)
-        seen, moved = self._futex.value, began
+        seen, moved = self._futex.value, time.monotonic()
         while ticket > self._floor and not self._lock(self._floor, ticket - self._floor):
             handed_over, now = self._futex.value, time.monotonic()
             if handed_over != seen:
                 seen, moved = handed_over, now
                 continue  # the queue has moved since the attempt; retry before sleeping
             if now - moved > STALL_TIMEOUT_S:
-                self.timeouts += 1
                 self._floor = ticket
                 break
             host.wait_for_change(self._futex, seen, RECHECK_S)
-        self.waited_s = time.monotonic() - began
 
-    def release(self) -> None:
+    def __exit__(self, *_: object) -> None:
         """Releases the lock and wakes the waiters."""
         self._tickets.unlock_all()
         self._futex.value += 1

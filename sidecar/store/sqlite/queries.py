@@ -11,7 +11,7 @@ from sqlalchemy import select
 from bridge.lifecycle.work import PRINCIPAL
 from sidecar.records import Caller, ListQuery
 from sidecar.store.sqlite.entries import driver
-from sidecar.store.sqlite.reads import Reads, names
+from sidecar.store.sqlite.reads import Reads, task_filter
 from sidecar.store.sqlite.schema import OPEN, SEQ_BITS, handoffs
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -20,7 +20,11 @@ from sidecar.store.sqlite.schema import OPEN, SEQ_BITS, handoffs
 
 async def count_tasks(reads: Reads, query: ListQuery, caller: Caller, counts: Callable[[str], bool]) -> int:
     """Counts the caller's tasks that match the query and the ``counts`` predicate, ignoring pagination."""
-    return await reads.run(lambda connection: sum(map(counts, names(connection, query, caller))))
+    condition, values = task_filter(query, caller)
+    statement = f"SELECT task FROM tasks WHERE {condition}"  # noqa: S608
+    return await reads.run(
+        lambda connection: sum(map(counts, connection.exec_driver_sql(statement, values).scalars()))
+    )
 
 
 # -----------------------------------------------------------------------------------------------------------------

@@ -124,13 +124,6 @@ WHERE {wanted.condition} {_NEWEST_FIRST}
     return views, total, (views[-1].status_at, views[-1].task_id) if more else None
 
 
-def names(connection: Connection, query: ListQuery, caller: Caller) -> list[str]:
-    """Returns the ids of all matching tasks, ignoring pagination."""
-    whole = task_filter(query, caller)
-    statement = f"SELECT task FROM tasks WHERE {whole.condition}"  # noqa: S608
-    return list(connection.exec_driver_sql(statement, whole.values).scalars())
-
-
 def _count(connection: Connection, query: ListQuery, caller: Caller) -> int:
     unfiltered = query.context_id is None and query.status_after_ms is None
     if unfiltered and (total := totals.total(connection, caller, query.task_state)) is not None:

@@ -99,6 +99,10 @@ def _size(file: Path) -> int:
         return 0
 
 
+def _padded(wal_size: int) -> int:
+    return wal_size + -wal_size % PART_BYTES
+
+
 def _disk(path: Path) -> tuple[int, int]:
     """Returns the free and the total bytes of a store's file system. One without a size counts as unlimited."""
     found = os.statvfs(path.parent)
@@ -225,6 +229,7 @@ class Space:
             self._measure(connection)
         if log is not None and log.size < self.wal_limit >= PART_BYTES:
             preallocate_wal(self._log, log)
+            self._wal_size = _padded(self._wal_size)  # the reserve already covers the padding
 
     def admit(self, connection: sqlite3.Connection, *, limited: bool = True) -> None:
         """Raises StoreFull if the disk has no room for a new task or, with ``limited``, the limit is reached."""
@@ -336,7 +341,9 @@ class Space:
         share = min(usage.free, usage.limit or usage.free) // 8
         self.wal_limit = max(LOG_BYTES_MIN, min(LOG_BYTES, share - share % PART_BYTES))
         connection.execute(f"PRAGMA journal_size_limit={self.wal_limit}")
-        growth = usage.pending_growth if self.low else max(usage.pending_growth, min(usage.wal, LOG_BYTES))
+        growth = (
+            usage.pending_growth if self.low else max(usage.pending_growth, min(_padded(usage.wal), LOG_BYTES))
+        )
         _refill(self._path, RESERVE_BYTES + growth)
 
     def _checkpoint(self, connection: sqlite3.Connection) -> None:

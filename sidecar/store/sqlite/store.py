@@ -61,7 +61,7 @@ class SqliteStore(Reads, SingleVoterPlacement):
         self.writer = Writer(path, boot, self._on_commit, replaceable=alone)
         self.wake.request_poll = self.writer.request_poll
         self.voter: Voter = SqlVoter(
-            self.writer, self.entries, holder_blocks or (lambda holder, _: files.blocks(holder)), alone=alone
+            self.writer, self, holder_blocks or (lambda holder, _: files.blocks(holder)), alone=alone
         )
         self.sessions: Leases = Sessions(files, self.wake)
         self._closed = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -62,7 +62,7 @@ class SqlVoter:
 
     Args:
         writer: commits the operations.
-        read: reads committed entries.
+        reads: reads committed entries.
         holder_blocks: decides whether the owner's session blocks a claim.
         alone: this is the only voter, so stored entries are committed. Otherwise the owner reports the commits.
     """
@@ -70,13 +70,13 @@ class SqlVoter:
     def __init__(
         self,
         writer: Writer,
-        read: Callable[[str, int, int], Awaitable[list[Entry]]],
+        reads: Reads,
         holder_blocks: HolderBlocks,
         *,
         alone: bool = True,
     ) -> None:
         self._writer = writer
-        self._read = read
+        self.read = reads.entries
         self._holder_blocks = holder_blocks
         voters = 1 if alone else 2
         self._decide = partial(decide_append, voters=voters)
@@ -123,10 +123,6 @@ class SqlVoter:
         """Queues an append and returns a future. For pipelining: a future costs a tenth of an asyncio task."""
         operation = partial(apply_append, append, self._decide, view, keys, inbox)
         return self._writer.submit(operation, size_of(append), may_wait=may_wait)
-
-    async def read(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
-        """Returns the committed entries of a journal after a position."""
-        return await self._read(task, after, limit)
 
 
 def apply_append(

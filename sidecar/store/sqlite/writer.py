@@ -6,8 +6,8 @@ import asyncio
 import sqlite3
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, TypeVar
@@ -129,13 +129,11 @@ class Transactions:
 
     Attributes:
         commits: the total since creation.
-        longest_wait_s: the longest wait for the fair lock.
         changes: the changes of recent commits. The caller takes them and sends the notifications.
     """
 
     def __init__(self, path: Path, boot: str, *, replaceable: bool = True) -> None:
         self.commits = 0
-        self.longest_wait_s = 0.0
         self._halted: BaseException | None = None
         self.changes = Changes()
         self._path, self._space = path, Space(path)
@@ -145,19 +143,22 @@ class Transactions:
         self._lock: TicketLock | None = None
         self._seen_version: int | None = None
 
-    @contextmanager
-    def write_lock(self) -> Iterator[None]:
-        """Holds the fair lock between processes (``TicketLock``) for the duration of the block."""
-        lock = self._ready()
-        lock.acquire()
-        try:
-            self.longest_wait_s = max(self.longest_wait_s, lock.waited_s)
-            yield
-        finally:
-            lock.release()
+    def write_lock(self) -> TicketLock:
+        """Checks the files, reconnects if necessary, and returns the fair lock between processes."""
+        if self._lock is None:
+            self._lock = TicketLock(auxiliary_path(self._path, "turns"))
+        if self._file_guard.was_replaced():
+            self.drop_connection()
+        self._file_guard.check(self._connection)
+        if self._connection is None:
+            self._connection = with_reserve(self._path, lambda: connect(self._path, create=False))
+            self._rows.forget()
+            self._seen_version = None
+            self._space.stale()
+        return self._lock
 
     def commit(self, batch: Sequence[Operation]) -> list[Outcome]:
-        """Runs and commits a batch. Call it inside ``write_lock``.
+        """Runs and commits a batch. Call it while holding ``write_lock``.
 
         Returns:
             One outcome for each operation, in order.
@@ -193,7 +194,7 @@ class Transactions:
     def others_wrote(self) -> bool:
         """Returns whether another process has committed since the last call; False if the check fails."""
         try:
-            self._ready()
+            self.write_lock()  # only for its connection
             assert self._connection is not None
             (version,) = self._connection.execute("PRAGMA data_version").fetchone()
         except (sqlite3.Error, OSError, StoreUnavailable):
@@ -218,19 +219,6 @@ class Transactions:
         if self._lock is not None:
             self._lock.close()
             self._lock = None
-
-    def _ready(self) -> TicketLock:
-        if self._lock is None:
-            self._lock = TicketLock(auxiliary_path(self._path, "turns"))
-        if self._file_guard.was_replaced():
-            self.drop_connection()
-        self._file_guard.check(self._connection)
-        if self._connection is None:
-            self._connection = with_reserve(self._path, lambda: connect(self._path, create=False))
-            self._rows.forget()
-            self._seen_version = None
-            self._space.stale()
-        return self._lock
 
     def _run_singly(self, operation: Operation) -> Outcome:
         try:
@@ -324,11 +312,6 @@ class Writer:
     def commits(self) -> int:
         """The number of commits so far."""
         return self._transactions.commits
-
-    @property
-    def longest_wait_s(self) -> float:
-        """The longest wait for the fair lock so far."""
-        return self._transactions.longest_wait_s
 
     def submit(
         self, operation: Callable[[RowCache], T], size: int = OPERATION_BYTES, *, may_wait: bool = False

@@ -15,8 +15,8 @@ from sidecar.store.sqlite.locks import STALL_TIMEOUT_S, TicketLock
 
 HOLDER = """
 import sys; from pathlib import Path; from sidecar.store.sqlite.locks import TicketLock
-turns = TicketLock(Path(sys.argv[1])); turns.acquire(); print("held", flush=True)
-sys.stdin.readline(); turns.release()
+with TicketLock(Path(sys.argv[1])):
+    print("held", flush=True); sys.stdin.readline()
 print("given", flush=True); sys.stdin.readline()
 """
 
@@ -35,26 +35,29 @@ def holder(path: Path) -> subprocess.Popen[str]:
     return process
 
 
+def wait_s(turns: TicketLock) -> float:
+    began = time.monotonic()
+    with turns:
+        return time.monotonic() - began
+
+
 def test_alone_a_turn_costs_almost_nothing(path: Path) -> None:
     turns = TicketLock(path)
     began = time.process_time()
     for _ in range(1000):
-        turns.acquire()
-        turns.release()
+        assert wait_s(turns) < STALL_TIMEOUT_S
     assert time.process_time() - began < 0.2
-    assert turns.timeouts == 0
     turns.close()
 
 
 def test_turns_come_in_the_order_of_asking(path: Path) -> None:
     queues = [TicketLock(path) for _ in range(5)]
     order: list[int] = []
-    queues[0].acquire()
+    queues[0].__enter__()
 
     def wait(index: int) -> None:
-        queues[index].acquire()
-        order.append(index)
-        queues[index].release()
+        with queues[index]:
+            order.append(index)
 
     threads = []
     for index in range(1, 5):
@@ -62,7 +65,7 @@ def test_turns_come_in_the_order_of_asking(path: Path) -> None:
         threads[-1].start()
         time.sleep(0.02)  # so that they ask in this order
     assert order == []
-    queues[0].release()
+    queues[0].__exit__()
     for thread in threads:
         thread.join()
     assert order == [1, 2, 3, 4]
@@ -74,9 +77,7 @@ def test_the_turn_of_a_killed_process_is_free(path: Path) -> None:
     process = holder(path)
     threading.Timer(0.1, process.kill).start()
     turns = TicketLock(path)
-    turns.acquire()
-    assert turns.waited_s < STALL_TIMEOUT_S
-    assert turns.timeouts == 0
+    assert wait_s(turns) < STALL_TIMEOUT_S
     turns.close()
     process.communicate()
 
@@ -85,15 +86,9 @@ def test_a_stopped_process_delays_others_once(path: Path) -> None:
     process = holder(path)
     process.send_signal(signal.SIGSTOP)
     turns = TicketLock(path)
-    turns.acquire()
-    assert STALL_TIMEOUT_S <= turns.waited_s < STALL_TIMEOUT_S + 1
-    turns.release()
-    turns.acquire()
-    assert turns.waited_s < STALL_TIMEOUT_S / 4
-    assert turns.timeouts == 1
-    turns.release()
+    assert STALL_TIMEOUT_S <= wait_s(turns) < STALL_TIMEOUT_S + 1
+    assert wait_s(turns) < STALL_TIMEOUT_S / 4
     process.send_signal(signal.SIGCONT)
     assert process.communicate("\n\n", timeout=10)[0] == "given\n"
-    turns.acquire()
-    assert turns.waited_s < STALL_TIMEOUT_S / 4
+    assert wait_s(turns) < STALL_TIMEOUT_S / 4
     turns.close()
