@@ -66,7 +66,13 @@ def _is_plain(value: object, depth: int) -> bool:
 
 
 def _write(value: Any, parts: list[str], depth: int) -> None:
-    if isinstance(value, str):
+    if depth == 0 and isinstance(value, dict | list | tuple):
+        raise NotCanonical(f"nested deeper than {STORED_DEPTH_MAX} levels")
+    if isinstance(value, dict):
+        _write_object(value, parts, depth - 1)
+    elif isinstance(value, list | tuple):
+        _write_array(value, parts, depth - 1)
+    elif isinstance(value, str):
         parts.append(_quoted(value))
     elif value is None or isinstance(value, bool):
         parts.append({None: "null", True: "true", False: "false"}[value])
@@ -74,12 +80,6 @@ def _write(value: Any, parts: list[str], depth: int) -> None:
         parts.append(int.__repr__(value))
     elif isinstance(value, float):
         parts.append(_number(value))
-    elif depth == 0:
-        raise NotCanonical(f"nested deeper than {STORED_DEPTH_MAX} levels")
-    elif isinstance(value, dict):
-        _write_object(value, parts, depth - 1)
-    elif isinstance(value, list | tuple):
-        _write_array(value, parts, depth - 1)
     else:
         raise NotCanonical(f"{type(value).__name__} is not a JSON type")
 

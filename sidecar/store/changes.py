@@ -27,7 +27,7 @@ class JournalChange(NamedTuple):
 
 @dataclass(slots=True)
 class Changes:
-    """The changes accumulated since the last notification.
+    """The changes of one transaction.
 
     Attributes:
         tasks: the tasks that were written to.
@@ -38,8 +38,8 @@ class Changes:
         urgent: a sidecar has to act, because a handoff was released or an inbox has a new item.
     """
 
-    tasks: list[str] = field(default_factory=list)
-    advanced: list[str] = field(default_factory=list)
+    tasks: set[str] = field(default_factory=set)
+    advanced: set[str] = field(default_factory=set)
     done: list[tuple[str, JournalChange]] = field(default_factory=list)
     foreign: bool = False
     urgent: bool = False

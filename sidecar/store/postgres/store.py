@@ -13,7 +13,7 @@ from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
 from sidecar.errors import StoreUnavailable
-from sidecar.ports import OnDeath, StoreOverview
+from sidecar.ports import StoreOverview
 from sidecar.records import (
     KeyRow,
     RenewalResult,
@@ -154,7 +154,7 @@ class PostgresLeases:
     """A ``ports.Leases``."""
 
     def __init__(self, table: SessionTable, wakeups: Wakeups) -> None:
-        self._table, self._wakeups = table, wakeups
+        self._table, self._wakeups, self.on_death = table, wakeups, wakeups.on_death
         self._thread = Threads(1, "store-sessions")
 
     async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
@@ -176,9 +176,6 @@ class PostgresLeases:
 
     async def row(self, session: str) -> SessionRow | None:
         return next((row for row, _ in await self._thread.run(self._table.rows, session)), None)
-
-    def on_death(self, listener: OnDeath) -> None:
-        self._wakeups.on_death(listener)
 
     async def release(self, session: Session) -> None:
         await self._thread.run(self._table.release, session.session)

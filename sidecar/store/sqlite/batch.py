@@ -359,6 +359,7 @@ class RowCache:
         space: the store's disk space.
 
     Attributes:
+        changes: what the current transaction has changed, to be reported once it is committed.
         declared: set by an operation that changes no handoff and may use the reserve, or that frees space.
     """
 
@@ -381,17 +382,13 @@ class RowCache:
         self._inbox_done: list[int] = []
         self._inbox_new: list[tuple[str, str, bytes]] = []
         self._due: dict[str, int] = {}
-        self._touched: dict[str, None] = {}
-        self._advanced: dict[str, None] = {}
-        self._done: list[tuple[str, JournalChange]] = []
-        self._urgent = False
+        self.changes = Changes()
         self.declared: Need | None = None
 
-    def begin(self, connection: sqlite3.Connection) -> bool:
+    def begin(self, connection: sqlite3.Connection) -> None:
         """Starts using a connection that has just begun its transaction.
 
-        Returns:
-            Whether another connection has committed since the last transaction. If so, the cache was cleared.
+        If another connection has committed since the last transaction, the cache is cleared.
         """
         self._connection = connection
         (version,) = connection.execute("PRAGMA data_version").fetchone()
@@ -407,7 +404,7 @@ class RowCache:
             if state.is_finished:  # finished handoffs get no more writes, so free their memory
                 self._states.pop(state.task, None)
         self._clear()
-        return changed
+        self.changes.foreign = changed
 
     def forget(self) -> None:
         """Drops all cached rows and pending writes, after a failed transaction or a reconnect."""
@@ -475,10 +472,10 @@ class RowCache:
             self._states[state.task] = state
         before = state.let_go
         state.view, state.terminal_seq, state.summary = view, terminal_seq, summary
-        self._urgent |= state.let_go and not before
+        self.changes.urgent |= state.let_go and not before
         self._dirty[id_] = state
-        self._touched[state.task] = None
-        self._done.append((state.task, JournalChange(cut_from, add, view.committed)))
+        self.changes.tasks.add(state.task)
+        self.changes.done.append((state.task, JournalChange(cut_from, add, view.committed)))
         if add:
             self._share(add, flat)
             self._entries += flat
@@ -556,20 +553,8 @@ class RowCache:
             self.connection.execute(f"DELETE FROM {table} WHERE handoff = ?", (state.id,))  # noqa: S608
         self._views.pop(state.id, None)
         state.view, state.task_view = view, None
-        self._done.append((state.task, JournalChange(1, (), 0)))
+        self.changes.done.append((state.task, JournalChange(1, (), 0)))
         self._dirty[state.id] = state
-
-    def mark_advanced(self, state: HandoffState) -> None:
-        """Records that a replicated append advanced the committed position, so that subscribers are notified."""
-        self._advanced[state.task] = None
-
-    def report_changes(self, changes: Changes, *, foreign: bool) -> None:
-        """Adds this transaction's changes to ``changes``. Call it after the commit."""
-        changes.tasks += self._touched
-        changes.advanced += self._advanced
-        changes.done += self._done
-        changes.foreign |= foreign
-        changes.urgent |= self._urgent
 
     def key(self, rows: Iterable[KeyRow]) -> None:
         """Queues an upsert of message keys."""
@@ -582,8 +567,8 @@ class RowCache:
         It waits there until the owner journals it and deletes it in the same transaction.
         """
         self._inbox_new.append((task, kind, body))
-        self._urgent = True
-        self._touched[task] = None
+        self.changes.urgent = True
+        self.changes.tasks.add(task)
         return 0
 
     def inbox_done(self, ids: Sequence[int]) -> None:

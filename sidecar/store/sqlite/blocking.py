@@ -22,7 +22,6 @@ from bridge.lifecycle.deadletter import is_open_dead_letter
 from bridge.lifecycle.work import IDLE_STATES, PRINCIPAL
 from sidecar.errors import StoreError, StoreUnavailable
 from sidecar.records import DeadlineRow, OrphanRow, RenewalResult, SessionRow, TaskView
-from sidecar.store.changes import Changes
 from sidecar.store.grouping import GroupCommit, Outcome
 from sidecar.store.sqlite import entries, retention
 from sidecar.store.sqlite.batch import RowCache
@@ -217,7 +216,7 @@ class DirectVoter:
                 outcomes = transactions.commit(batch)
         except Exception as error:  # noqa: BLE001 - every thread in the batch receives the error
             return transactions.fail_all(batch, error)
-        transactions.changes = Changes()  # workers have no subscribers; do not accumulate changes
+        transactions.changes.clear()  # workers have no subscribers; do not accumulate changes
         return outcomes
 
 

@@ -163,7 +163,7 @@ class ChangeNotifier:
         self._owners[task] = session
 
     @contextmanager
-    def watch(self, task: str, after: int) -> Iterator[None]:
+    def watch(self, task: str = "", after: int = 0) -> Iterator[None]:
         """Has the listeners notified when another process commits entries of a task after a position."""
         if address := self._addresses.get(self._owners.get(task, "")):
             self._mailbox.send(address, f"{_WAITING}{after} {self.address} {task}".encode())
@@ -193,10 +193,10 @@ class ChangeNotifier:
             return
         for task, change in changes.done:
             self._heads[task] = change.committed
-        notices: dict[str, list[str]] = {}
+        notices: dict[str, set[str]] = {}
         for task in changes.tasks:
             for address in self._followers.pop(task, ()):
-                notices.setdefault(address, []).append(task)
+                notices.setdefault(address, set()).add(task)
         if changes.urgent:
             notices = dict.fromkeys(self._peers, changes.tasks)
         for address, tasks in notices.items():

@@ -15,7 +15,6 @@ from typing import Any
 
 from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Lease, may_claim
 from sidecar.failpoints import reach
-from sidecar.ports import OnDeath
 from sidecar.records import RenewalResult, Session, SessionRow
 from sidecar.store.sqlite import wal
 from sidecar.store.sqlite.connection import (
@@ -307,6 +306,7 @@ class Sessions:
         # A dedicated thread, so that a renewal never queues behind other blocking work.
         self._thread = Threads(1, "store-sessions")
         self._deaths = DeathWatch(files.locks.wait)
+        self.on_death = self._deaths.on_death
         self._own_sessions: set[str] = set()
 
     async def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
@@ -337,10 +337,6 @@ class Sessions:
         self._wake.set_peers({row.session: row.address for row in live})
         self._deaths.watch(row.session for row in live if row.session not in self._own_sessions)
         return rows
-
-    def on_death(self, listener: OnDeath) -> None:
-        """Adds a listener that is called when another session's process dies."""
-        self._deaths.on_death(listener)
 
     async def row(self, session: str) -> SessionRow | None:
         """Returns one session, or None if it is unknown."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Sequence
-from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, Self
@@ -18,7 +17,7 @@ from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
 from sidecar.errors import StoreUnavailable
-from sidecar.ports import Leases, OnChange, Voter
+from sidecar.ports import Leases, Voter
 from sidecar.records import IdleTask
 from sidecar.store.changes import Changes, TailCache, cut
 from sidecar.store.grouping import OPERATION_BYTES
@@ -60,6 +59,7 @@ class SqliteStore(Reads, SingleVoterPlacement):
         self.recent = TailCache()
         self.writer = Writer(path, boot, self._on_commit, replaceable=alone)
         self.wake.request_poll = self.writer.request_poll
+        self.on_change, self.watch = self.wake.on_change, self.wake.watch
         self.voter: Voter = SqlVoter(
             self.writer, self, holder_blocks or (lambda holder, _: files.blocks(holder)), alone=alone
         )
@@ -176,10 +176,6 @@ class SqliteStore(Reads, SingleVoterPlacement):
         await retention.carry_out(self.writer, retention.erase_op(tombstone))
         return ()
 
-    def on_change(self, listener: OnChange) -> None:
-        """Registers a callback that receives the ids of changed tasks."""
-        self.wake.on_change(listener)
-
     async def latest(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
         """Returns committed entries from the local file, using the cache of recent entries when possible."""
         found = self.recent.since(task, after, limit)
@@ -193,10 +189,6 @@ class SqliteStore(Reads, SingleVoterPlacement):
         if found:
             self.wake.written_by(task, found[-1].fence.session)
         return found
-
-    def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
-        """Returns a context in which new entries of a task are reliably noticed; see ``ChangeNotifier.watch``."""
-        return self.wake.watch(task, after)
 
 
 class StoreFiles(NamedTuple):

@@ -423,5 +423,5 @@ def _apply_replicated(
         rows.put(state, view, plan.add, plan.cut_from)
     rows.apply_metadata(state, append.fence, append.after_seq + len(append.entries), append_metadata)
     if view.committed > before.committed:
-        rows.mark_advanced(state)
+        rows.changes.advanced.add(state.task)
     return appended

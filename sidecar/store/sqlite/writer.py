@@ -129,13 +129,13 @@ class Transactions:
 
     Attributes:
         commits: the total since creation.
-        changes: the changes of recent commits. The caller takes them and sends the notifications.
+        changes: those of each recent commit. The caller takes them and sends the notifications.
     """
 
     def __init__(self, path: Path, boot: str, *, replaceable: bool = True) -> None:
         self.commits = 0
         self._halted: BaseException | None = None
-        self.changes = Changes()
+        self.changes: list[Changes] = []
         self._path, self._space = path, Space(path)
         self._rows = RowCache(boot, self._space)
         self._connection: sqlite3.Connection | None = None
@@ -240,7 +240,7 @@ class Transactions:
         try:
             self._file_guard.on_begin()
             self._space.on_begin(connection, self._file_guard.log)
-            foreign = rows.begin(connection)
+            rows.begin(connection)
             for operation in batch:
                 try:
                     outcomes.append(Outcome(operation(rows)))
@@ -262,7 +262,7 @@ class Transactions:
         reach("store.after_commit")
         self._file_guard.check(connection)  # never acknowledge a write that went to a removed WAL
         self.commits += 1
-        rows.report_changes(self.changes, foreign=foreign)
+        self.changes.append(rows.changes)
         self._space.after_commit(connection, self._file_guard.log)
         return outcomes
 
@@ -357,7 +357,7 @@ class Writer:
                 accepting = self._collect(self._queue.get())
                 if not self._backlog:
                     if transactions.others_wrote():
-                        transactions.changes.foreign = True
+                        transactions.changes.append(Changes(foreign=True))
                         self._answer([], [])
                     continue
             outcomes: list[Outcome] = []
@@ -381,11 +381,12 @@ class Writer:
         return True
 
     def _answer(self, batch: list[_Queued], outcomes: list[Outcome]) -> None:
-        changes, self._transactions.changes = self._transactions.changes, Changes()
+        changes, self._transactions.changes = self._transactions.changes, []
         with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
             self._loop.call_soon_threadsafe(self._resolve, batch, outcomes, changes)
 
-    def _resolve(self, batch: list[_Queued], outcomes: list[Outcome], changes: Changes) -> None:
-        self._committed(changes)
+    def _resolve(self, batch: list[_Queued], outcomes: list[Outcome], changes: list[Changes]) -> None:
+        for each in changes:
+            self._committed(each)
         self._pending.on_completed(len(batch))
         self._buffer.resolve(batch, outcomes)

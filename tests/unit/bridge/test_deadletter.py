@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from bridge.journal import Kind
-from bridge.lifecycle.deadletter import dead_letter_info, settled_by
+from bridge.lifecycle.deadletter import dead_letter_info, is_open_dead_letter, settled_by
 from bridge.lifecycle.work import GROUP
 from tests.unit.bridge.support.journals import journal
 
@@ -47,3 +47,10 @@ def test_a_dead_letter_records_its_resolver() -> None:
     word = {"by": "ada", "retried": "t2"}
     assert settled_by(journal(*lost, (K.RESOLVED, word), K.ANSWERED)) == word
     assert settled_by([]) is None
+
+
+def test_a_dead_letter_is_open_until_it_is_settled() -> None:
+    lost = (*BEGUN, (K.FAILED, {"reason": "x"}))
+    assert is_open_dead_letter(journal(*lost))
+    assert not is_open_dead_letter(journal(*lost, (K.RESOLVED, {"by": "ada"})))
+    assert not is_open_dead_letter(journal(*BEGUN, K.COMPLETED))
