@@ -89,8 +89,8 @@ def test_threads_share_disk_writes(where: Path) -> None:
             thread.join()
         assert [status(store, each)["result"] for each in handoffs] == handoffs
         assert isinstance(store.voter, DirectVoter)
-        assert store.voter.commits < 8 * 42
-        assert store.voter._transactions.changes.tasks == [], "something adds up with every checkpoint"
+        assert store.voter._transactions.commits < 8 * 42
+        assert store.voter._transactions.changes == [], "something adds up with every checkpoint"
 
 
 def test_a_store_is_not_used_beyond_its_process_or_its_end(where: Path) -> None:
