@@ -123,7 +123,8 @@ recording:
   --record-except HOST  let calls to this host pass unrecorded
   --no-record           record nothing: a re-run repeats every call
   --record NAME=URL     without a COMMAND: record the calls to this URL
-
+  --record-port PORT    loopback port of the recording proxy (default: 8475;
+                        with a COMMAND, a free one if that is taken)
 clients:
   --port PORT           port for A2A clients (default: 8470)
   --host HOST           address to listen on (default: 127.0.0.1)
@@ -466,7 +467,10 @@ docs/reference/options.md describes the cost of smaller and larger values for ea
 
 def _send_parser(commands: Actions) -> None:
     text = "send a message to a running sidecar, and print the answer as it arrives"
-    epilog = "progress goes to standard error. Exit codes: 0 the task completed or waits for a reply, 1 it did not"
+    epilog = (
+        "the task's id and its progress go to standard error. Exit codes: 0 the task completed or waits for a "
+        "reply, 1 it did not"
+    )
     parser = add_command(commands, "send", text, epilog)
     parser.add_argument("text", metavar="TEXT", type=utf8_text, help="the message")
     parser.add_argument("--url", default="", help="the sidecar's address, instead of --host and --port")
@@ -483,7 +487,7 @@ def _send_parser(commands: Actions) -> None:
     )  # fmt: skip
     texts = {
         "host": CLIENT_OPTIONS["host"], "port": "the sidecar's port for clients",
-        "config": "the sidecar's TOML file",
+        "config": "the sidecar's TOML file", "store.url": "the sidecar's store, read to notice a review",
         "tls.ca_file": "file with the CA of the sidecar's certificate",
         "tls.cert_file": "file with a client certificate, if the sidecar requires one",
         "tls.key_file": CLIENT_OPTIONS["tls.key_file"],

@@ -1,7 +1,8 @@
 """``dhp-sidecar send``: sends one message to a sidecar, and prints the answer as text while it arrives.
 
 The answer goes to standard output and everything else to standard error. If the connection breaks, the command
-subscribes to its task again, so it also outlasts a restart of the sidecar.
+subscribes to its task again, so it also outlasts a restart of the sidecar. A2A does not show a review to a
+client, so the command looks for one in the store while its task is silent.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import TextIO
 
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED
 from bridge.jsontext import write
+from bridge.lifecycle.states import State
 from sidecar.agent import AgentSettings, HttpAgentLink
 from sidecar.agent.address import without_queries
 from sidecar.config import WILDCARDS, Config
@@ -31,6 +33,8 @@ from sidecar.runtime.notices import NOT_BEGUN
 RETRY_S = 0.1
 QUIET_S = 3.0
 """A wait that is shorter than this is not mentioned."""
+UNEXPLAINED_S = 30.0
+"""After this long a silence, a review is named as a possible cause if the store does not have the task."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +54,7 @@ class Printer:
 
     Attributes:
         task, state: the task's id and its last state; "" while unknown.
+        event_at: the monotonic time of the last event, or of the start.
     """
 
     def __init__(self, out: TextIO, err: TextIO) -> None:
@@ -58,16 +63,20 @@ class Printer:
         self._current = self._last_note = ""
         self._line_open = False
         self.task = self.state = ""
+        self.event_at = time.monotonic()
 
     def event(self, event: Json) -> None:
         """Prints what is new in a StreamResponse."""
+        self.event_at = time.monotonic()
         if (message := event.get("message")) is not None:
             self._answer("", _text_of(message))
             self.state = COMPLETED
         elif (update := event.get("artifactUpdate")) is not None:
             self._artifact(update.get("artifact") or {}, append=bool(update.get("append")))
         elif (task := event.get("task") or event.get("statusUpdate")) is not None:
-            self.task = task.get("id") or task.get("taskId") or self.task
+            if not self.task and (task_id := task.get("id") or task.get("taskId")):
+                self.task = task_id
+                self.note(f"dhp-sidecar: task {task_id}")
             for artifact in task.get("artifacts") or ():
                 self._artifact(artifact, append=False)
             self._status(task.get("status") or {})
@@ -142,7 +151,7 @@ def run(config: Config, request: Request) -> int:
     printer = Printer(sys.stdout, sys.stderr)
     logging.disable()  # the link's warnings are about an agent
     try:
-        asyncio.run(_Sender(request, tls, printer).send())
+        asyncio.run(_Sender(request, tls, printer).send(config.store.url))
     except KeyboardInterrupt:
         if printer.task:
             printer.note(f"dhp-sidecar: the task goes on; see dhp-sidecar show {printer.task[:8]}")
@@ -159,6 +168,33 @@ def run(config: Config, request: Request) -> int:
     return 0
 
 
+async def report_reviews(printer: Printer, store: str) -> None:
+    """Says once in each silence that the task waits for a review, or that it may. Runs until it is cancelled."""
+    explained_at = None
+    while True:
+        await asyncio.sleep(QUIET_S / 3)
+        since = printer.event_at
+        if (silent_s := time.monotonic() - since) < QUIET_S or since == explained_at:
+            continue
+        state = await asyncio.to_thread(_stored_state, store, printer.task) if printer.task else ""
+        if state == State.REVIEW:
+            printer.note(f"dhp-sidecar: the task waits for a review: dhp-sidecar review show {printer.task[:8]}")
+            explained_at = since
+        elif not state and silent_s >= UNEXPLAINED_S:
+            hint = "if the task waits for a review, dhp-sidecar review list shows it on the sidecar's host"
+            printer.note(f"dhp-sidecar: no output for {silent_s:.0f} s; {hint}")
+            explained_at = since
+
+
+def _stored_state(store: str, task: str) -> str:
+    """Returns the state of a task's handoff, or "" if the store cannot be read or does not have the task."""
+    from sidecar.ops.readonly import open_journals  # noqa: PLC0415 - the store's libraries
+
+    with suppress(SidecarError), open_journals(store) as reader:
+        return view.state if (view := reader.view(task)) else ""
+    return ""
+
+
 class _Sender:
     def __init__(self, request: Request, tls: TlsFiles, printer: Printer) -> None:
         self._request, self._printer = request, printer
@@ -168,12 +204,14 @@ class _Sender:
         self._headers = {"authorization": authorization} if authorization else {}
         self._waiting_since, self._wait_announced = time.monotonic(), False
 
-    async def send(self) -> None:
+    async def send(self, store: str) -> None:
+        reporting = asyncio.create_task(report_reviews(self._printer, store))
         try:
             await self._deliver()
             while self._printer.state not in ENDS_STREAM:
                 await self._follow_again()
         finally:
+            reporting.cancel()
             await self._link.close()
 
     async def _deliver(self) -> None:

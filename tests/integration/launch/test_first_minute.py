@@ -102,7 +102,7 @@ async def test_send_waits_for_the_start_and_outlasts_a_kill_of_the_sidecar(stage
     stage.go()
     sidecar.start()
     assert await send.exited() == 0
-    assert re.sub(r"dhp-sidecar: waiting.*\n", "", send.log.read_text()) == "light: hold on\n"
+    assert re.sub(r"dhp-sidecar: (waiting|task) .*\n", "", send.log.read_text()) == "light: hold on\n"
 
     failed = command("send", "--port", sidecar.port, "fail")
     assert await failed.exited() == 1
@@ -118,6 +118,22 @@ async def test_send_replies_to_a_task_that_asks(stage, command):
     [task] = re.findall(r"send --task (\S+)", asked.log.read_text())
     assert await command("send", "--url", sidecar.url, "--task", task, "yes").exited() == 0
     assert (await stage.task(sidecar, task))["status"]["state"] == "TASK_STATE_COMPLETED"
+
+
+async def test_send_names_its_task_and_says_that_it_waits_for_a_review(stage, launch, agent, command):
+    sidecar = launch(agent, "--config", stalling(stage))
+    send = command("send", "--url", sidecar.url, "--store", stage.store_url, "hold on")
+    await wait_for(lambda: "the task waits for a review" in send.log.read_text())
+    [task] = await stage.task_ids()
+    assert f"dhp-sidecar: task {task}" in send.lines()
+    assert "review" in await stage.kinds(task)
+    assert send.alive
+
+
+def stalling(stage):
+    """Returns a configuration under which a run that is silent for a second goes to review."""
+    (file := stage.directory / "stalling.toml").write_text("agent.progress_limit_s = 1\n")
+    return file
 
 
 def test_send_says_what_to_start(capsys):
@@ -145,6 +161,7 @@ def test_the_help_of_run_fits_two_screens_and_help_all_has_the_rest(capsys):
     assert max(map(len, short.splitlines())) < 80
     assert set(re.findall(r"--[a-z-]+", short)) <= {"--help-all", *(row.flag for row in OPTIONS)}
     assert all((row.flag or row.name) in whole for row in OPTIONS)
+    assert re.search(rf"--record-port PORT .* recording proxy \(default: {Config().record.port}", short)
 
 
 @pytest.mark.parametrize(

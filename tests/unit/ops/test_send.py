@@ -1,7 +1,10 @@
 """How ``dhp-sidecar send`` prints a task's events."""
 
+import asyncio
 from io import StringIO
 
+from sidecar.testing import wait_for
+from sidecar.tools import send
 from sidecar.tools.send import Printer
 
 
@@ -38,7 +41,7 @@ def test_progress_stays_out_of_the_answer_and_a_repeated_answer_is_printed_once(
 
 def test_a_snapshot_adds_only_what_is_new():
     snapshot = {"task": {"id": "t", "artifacts": [chunk("one two")["artifactUpdate"]["artifact"]]}}
-    assert printed(chunk("one "), snapshot, chunk("other", "b")) == ("one two\nother\n", "")
+    assert printed(chunk("one "), snapshot, chunk("other", "b")) == ("one two\nother\n", "dhp-sidecar: task t\n")
 
 
 def test_a_replaced_answer_is_announced_and_printed_whole():
@@ -54,3 +57,19 @@ def test_data_and_files_become_text():
 def test_only_a_terminal_is_protected_from_control_characters():
     assert printed(chunk("a\tb\x1b[2J"))[0] == "a\tb\x1b[2J\n"
     assert printed(chunk("a\tb\x1b[2J"), kind=Terminal)[0] == "a\tb\\x1b[2J\n"
+
+
+def test_the_id_is_printed_once_and_before_any_progress():
+    working = status("WORKING", "thinking")["statusUpdate"] | {"taskId": "t"}
+    assert printed({"statusUpdate": working}, {"task": {"id": "t"}}) == ("", "dhp-sidecar: task t\nthinking\n")
+
+
+async def test_without_the_store_a_long_silence_names_a_review_as_a_possible_cause(tmp_path, monkeypatch):
+    monkeypatch.setattr(send, "QUIET_S", 0.01)
+    monkeypatch.setattr(send, "UNEXPLAINED_S", 0.05)
+    printer = Printer(StringIO(), err := StringIO())
+    printer.event({"task": {"id": "t"}})
+    reporting = asyncio.create_task(send.report_reviews(printer, f"sqlite:///{tmp_path}/none.db"))
+    await wait_for(lambda: "dhp-sidecar review list" in err.getvalue())
+    reporting.cancel()
+    assert not [*tmp_path.iterdir()]
