@@ -25,7 +25,6 @@ from sidecar.console import CommandParser, Parser, duration, ended, positive, ut
 from sidecar.errors import ConfigError, SidecarError
 from sidecar.ops.arguments import (
     CLIENT_OPTIONS,
-    STORE_OPTIONS,
     TASK_HELP,
     Actions,
     add_backup,
@@ -35,6 +34,8 @@ from sidecar.ops.arguments import (
     add_drain,
     add_options,
     add_orders,
+    add_store_command,
+    all_arguments,
 )
 from sidecar.ops.arguments import COMMANDS as ABOUT_TASKS
 from sidecar.ops.certs import add_certs, make_certs
@@ -196,7 +197,7 @@ def dispatch(arguments: Sequence[str], env: Mapping[str, str]) -> int:
     if unknown and args.command == "run" and not unknown[0].startswith("-"):
         raise ConfigError(f"unrecognized argument {unknown[0]}", f"the agent's command follows --: {_RUN_EXAMPLE}")
     if unknown:
-        raise ConfigError(f"unrecognized argument {unknown[0]}", _suggest(unknown[0]))
+        raise ConfigError(f"unrecognized argument {unknown[0]}", _suggest(unknown[0], parser))
     if args.command == "version" or args.version:
         print(f"dhp-sidecar {sidecar.__version__}")
         return 0
@@ -228,7 +229,7 @@ def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[st
 def _with_config(
     args: argparse.Namespace, config: Config, arguments: Sequence[str], env: Mapping[str, str]
 ) -> int:
-    handlers = {"drain": drain, "console": console, "send": send, "test": test}
+    handlers = {"drain": drain, "console": console, "send": send}
     if args.command in handlers:
         return handlers[args.command](args, config)
     if args.command == "exec":
@@ -282,15 +283,6 @@ def send(args: argparse.Namespace, config: Config) -> int:
     return tool.run(config, tool.Request(args.text, url, *ids, args.authorization_file, args.wait))
 
 
-def test(args: argparse.Namespace, config: Config) -> int:
-    """Runs exported tasks against an agent."""
-    from sidecar.ops.inspect import CommandOutput  # noqa: PLC0415
-    from sidecar.tools.regression.command import run as compare  # noqa: PLC0415 - the server's libraries
-
-    screen = CommandOutput(sys.stdout, sys.stdout.buffer, _colour(config))
-    return compare(screen, config, [*map(Path, args.files)], args.timeout)
-
-
 def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
     """Runs one of the operator's commands that print text or JSON."""
     from sidecar.ops import readonly, tasks  # noqa: PLC0415 - prometheus, SQLAlchemy: not for --help
@@ -299,6 +291,10 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
     screen = CommandOutput(sys.stdout, sys.stdout.buffer, _colour(config), getattr(args, "json", False))
     if args.command in ABOUT_TASKS:
         return tasks.run_task_command(screen, config, args, partial(_directly, config))
+    if args.command == "test":
+        from sidecar.tools.regression.command import run as compare  # noqa: PLC0415 - the server's libraries
+
+        return compare(screen, config, [*map(Path, args.files)], args.timeout)
     if args.command == "purge":
         return tasks.purge(screen, config, args.older_than)
     if args.command == "cluster":
@@ -335,7 +331,7 @@ def console(args: argparse.Namespace, config: Config) -> int:
         return 0
     from sidecar.ops.web import command  # noqa: PLC0415
 
-    return command.run(config, args.console_port, lambda order: _directly(config, order))
+    return command.run(config, args.console_port, partial(_directly, config))
 
 
 def drain(args: argparse.Namespace, config: Config) -> int:
@@ -370,7 +366,7 @@ def build() -> Parser:
     _exec_parser(commands)
     _doctor_parser(commands)
     add_console(commands)
-    listing = _add_store_command(commands, "tasks", "list tasks, newest first")
+    listing = add_store_command(commands, "tasks", "list tasks, newest first")
     listing.add_argument(
         "--limit", type=positive, default=50, metavar="N", help="maximum number of tasks (default: 50)"
     )
@@ -381,16 +377,16 @@ def build() -> Parser:
     listing.add_argument(
         "--untold", action="store_true", help="list webhooks with undelivered events, and the reason"
     )
-    show_parser = _add_store_command(commands, "show", "show one task's journal as a timeline")
+    show_parser = add_store_command(commands, "show", "show one task's journal as a timeline")
     show_parser.epilog = "docs/reference/glossary.md explains the terms (fence, claimed, bound, orphaned, ...)"
     show_parser.add_argument("task", metavar="TASK", help=TASK_HELP)
     show_parser.add_argument(
         "--all", action="store_true", help="print one line per entry, without grouping repeated output"
     )
-    calls_parser = _add_store_command(commands, "calls", "list a task's calls to models and tools, or show one")
+    calls_parser = add_store_command(commands, "calls", "list a task's calls to models and tools, or show one")
     calls_parser.add_argument("task", metavar="TASK", help=TASK_HELP)
     calls_parser.add_argument("step", metavar="STEP", nargs="?", default="", help="one call, such as call-12")
-    verify_parser = _add_store_command(
+    verify_parser = add_store_command(
         commands, "verify", "check hashes, transitions and stored views; changes nothing"
     )
     verify_parser.add_argument(
@@ -404,14 +400,14 @@ def build() -> Parser:
         "evidence": "print one task's history as a JSON document",
         "replay": "rebuild the events that a task's clients received from its journal, as JSON Lines",
     }.items():
-        export_parser = _add_store_command(commands, name, text, json=False)
+        export_parser = add_store_command(commands, name, text, json=False)
         export_parser.add_argument("task", metavar="TASK", help=TASK_HELP)
-    files_parser = _add_store_command(commands, "files", "write a task's saved files to a directory", json=False)
+    files_parser = add_store_command(commands, "files", "write a task's saved files to a directory", json=False)
     files_parser.add_argument("task", metavar="TASK", help=TASK_HELP)
     files_parser.add_argument("into", metavar="DIRECTORY", type=path_argument, help="a new or empty directory")
     files_parser.add_argument("--step", default="", help="a step that show lists, or call-N (default: the newest)")
     add_orders(commands)
-    purge_parser = _add_store_command(commands, "purge", "delete workers' finished handoffs", PURGE_MORE, PURGE)
+    purge_parser = add_store_command(commands, "purge", "delete workers' finished handoffs", PURGE_MORE, PURGE)
     purge_parser.add_argument(
         "--older-than",
         metavar="DAYS",
@@ -537,7 +533,7 @@ def _exec_parser(commands: Actions) -> None:
 
 
 def _migrate_parser(commands: Actions) -> None:
-    parser = _add_store_command(
+    parser = add_store_command(
         commands, "migrate", "create or upgrade the store's schema, or copy SQLite into Postgres"
     )
     parser.epilog = "docs/reference/postgres.md describes the privileges, and the move from SQLite"
@@ -580,30 +576,16 @@ def _token_parser(commands: Actions) -> None:
     add_options(parser, ("auth.token_file", "config"))
 
 
-def _add_store_command(
-    commands: Actions, name: str, text: str, epilog: str = "", about: str = "", *, json: bool = True
-) -> argparse.ArgumentParser:
-    parser = add_command(commands, name, text, epilog, about)
-    add_options(parser, STORE_OPTIONS)
-    if json:
-        parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
-    return parser
-
-
 def _colour(config: Config) -> bool:
     return sys.stdout.isatty() and config.log.colour != "never"
 
 
-def _suggest(unknown: str) -> str:
+def _suggest(unknown: str, parser: Parser) -> str:
     name = unknown.split("=", 1)[0]
     if not name.startswith("-"):
         return "see dhp-sidecar --help"
     names = {row.flag or row.name: row for row in OPTIONS}
-    extra = (
-        "--json", "--limit", "--state", "--all", "--idle", "--untold", "--file", "--lost", "--yes", "--older-than",
-        "--console", "--linger", "--send", "--wait", "--sql", "--from", "--help", "--help-all", "--url", "--task",
-        "--context", "--keep-majority", "--install",
-    )  # fmt: skip
+    extra = [flag for each in all_arguments(parser) for flag in each.option_strings if flag.startswith("--")]
     by_spelling = {
         candidate.lstrip("-").replace(".", "-").replace("_", "-"): candidate for candidate in (*names, *extra)
     }

@@ -1,4 +1,4 @@
-"""Helpers shared by all commands: argument types, error reporting and exit codes."""
+"""Helpers shared by all commands: argument types, error reporting, exit codes and text for terminals."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ EXIT_USAGE, EXIT_STORE, EXIT_NOT_FOUND, EXIT_INTERRUPTED, EXIT_PIPE = 2, 3, 4, 1
 REASON_MAX = 2000
 """The maximum length, in characters, of the reason that an operator gives for an order."""
 
+BOLD, DIM, RED, GREEN, YELLOW, CYAN = "1", "2", "31", "32", "33", "36"
 CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _DATABASE_PASSWORD = re.compile(r"(?i:(postgres\S*://[^:/\s]*:))(?!PASSWORD@)\S*(?=@)|([?&]password=)\S+")
 
@@ -169,6 +170,22 @@ def duration(text: str, unit: str = "s") -> float:
 def harmless(text: str) -> str:
     """Escapes the characters that a terminal would act on, or that would reorder or split a line."""
     return CONTROL.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+def visible(text: str, longest: int = 60) -> str:
+    """Returns the text with unprintable characters escaped, truncated to ``longest`` characters."""
+    clean = "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
+    return clean if len(clean) <= longest else clean[: longest - 1] + "…"
+
+
+def paint(text: str, colour: str, *, on: bool) -> str:
+    """Returns the text in a terminal colour if ``on``, otherwise unchanged."""
+    return f"\x1b[{colour}m{text}\x1b[0m" if on and colour else text
+
+
+def counted(number: int, one: str, plural: str = "") -> str:
+    """Returns a number with its noun, such as "1 call" or "1,200 calls"."""
+    return f"{number:,} {one if number == 1 else plural or one + 's'}"
 
 
 def print_line(text: str) -> None:

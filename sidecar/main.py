@@ -35,7 +35,7 @@ from sidecar.cluster.workers import ClusterWorkStore
 from sidecar.config import WILDCARDS, Config, peer_secrets
 from sidecar.config.keys import KeyRing
 from sidecar.config.local_token import LocalToken
-from sidecar.config.options import is_loopback
+from sidecar.config.options import authority, is_loopback
 from sidecar.errors import AgentExited, ConfigError, DeclaredLost, StoreError
 from sidecar.front import Front, FrontSettings
 from sidecar.front.auth import authenticator_of
@@ -50,10 +50,10 @@ from sidecar.net.egress import AllowList
 from sidecar.net.hosts import only_known_hosts
 from sidecar.net.server import REUSE_S, App, ClientLimits, Server, bind, server
 from sidecar.ops import readiness
-from sidecar.ops.control import ClusterEndpointDeps, control_app
+from sidecar.ops.control import control_app
 from sidecar.ops.drain import DrainOrder
 from sidecar.ops.operators import Operators
-from sidecar.ops.orders import CarryOut
+from sidecar.ops.orders import CarryOut, ClusterEndpointDeps
 from sidecar.ops.production import ProductionCheck
 from sidecar.ops.readiness import Conditions, NotReady
 from sidecar.ops.web.mount import PEER_REQUEST, ClusterAccess, ConsoleDeps, LazyConsole
@@ -216,13 +216,11 @@ class Sidecar:
         settings = FrontSettings.from_config(
             config, signatures, authenticator, gateway_tokens, follows_host=follows_host
         )
-        settings = replace(settings, check_requirement=self.requirement.check)
-        self.front = Front(
-            self.tasks,
-            AgentGate(self.link),
-            replace(settings, exposure=self.exposure, tracing=self.tracing, clients=self.client_limits),
-            self.metrics,
-        )
+        settings = replace(
+            settings, check_requirement=self.requirement.check, exposure=self.exposure, tracing=self.tracing,
+            clients=self.client_limits,
+        )  # fmt: skip
+        self.front = Front(self.tasks, AgentGate(self.link), settings, self.metrics)
         description = "transactions that this process has committed; each is one fsync"
         self.metrics.watch("store_commits_total", description, lambda: store.commits)
         description = "failovers of the database that this process has found to have lost acknowledged commits"
@@ -232,24 +230,16 @@ class Sidecar:
         self.metrics.watch("ready", "1 if /readyz answers 200", lambda: not self.reasons_not_ready())
         self.metrics.watch("tasks_running", "tasks at work at this sidecar's agent", lambda: self.scheduler.load)
         self.idle = IdleTaskMonitor(self.env, self.lease, self.peers, store, self.ownership)
-        cluster_gauges = cluster.report.gauges() if cluster is not None else ()
         self.disk = disk_watch(cluster.store.local if cluster else store, config.store.bytes_max)
-        disk_gauges = self.disk.gauges() if self.disk else ()
-        for gauge in (
-            *self.link.gauges(),
-            *self.idle.gauges(),
-            *self.backlog.gauges(),
-            *cluster_gauges,
-            *disk_gauges,
-        ):
-            self.metrics.watch(*gauge)
+        for part in (self.link, self.idle, self.backlog, cluster.report if cluster else None, self.disk):
+            for gauge in part.gauges() if part is not None else ():
+                self.metrics.watch(*gauge)
         # An order does not wait for open responses: they need no agent, and the signal's drain waits for them.
         self.drain_order = DrainOrder(partial(self.drainer.drain, lambda: 0))
         self.worker_api = WorkerApi(
             ClusterWorkStore(self.lease, self.peers, cluster) if cluster else config.store.url
         )
         self._background = BackgroundTasks()
-        self._scraped_at: float | None = None
         store.on_change(self._store_changed)
         store.sessions.on_death(self.sweep_requested.set)
 
@@ -357,10 +347,6 @@ class Sidecar:
         found += filter(None, [self.requirement.operators_problem] if self.config.control_port else [])
         return found + (self.disk.warnings if self.disk else [])
 
-    def note_scrape(self) -> None:
-        """Notes that the metrics were read."""
-        self._scraped_at = time.monotonic()
-
     def production_check(self) -> ProductionCheck:
         """Creates the check behind ``doctor --production``."""
         config = self.config
@@ -372,7 +358,7 @@ class Sidecar:
         def shares_user() -> bool:
             return bool(config.command) or runs_as_this_user(config.agent.url)
 
-        return ProductionCheck(config, self.reasons_not_ready, replicas, lambda: self._scraped_at, shares_user)
+        return ProductionCheck(config, self.reasons_not_ready, replicas, self.metrics, shares_user)
 
     def orders(self) -> CarryOut:
         """Creates the handler for operators' orders about tasks."""
@@ -512,12 +498,12 @@ class Sidecar:
 
 def _limit_memory(config: Config, scheduler: RunScheduler, metrics: Metrics) -> ClientLimits:
     """Configures the memory budget and its metrics, and returns the limits on clients."""
-    budget, front, observer = memory.budget, config.front, metrics
+    budget, front = memory.budget, config.front
     if (limit := memory.effective_limit(config.memory.bytes_max)) < config.memory.bytes_max:
         log.info("the cgroup's memory limit lowers the memory budget to %d MiB", limit >> 20)
     budget.configure(
         limit, config.memory.wait_s, memory.resident_meter(), lambda: not scheduler.load,
-        lambda: observer.count("memory.refusals"),
+        lambda: metrics.count("memory.refusals"),
     )  # fmt: skip
     metrics.watch("memory_budget_bytes", "size of the memory budget", lambda: budget.limit)
     metrics.watch("memory_reserved_bytes", "memory reserved by operations in progress", lambda: budget.reserved)
@@ -526,7 +512,7 @@ def _limit_memory(config: Config, scheduler: RunScheduler, metrics: Metrics) -> 
     metrics.watch("memory_reruns_waiting", "re-runs that wait for memory", lambda: scheduler.reruns.waiting)
     return ClientLimits(
         front.connections_max, front.body_timeout_s, front.reader_timeout_s,
-        lambda reason: observer.count("connections_dropped", reason=reason),
+        lambda reason: metrics.count("connections_dropped", reason=reason),
     )  # fmt: skip
 
 
@@ -564,13 +550,8 @@ async def serve(  # noqa: PLR0915
     bound = replace(config, control_port=control.getsockname()[1]) if control else config
     proxy = ProxyServer(bound, os.environ) if config.recording else None
     port, metrics = listener.getsockname()[1], Metrics()
-    host, follows_host = (
-        f"[{config.host.strip('[]')}]" if ":" in config.host else config.host,
-        not config.public_url,
-    )
-    config = replace(
-        config, port=port, public_url=config.public_url or f"{config.tls.scheme('a2a')}://{host}:{port}"
-    )
+    own_url, follows_host = f"{config.tls.scheme('a2a')}://{authority(config.host, port)}", not config.public_url
+    config = replace(config, port=port, public_url=config.public_url or own_url)
     peers = bind(config.peer_host, config.peer_port, "the peer server") if config.peer_urls else None
     announced = replace(config, public_url=await session_url(config, listener))
     store, session, cluster = await open_store_and_session(announced, metrics, HostClock(), peers)
@@ -594,14 +575,7 @@ async def serve(  # noqa: PLR0915
         routes = [*sidecar.drain_order.routes(operators), *console.routes(), *sidecar.worker_api.routes(operators)]
         routes += sidecar.production_check().routes(operators)
         app = control_app(
-            sidecar,
-            metrics,
-            sidecar.orders(),
-            operators,
-            cluster_deps,
-            insecure=config.insecure,
-            routes=routes,
-            on_scrape=sidecar.note_scrape,
+            sidecar, metrics, sidecar.orders(), operators, cluster_deps, insecure=config.insecure, routes=routes
         )
         servers.append((listen(only_known_hosts(app, config.host_names), config.tls_of("control")), control))
     loop = asyncio.get_running_loop()
@@ -708,12 +682,12 @@ def _greet(
     """Logs the few lines that a person needs after the start."""
     lines = [*first, f"clients call {config.public_url}"]
     if control is not None:
-        host = urlsplit(config.public_url).hostname if config.host in WILDCARDS else config.host.strip("[]")
+        host = urlsplit(config.public_url).hostname if config.host in WILDCARDS else config.host
         if query := operators.link_query():  # the local token works only at loopback
             host = "localhost" if config.host in WILDCARDS else host
-        address, port = f"[{host}]" if ":" in (host or "") else host, control.getsockname()[1]
+        address = authority(host or "", port := control.getsockname()[1])
         at_terminal = sys.stderr.isatty()  # others may read a log
-        link = f"{config.tls.scheme('control')}://{address}:{port}/console{query if at_terminal else ''}"
+        link = f"{config.tls.scheme('control')}://{address}/console{query if at_terminal else ''}"
         lines.append(f"the console is at {link}")
         if query and not at_terminal:
             lines.append(f"for a link that logs in, run: dhp-sidecar console --link --control-port {port}")
@@ -745,9 +719,7 @@ async def _close(
         each.force_exit = at_once
     timeout_s = 0 if at_once else CLOSE_PART_S
     await asyncio.wait(work[-len(servers) :], timeout=CLOSE_PART_S)
-    for task in work:
-        task.cancel()
-    await asyncio.gather(*work, return_exceptions=True)
+    await background.cancel_and_wait(*work)
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await sidecar.front.close()

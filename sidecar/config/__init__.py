@@ -24,7 +24,9 @@ from urllib.parse import urlsplit
 from bridge.calls.ledger import FILES_TARGET
 from sidecar.config.callers import AuthOptions, LimitOptions
 from sidecar.config.options import (
+    LOOPBACK_FOR_WILDCARD,
     Option,
+    authority,
     build,
     from_env,
     from_file,
@@ -617,8 +619,7 @@ class Config:
     @property
     def grpc_address(self) -> str:
         """The ``host:port`` that gRPC clients call."""
-        host = urlsplit(self.public_url).hostname or ""
-        return self.public_grpc or f"{f'[{host}]' if ':' in host else host}:{self.grpc_port}"
+        return self.public_grpc or authority(urlsplit(self.public_url).hostname or "", self.grpc_port)
 
     @property
     def host_names(self) -> tuple[str, ...]:

@@ -19,6 +19,7 @@ from typing import NamedTuple, Self
 from urllib.parse import quote, unquote_to_bytes
 
 from sidecar.config import Config
+from sidecar.config.options import LOOPBACK_FOR_WILDCARD
 from sidecar.config.paths import state_home
 from sidecar.config.workspace import CONTEXT
 
@@ -26,7 +27,6 @@ log = logging.getLogger(__name__)
 
 HEADER = "dhp-token-file"
 _TOKEN = re.compile(r"dhp_([0-9a-f.-]+)_(\d+)_[0-9a-f]{64}")
-_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - compared, not bound
 
 
 class LocalToken:
@@ -42,7 +42,7 @@ class LocalToken:
     """
 
     def __init__(self, host: str, port: int, stems: Sequence[Path]) -> None:
-        address = _LOOPBACK.get(host, host).replace(":", "-")
+        address = LOOPBACK_FOR_WILDCARD.get(host, host).replace(":", "-")
         self.value = f"dhp_{address}_{port}_{secrets.token_hex(32)}"
         self.file: Path | None = None
         self._paths = [Path(f"{each}-{port}.token").absolute() for each in stems]

@@ -27,13 +27,26 @@ from sidecar.util.text_files import BOM
 
 
 ENV_PREFIX = "DHP_SIDECAR_"
+LOOPBACK_FOR_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1", "[::]": "::1"}  # noqa: S104 - called, not bound
 _MARK = "option"
 _LISTS = ("list", "pairs")
 _ADDRESS = "an address like http://127.0.0.1:9000, without credentials, query or fragment"
-_WITH_QUERY = {
+_WITH_QUERY = ("agent", "endpoint")
+_EXPECTED = {
+    "url": _ADDRESS,
+    "urls": f"{_ADDRESS}, or several separated by commas",
     "agent": "an address like http://127.0.0.1:9000 or the URL of a card, without credentials or fragment",
     "endpoint": "a path like /a2a or an address like http://127.0.0.1:9001/a2a, without credentials or fragment",
+    "pairs": "NAME=URL, or several separated by commas",
+    "claims": "claims with their allowed values, none empty: NAME=VALUE,NAME=VALUE, a table or a JSON object",
+    "address": "HOST:PORT, without a scheme",
+    "store": f"a file, a worker's directory, sqlite:///FILE or {store_url.SHAPE}",
+    "port": "a port from 0 to 65535",
 }
+_METAVARS = {
+    "url": "URL", "agent": "URL", "store": "URL", "endpoint": "PATH|URL", "pairs": "NAME=URL",
+    "claims": "CLAIM=VALUE", "port": "PORT",
+}  # fmt: skip
 _CREDENTIALS_IN_URL = re.compile(r"(?<=\?).+|[^/]+(?=@)", re.DOTALL)
 _HOST_AND_PORT = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[\w.-]+):\d{1,5}\Z")
 _WITHOUT_SCHEME = re.compile(r"(?:localhost|[\w-]+(?:\.[\w-]+)+|\[[\w:.]+\]|[\w-]+(?=:))(?::\d+)?(?:[/?]|\Z)")
@@ -110,22 +123,8 @@ class Option:
             return "true or false"
         if get_origin(self.type) is Literal:
             return "one of " + ", ".join(get_args(self.type))
-        if self.shape == "url":
-            return _ADDRESS
-        if self.shape in _WITH_QUERY:
-            return _WITH_QUERY[self.shape]
-        if self.shape == "urls":
-            return f"{_ADDRESS}, or several separated by commas"
-        if self.shape == "pairs":
-            return "NAME=URL, or several separated by commas"
-        if self.shape == "claims":
-            return "claims with their allowed values, none empty: NAME=VALUE,NAME=VALUE, a table or a JSON object"
-        if self.shape == "address":
-            return "HOST:PORT, without a scheme"
-        if self.shape == "store":
-            return f"a file, a worker's directory, sqlite:///FILE or {store_url.SHAPE}"
-        if self.shape == "port":
-            return "a port from 0 to 65535"
+        if self.shape in _EXPECTED:
+            return _EXPECTED[self.shape]
         if self.type is str:
             return "text"
         number = "a whole number" if self.type is int else "a number"
@@ -245,6 +244,11 @@ def parse(row: Option, value: object, source: str, env: Mapping[str, str] = Mapp
         raise ConfigError(f"{source} is {shown}: expected {row.expected}") from None
 
 
+def authority(host: str, port: int) -> str:
+    """Returns ``HOST:PORT`` for a URL, with an IPv6 address in brackets."""
+    return f"[{host.strip('[]')}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 def is_loopback(host: str) -> bool:
     """Whether only this machine can reach a listener on ``host``."""
     if host == "localhost":
@@ -312,8 +316,6 @@ def _choice(row: Option, value: object) -> str:
 
 
 def _bool(value: object) -> bool:
-    if isinstance(value, bool):
-        return value
     text = str(value).lower()
     if text not in _TRUE | _FALSE:
         raise ValueError
@@ -425,21 +427,14 @@ def add(parser: argparse.ArgumentParser, row: Option) -> None:
     if row.type is bool:
         parser.add_argument(row.flag, dest=row.name, action="store_const", const="true", help=row.text)
         return
-    default = row.default_text if row.default_text == "required" else f"default: {row.default_text}"
-    text = f"{row.text} ({default})".replace("%", "%%")
+    text = f"{row.text} (default: {row.default_text})".replace("%", "%%")
     action = "append" if row.shape in (*_LISTS, "claims") else "store"
     parser.add_argument(row.flag, dest=row.name, action=action, metavar=_metavar(row), help=text)
 
 
 def _metavar(row: Option) -> str:
-    if row.shape in ("url", "agent", "store"):
-        return "URL"
-    if row.shape in ("pairs", "claims"):
-        return "NAME=URL" if row.shape == "pairs" else "CLAIM=VALUE"
-    if row.shape == "endpoint":
-        return "PATH|URL"
-    if row.expected.startswith("one of "):
-        return row.expected.removeprefix("one of ").replace(", ", "|")
+    if get_origin(row.type) is Literal:
+        return "|".join(get_args(row.type))
     if row.name.endswith("_file"):
         return "FILE"
-    return {"config": "FILE.toml", "host": "HOST"}.get(row.name, "PORT" if row.shape == "port" else "NAME")
+    return {"config": "FILE.toml", "host": "HOST"}.get(row.name, _METAVARS.get(row.shape, "NAME"))

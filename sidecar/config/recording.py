@@ -10,7 +10,7 @@ from typing import Literal
 from urllib.parse import urlsplit
 
 from bridge.calls.keys import FUNCTIONS, MASKS, CallRules
-from sidecar.config.options import is_loopback, option, plain_url
+from sidecar.config.options import authority, is_loopback, option, plain_url
 from sidecar.errors import ConfigError
 
 _ROUTE_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
@@ -55,9 +55,7 @@ class RecordedHost:
         return matches and self.port in (None, port)
 
     def __str__(self) -> str:
-        if self.port is None:
-            return self.name
-        return f"[{self.name}]:{self.port}" if ":" in self.name else f"{self.name}:{self.port}"
+        return self.name if self.port is None else authority(self.name, self.port)
 
 
 def _targets(items: str) -> list[str]:

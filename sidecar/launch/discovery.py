@@ -20,9 +20,10 @@ from sidecar.agent.address import AgentAddress, base_path
 from sidecar.agent.card import CardSearch
 from sidecar.agent.client import AgentHttpClient, AgentSettings
 from sidecar.agent.responses import FAULTS
+from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority
 from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, ConfigError
 from sidecar.launch.tree import ProcessTree
-from sidecar.util.background import backoff
+from sidecar.util.background import backoff, cancel_and_wait
 
 USUAL_BASES = ("/a2a", "/agent", "/api", "/api/a2a", "/a2a/v1", "/v1")
 POLL_S, POLL_MAX_S = 0.01, 1.0
@@ -32,8 +33,6 @@ SCAN_SHARE = 0.15
 """The share of a core that listing the agent's ports may take."""
 MISS_PAUSE_S, MISS_PAUSE_MAX_S = 0.1, 5.0
 """Pauses for a port that answers without a card. Each search adds lines to the agent's access log."""
-
-_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - compared, not bound
 
 
 class Located(NamedTuple):
@@ -123,9 +122,7 @@ class Discovery:
                     self._last = chosen
                     return chosen
         finally:
-            for search in searches.values():
-                search.cancel()
-            await asyncio.gather(*searches.values(), return_exceptions=True)
+            await cancel_and_wait(*searches.values())
 
     async def _choose(
         self, found: list[Located], searches: dict[str, asyncio.Task[list[Located]]], *, may_wait: bool
@@ -146,10 +143,9 @@ class Discovery:
     async def _origins(self, tree: ProcessTree) -> list[str]:
         by_port: dict[int, str] = {}
         for address, port in sorted(await asyncio.to_thread(tree.listeners), key=lambda each: ":" in each[0]):
-            host = _LOOPBACK.get(address, address).removeprefix("::ffff:")
-            by_port.setdefault(port, f"[{host}]" if ":" in host else host)
+            by_port.setdefault(port, LOOPBACK_FOR_WILDCARD.get(address, address).removeprefix("::ffff:"))
         scheme = "https" if self._settings.tls.ca else "http"
-        return [f"{scheme}://{host}:{port}" for port, host in by_port.items()]
+        return [f"{scheme}://{authority(host, port)}" for port, host in by_port.items()]
 
     async def _is_back(self, searched: Iterable[str]) -> bool:
         """Whether the previous start's port has opened again. This costs far less than listing the ports."""

@@ -21,7 +21,7 @@ from sidecar.launch.process import AgentProcess, Exit, reap_forever
 from sidecar.launch.tree import RELAY
 from sidecar.ports import Probe
 from sidecar.telemetry.context import PLAIN
-from sidecar.util.background import spawn
+from sidecar.util.background import cancel_and_wait, spawn
 
 log = logging.getLogger(__name__)
 
@@ -110,9 +110,7 @@ class Launcher:
             await ended
             return Exit(-signal.SIGKILL)
         finally:
-            ended.cancel()
-            serving.cancel()
-            await asyncio.gather(ended, serving, return_exceptions=True)
+            await cancel_and_wait(ended, serving)
 
     async def _after(self, end: Exit) -> None:
         """Cleans up after the agent's end, and waits until the next start is due."""
@@ -180,5 +178,4 @@ class Launcher:
                 )  # fmt: skip
             return search.result()
         finally:
-            search.cancel()
-            await asyncio.gather(search, return_exceptions=True)
+            await cancel_and_wait(search)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -57,6 +57,27 @@ def add_options(parser: argparse.ArgumentParser, names: Collection[str]) -> None
     for row in OPTIONS:
         if row.name in names:
             add(parser, replace(row, text=names[row.name]) if isinstance(names, Mapping) else row)
+
+
+def add_store_command(
+    commands: Actions, name: str, text: str, epilog: str = "", about: str = "", *, json: bool = True
+) -> argparse.ArgumentParser:
+    """Like ``add_command``, for a command that reads the store."""
+    parser = add_command(commands, name, text, epilog, about)
+    add_options(parser, STORE_OPTIONS)
+    if json:
+        parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
+    return parser
+
+
+def all_arguments(parser: argparse.ArgumentParser) -> Iterator[argparse.Action]:
+    """Yields the arguments of a parser and of all its commands."""
+    for argument in parser._actions:  # noqa: SLF001 - argparse has no public list
+        if isinstance(argument.choices, dict):
+            for command in argument.choices.values():
+                yield from all_arguments(command)
+        else:
+            yield argument
 
 
 def add_cluster(commands: Actions) -> None:
@@ -149,12 +170,10 @@ def _add_resolution_options(parser: argparse.ArgumentParser, action: str) -> Non
 
 
 def _task_command(commands: Actions, name: str, text: str, more: str) -> argparse.ArgumentParser:
-    parser = add_command(commands, name, text, more, _sentence(text))
-    add_options(parser, STORE_OPTIONS)
+    parser = add_store_command(commands, name, text, more, _sentence(text))
     if name not in ("list", "show"):
         add_options(parser, {name: text for name, text in CLIENT_OPTIONS.items() if name not in STORE_OPTIONS})
         add_options(parser, ["cluster_secret_file"])
-    parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
     return parser
 
 

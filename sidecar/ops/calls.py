@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import islice, takewhile
@@ -15,15 +15,14 @@ from bridge.calls.requests import StoredRequest
 from bridge.calls.streams import events_of
 from bridge.journal import Entry
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
-from sidecar.console import harmless
+from sidecar.console import BOLD, visible
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, NoSuchTask, read_journal, resolve
-from sidecar.ops.timeline import difference, paint, visible
+from sidecar.ops.timeline import difference
 from sidecar.telemetry.prices import list_price
 from sidecar.util.encoding import decoded
 
 _COMPARED_PROMPTS = 8
 """How many earlier prompts a call's messages are looked for in. An agent may hold several conversations."""
-_COLOURS = {"@": "36", "-": "31", "+": "32"}
 _NOT_STORED = "not stored; requests are stored under run -- COMMAND, or with --record-requests"
 
 
@@ -144,8 +143,7 @@ def calls(reader: JournalReader, screen: CommandOutput, prefix: str, step: str =
         for row in log.rows:
             screen.object(row.as_json())
     elif log.rows:
-        for line in _table(log.rows):
-            screen.line(line)
+        _print_table(screen, log.rows)
         screen.line(f"cost at list prices: {log.spend.spent} spent, {log.spend.saved} saved by replay")
     else:
         screen.line("no recorded calls")
@@ -161,11 +159,9 @@ def print_questioned(screen: CommandOutput, entries: Sequence[Entry], steps: Ite
         _print_difference(screen, view)
 
 
-def _table(rows: Sequence[CallRow]) -> Iterator[str]:
-    cells = [("STEP", "RUN", "SOURCE", "STATUS", "TIME", "TOKENS IN/OUT", "COST", "CALL"), *map(_cells, rows)]
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    for each in cells:
-        yield "  ".join(cell.ljust(width) for cell, width in zip(each, widths, strict=True)).rstrip()
+def _print_table(screen: CommandOutput, rows: Sequence[CallRow]) -> None:
+    heads = ("STEP", "RUN", "SOURCE", "STATUS", "TIME", "TOKENS IN/OUT", "COST", "CALL")
+    screen.table([(cells, "") for cells in (heads, *map(_cells, rows))])
 
 
 def _cells(row: CallRow) -> tuple[str, ...]:
@@ -188,8 +184,7 @@ def _print_call(screen: CommandOutput, view: CallView) -> None:
         whole = {"request": None if request.omitted else stored, "diff": view.difference or None}
         screen.object(view.row.as_json() | whole | {"answer": None if view.missing_answer else view.result})
         return
-    for line in _table([view.row]):
-        screen.line(line)
+    _print_table(screen, [view.row])
     _print_difference(screen, view)
     new, earlier = view.messages
     _print_messages(screen, "new", new)
@@ -219,8 +214,5 @@ def _print_difference(screen: CommandOutput, view: CallView) -> None:
 
 
 def _print_section(screen: CommandOutput, heading: str, text: str, *, is_diff: bool = False) -> None:
-    """Prints untrusted text. It is indented, so that it cannot pass for a heading, and sets no colours."""
-    screen.line(paint(heading, "1", on=screen.colour))
-    for line in text.expandtabs(4).split("\n"):
-        colour = _COLOURS.get(line[:1], "") if is_diff else ""
-        screen.line("    " + paint(harmless(line), colour, on=screen.colour and bool(colour)))
+    screen.line(screen.paint(heading, BOLD))
+    screen.quote(text, is_diff=is_diff)

@@ -16,21 +16,20 @@ from typing import Any
 import orjson
 
 from sidecar.config import Config, cluster_secret, local_token
-from sidecar.config.options import is_loopback
+from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority, is_loopback
 from sidecar.config.secret_files import read_tokens
+from sidecar.console import RED, visible
 from sidecar.errors import ConfigError
 from sidecar.net.tls import TlsFiles, blocking_client_context
 from sidecar.ops.inspect import CommandOutput
 from sidecar.ops.orders import CONSOLE, DRAIN, JSON, NONCE, PROOF, parse_json_object, proof, signature, ticket
-from sidecar.ops.timeline import paint, visible
 from sidecar.util.text_files import BOM
 
 TIMEOUT_S = 5.0
 CHANGED_WITHIN_S = 60.0
 WHERE = "set the address with --host and --control-port; the environment and --config apply as they do for run"
 _IF_TLS = "give --tls-ca-file if and only if its control port uses TLS"
-_LOOPBACK_FOR_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1", "[::]": "::1"}  # noqa: S104 - used to connect, not to listen
-_WIDEST, _RED = 2000, "31"
+_WIDEST = 2000
 
 Report = dict[str, Any]
 
@@ -51,7 +50,7 @@ def report_failed_order(screen: CommandOutput, status: int, report: Report) -> N
     code, detail = report.get("code", status), visible(str(report.get("detail", "")), _WIDEST)
     changed = report.get("changed", False)
     label = "UNKNOWN" if changed is None else "NOT FINISHED" if changed else "NOT CHANGED"
-    screen.line(f"{paint(label, _RED, on=screen.colour)}  {code}: {detail}")
+    screen.line(f"{screen.paint(label, RED)}  {code}: {detail}")
     if report.get("hint"):
         screen.line(f"  {visible(str(report['hint']), _WIDEST)}")
 
@@ -102,7 +101,7 @@ def _key(config: Config, challenge: Mapping[str, str]) -> str:
 
 
 def _host(config: Config) -> str:
-    return _LOOPBACK_FOR_WILDCARD.get(config.host, config.host).strip("[]")
+    return LOOPBACK_FOR_WILDCARD.get(config.host, config.host).strip("[]")
 
 
 def _signature_headers(
@@ -129,7 +128,7 @@ def _exchange(
         )
     host, encrypted = _host(config), _uses_tls(config)
     scheme = "https" if encrypted else "http"
-    where = f"{scheme}://{f'[{host}]' if ':' in host else host}:{config.control_port}{path}"
+    where = f"{scheme}://{authority(host, config.control_port)}{path}"
     timeout_s = TIMEOUT_S if method == "GET" else CHANGED_WITHIN_S + (config.drain_s if path == DRAIN else 0)
     sent = {"accept-encoding": "identity", **({"content-type": JSON} if body else {}), **headers}
     # Without TLS, skip loading the CA bundle. Proxy variables and .netrc must not apply.

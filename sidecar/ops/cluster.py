@@ -14,14 +14,13 @@ from http import HTTPStatus
 
 from sidecar.config import Config
 from sidecar.config.options import with_scheme
+from sidecar.console import BOLD, DIM, GREEN, RED, YELLOW, counted, visible
 from sidecar.errors import ConfigError
 from sidecar.ops.client import WHERE, Report, control_request, report_failed_order, send_order
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.ops.orders import CLUSTER, MEMBERS
-from sidecar.ops.timeline import paint, visible
 
 _ID_SHOWN = 8
-_BOLD, _GREEN, _RED, _YELLOW, _DIM = "1", "32", "31", "33", "2"
 _WIDEST = 200
 POLL_S = 1.0
 
@@ -118,7 +117,7 @@ def change(screen: CommandOutput, config: Config, action: str, target: str) -> i
         for line in _forced_change_notes(response) if action in ("force", "plan") else ():
             screen.line(visible(line, 10 * _WIDEST))
         if action == "plan":
-            screen.line(paint("NOTHING WAS DONE", _YELLOW, on=screen.colour) + "  add --yes to apply it")
+            screen.line(screen.paint("NOTHING WAS DONE", YELLOW) + "  add --yes to apply it")
         else:
             _done(screen, response)
     return OK if action != "plan" and status == HTTPStatus.OK else PROBLEMS_FOUND
@@ -160,9 +159,7 @@ def show(screen: CommandOutput, report: Report, *, everything: bool = False) -> 
     known = f"member list version {report['list']}" if report["list"] else "a pair of hosts"
     formed = known if report["list"] or report["formed"] else "not formed"
     name = f"cluster {report['cluster'][:_ID_SHOWN]}" if report["cluster"] else "cluster"
-    screen.line(
-        f"{paint(name, _BOLD, on=screen.colour)}  {formed}, as {report['sidecar']} sees it at {report['at']}"
-    )
+    screen.line(f"{screen.paint(name, BOLD)}  {formed}, as {report['sidecar']} sees it at {report['at']}")
     screen.line()
     members = [_member(each, formed=bool(report["list"] or report["formed"])) for each in report["members"]]
     _table(screen, ("MEMBER", "VOTER", "LIST", "ADDRESS", "REACHED"), members)
@@ -171,8 +168,7 @@ def show(screen: CommandOutput, report: Report, *, everything: bool = False) -> 
     _table(screen, ("SIDECAR", "SESSION", "HEARD", "STATE", "ROLE", "GROUP", "URL"), map(_session, shown))
     omitted = len(report["sessions"]) - len(shown)
     if omitted:
-        hidden = f"{omitted} ended {'session' if omitted == 1 else 'sessions'} hidden: use --all"
-        screen.line(paint(hidden, _DIM, on=screen.colour))
+        screen.line(screen.paint(f"{counted(omitted, 'ended session')} hidden: use --all", DIM))
     screen.line()
     if report["owners"]:
         _table(screen, ("OWNER", "SESSION", "AT WORK", "WAITING"), map(_owner, report["owners"]))
@@ -186,9 +182,9 @@ def show(screen: CommandOutput, report: Report, *, everything: bool = False) -> 
         gone = ", ".join(voter[:_ID_SHOWN] for voter in each["lost"])
         screen.line(f"version {each['list']} was forced by {visible(each['by'])}: {gone} were declared lost")
     for problem in report["wrong"]:
-        screen.line(f"{paint('WRONG', _RED, on=screen.colour)}  {visible(problem, 10 * _WIDEST)}")
+        screen.line(f"{screen.paint('WRONG', RED)}  {visible(problem, 10 * _WIDEST)}")
     if report["well"]:
-        screen.line(paint("ok", _GREEN, on=screen.colour) + "  formed, and all members are reached")
+        screen.line(screen.paint("ok", GREEN) + "  formed, and all members are reached")
     return OK if report["well"] else PROBLEMS_FOUND
 
 
@@ -214,18 +210,18 @@ def _member(each: Report, *, formed: bool) -> tuple[Row, str]:
         each["name"] or "?", each["voter"][:_ID_SHOWN] or "?", version, address,
         f"{reached}, but is not a member" if non_member else reached,
     )  # fmt: skip
-    return row, _RED if non_member or not each["reached"] else ""
+    return row, RED if non_member or not each["reached"] else ""
 
 
 def _session(each: Report) -> tuple[Row, str]:
     if each["over"]:
-        state, colour = ("replaced" if each["over"] == "newer_boot" else str(each["over"])), _DIM
+        state, colour = ("replaced" if each["over"] == "newer_boot" else str(each["over"])), DIM
     elif not each["lives"]:
-        state, colour = "silent", _RED
+        state, colour = "silent", RED
     elif each["draining"]:
-        state, colour = "draining", _YELLOW
+        state, colour = "draining", YELLOW
     else:
-        state, colour = ("ready", "") if each["ready"] else ("no agent", _YELLOW)
+        state, colour = ("ready", "") if each["ready"] else ("no agent", YELLOW)
     last_seen = f"{each['age_ms'] / 1000:.1f} s"
     row = (
         each["name"],
@@ -243,13 +239,9 @@ def _owner(each: Report) -> tuple[Row, str]:
     name = each["name"] or ("unknown" if each["session"] else "nobody")
     gone = "" if each["lives"] or not each["session"] else " (gone)"
     row = (name + gone, each["session"][:_ID_SHOWN] or "-", f"{each['at_work']:,}", f"{each['waiting']:,}")
-    return row, _YELLOW if each["at_work"] and not each["lives"] else ""
+    return row, YELLOW if each["at_work"] and not each["lives"] else ""
 
 
 def _table(screen: CommandOutput, heads: Row, rows: Iterable[tuple[Row, str]]) -> None:
     """Prints a table with fitted columns. Cells are escaped, so that names cannot inject terminal codes."""
-    lines = [([visible(cell, _WIDEST) for cell in row], colour) for row, colour in rows]
-    widths = [max(len(row[at]) for row in [heads, *(row for row, _ in lines)]) for at in range(len(heads))]
-    for row, colour in [([*heads], _BOLD), *lines]:
-        text = "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
-        screen.line(paint(text, colour, on=screen.colour))
+    screen.table([(heads, BOLD), *(([visible(cell, _WIDEST) for cell in row], colour) for row, colour in rows)])

@@ -36,9 +36,7 @@ from sidecar.ops.orders import (
     problem,
 )
 from sidecar.ops.readiness import NotReady
-from sidecar.telemetry.metrics import CONTENT_TYPE
-
-__all__ = ["ClusterEndpointDeps", "control_app"]
+from sidecar.telemetry.metrics import CONTENT_TYPE, Metrics
 
 NO_PEERS = "this sidecar has no peers: it was started without --peers"
 PATHS = (
@@ -68,24 +66,15 @@ class HealthSource(Protocol):
         ...
 
 
-class MetricsSource(Protocol):
-    """The source of the ``/metrics`` response."""
-
-    def page(self) -> bytes:
-        """Returns the metrics in Prometheus' text format."""
-        ...
-
-
 def control_app(  # noqa: PLR0913
     health: HealthSource,
-    metrics: MetricsSource,
+    metrics: Metrics,
     carry_out: CarryOut,
     operators: Operators,
     cluster: ClusterEndpointDeps | None = None,
     *,
     insecure: bool = False,
     routes: Sequence[BaseRoute] = (),
-    on_scrape: Callable[[], None] = lambda: None,
 ) -> Starlette:
     """Returns the ASGI application of the control port.
 
@@ -97,7 +86,6 @@ def control_app(  # noqa: PLR0913
         cluster: serves the cluster report and executes membership orders; None without peers.
         insecure: anyone may read the cluster report.
         routes: further routes, with their own guards.
-        on_scrape: called for every ``/metrics`` request.
     """
 
     async def healthz(_: Request) -> Response:
@@ -107,7 +95,6 @@ def control_app(  # noqa: PLR0913
         return response(_readiness(health))
 
     async def metrics_page(_: Request) -> Response:
-        on_scrape()
         return response(Answer(200, CONTENT_TYPE, metrics.page()))
 
     async def report(_: Request) -> Response:

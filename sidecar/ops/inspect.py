@@ -23,9 +23,9 @@ from bridge.lifecycle.push import Outbox, Receiver
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import task_of_work
 from bridge.workspace.steps import summary
-from sidecar.console import CONTROL, harmless
+from sidecar.console import BOLD, CONTROL, CYAN, GREEN, RED, YELLOW, counted, harmless, paint, visible
 from sidecar.errors import ConfigError, SidecarError
-from sidecar.ops.timeline import day, file_steps, paint, rows, timeline, visible
+from sidecar.ops.timeline import day, file_steps, rows, short_state, timeline
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.records import TaskView
 
@@ -43,6 +43,7 @@ _UNFINISHED = (
 MOVING = "the task is being written, so its rows were not compared"
 _MOVED_TRIES = 20
 _COLOUR = re.compile(r"(\x1b\[[\d;]*m)")
+_DIFF_COLOURS = {"@": CYAN, "-": RED, "+": GREEN}
 _HANDOFF_PREFIX = re.compile(r"[0-9a-f]{8,64}")
 _LISTS = "`dhp-sidecar tasks` lists the task ids"
 
@@ -119,6 +120,22 @@ class CommandOutput:
         parts = _COLOUR.split(text) if self.colour else [text]
         self.out.write("".join(each if at % 2 else harmless(each) for at, each in enumerate(parts)) + "\n")
 
+    def paint(self, text: str, colour: str) -> str:
+        """Returns the text in a colour, if colours are on."""
+        return paint(text, colour, on=self.colour)
+
+    def table(self, rows: Sequence[tuple[Sequence[str], str]]) -> None:
+        """Writes rows of cells in fitted columns, each row in its colour."""
+        widths = [max(map(len, column)) for column in zip(*(cells for cells, _ in rows), strict=True)]
+        for cells, colour in rows:
+            self.line(self.paint("  ".join(map(str.ljust, cells, widths)).rstrip(), colour))
+
+    def quote(self, text: str, *, is_diff: bool = False, longest: int = sys.maxsize) -> None:
+        """Writes untrusted text. It is indented, so that it cannot pass for a heading, and sets no colours."""
+        for line in text.expandtabs(4).split("\n"):
+            shown = harmless(line[:longest]) + "…" * (len(line) > longest)
+            self.line("    " + self.paint(shown, _DIFF_COLOURS.get(line[:1], "") if is_diff else ""))
+
     def object(self, value: object) -> None:
         """Writes one JSON value on a line."""
         self.out.write(_escape_controls(write(value).decode()) + "\n")
@@ -191,7 +208,7 @@ def tasks(
         ConfigError: ``state`` is neither a handoff state nor a task state.
     """
     handoffs = [str(each) for each in State if each is not State.ABSENT]
-    of_tasks = [_short(each) for each in TASK_STATES]
+    of_tasks = [short_state(each) for each in TASK_STATES]
     requested, state = state, _state_named(state, (*TASK_STATES, *handoffs, *of_tasks))
     if requested and not state:
         raise ConfigError(
@@ -200,7 +217,8 @@ def tasks(
         )
     shown = 0
     for view in reader.views():
-        if state and state not in (view.state, _short_state(view), view.task_state):
+        task_state = short_state(view.task_state) or "-"
+        if state and state not in (view.state, task_state, view.task_state):
             continue
         if idle_before is not None and not (_idles(view) and view.status_at < idle_before):
             continue
@@ -224,10 +242,10 @@ def tasks(
             )
             continue
         if shown == 1:
-            screen.line(paint(f"{'TASK':<36}  {'HANDOFF':<10}  {'TASK STATE':<14}  SINCE", "1", on=screen.colour))
-        colour = {"completed": "32", "failed": "31", "review": "31", "orphaned": "33"}.get(view.state, "")
-        handoff = paint(f"{view.state:<10}", colour, on=screen.colour)
-        screen.line(f"{_id(view.task_id):<36}  {handoff}  {_short_state(view):<14}  {day(view.status_at)}")
+            screen.line(screen.paint(f"{'TASK':<36}  {'HANDOFF':<10}  {'TASK STATE':<14}  SINCE", BOLD))
+        colour = {"completed": GREEN, "failed": RED, "review": RED, "orphaned": YELLOW}.get(view.state, "")
+        handoff = screen.paint(f"{view.state:<10}", colour)
+        screen.line(f"{_id(view.task_id):<36}  {handoff}  {task_state:<14}  {day(view.status_at)}")
     if not shown and not screen.json:
         screen.line("no tasks")
     return OK
@@ -278,9 +296,9 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
         )
         return PROBLEMS_FOUND if problems else OK
     began = f", began {day(entries[0].at)}" if entries else ""
-    size = _count(len(entries), "entry", "entries")
-    runs = "content erased" if is_erased(entries) else _count(handoff.attempts, "run", "runs")
-    screen.line(f"{paint('task', '1', on=screen.colour)} {_id(task)}")
+    size = counted(len(entries), "entry", "entries")
+    runs = "content erased" if is_erased(entries) else counted(handoff.attempts, "run")
+    screen.line(f"{screen.paint('task', BOLD)} {_id(task)}")
     screen.line(
         f"{handoff.state}{began}, {size}, {runs}, owner {handoff.owner or 'none'} at fence {handoff.fence.n}"
     )
@@ -311,7 +329,7 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
         screen.line(text)
     if problems:
         screen.line()
-        screen.line(paint(f"WRONG  {problems}", "31", on=screen.colour))
+        screen.line(screen.paint(f"WRONG  {problems}", RED))
     return PROBLEMS_FOUND if problems else OK
 
 
@@ -385,10 +403,8 @@ def _report(screen: CommandOutput, verdicts: Iterable[Verdict], problems: Sequen
         if screen.json:
             screen.object(verdict.as_json())
             continue
-        mark = (
-            paint("WRONG", "31", on=screen.colour) if verdict.problems else paint("ok   ", "32", on=screen.colour)
-        )
-        size = _count(verdict.entries, "entry", "entries")
+        mark = screen.paint("WRONG", RED) if verdict.problems else screen.paint("ok   ", GREEN)
+        size = counted(verdict.entries, "entry", "entries")
         screen.line(f"{mark}  {_id(verdict.task)}  {verdict.state}, {size}, fence {verdict.tip.fence.n}")
         screen.line(f"       {verdict.tip.hash}")
         for problem in filter(None, (*verdict.problems, verdict.note)):
@@ -397,23 +413,11 @@ def _report(screen: CommandOutput, verdicts: Iterable[Verdict], problems: Sequen
         if screen.json:
             screen.object({"ok": False, "wrong": [problem]})
         else:
-            screen.line(f"{paint('WRONG', '31', on=screen.colour)}  {problem}")
+            screen.line(f"{screen.paint('WRONG', RED)}  {problem}")
     if not screen.json and journals:
         found = f"{bad} of them wrong" if bad else success_text
-        screen.line(f"{_count(journals, 'journal', 'journals')}, {_count(entries, 'entry', 'entries')}: {found}")
+        screen.line(f"{counted(journals, 'journal')}, {counted(entries, 'entry', 'entries')}: {found}")
     return PROBLEMS_FOUND if bad or problems else OK
-
-
-def _short_state(view: TaskView) -> str:
-    return _short(view.task_state) or "-"
-
-
-def _short(task_state: str) -> str:
-    return task_state.removeprefix("TASK_STATE_").lower().replace("_", "-")
-
-
-def _count(number: int, one: str, plural: str) -> str:
-    return f"{number:,} {one if number == 1 else plural}"
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -456,7 +460,7 @@ def _write(screen: CommandOutput, task: str, receiver: Receiver, outbox: Outbox)
             }
         )
         return
-    label = paint("waits   ", "33", on=screen.colour) if waits else paint("given up", "31", on=screen.colour)
+    label = screen.paint("waits   ", YELLOW) if waits else screen.paint("given up", RED)
     reason = f": {visible(receiver.lost)}" if receiver.lost else ""
     has = f"has received events up to {receiver.after} of {outbox.shown}"
     screen.line(f"{_id(task)}  {label}  {visible(receiver.host, 40)} ({visible(receiver.id, 40)}) {has}{reason}")

@@ -16,9 +16,8 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from sidecar.console import REASON_MAX
+from sidecar.console import REASON_MAX, visible
 from sidecar.errors import ErasurePending, OrderRefused, SidecarError
-from sidecar.ops.timeline import visible
 from sidecar.records import MemberOrder, TaskOrder
 
 Change = Callable[[MemberOrder], Awaitable[Mapping[str, Any]]]

@@ -21,6 +21,7 @@ from sidecar.ops.operators import Operators
 from sidecar.ops.orders import PRODUCTION
 from sidecar.ops.readiness import NotReady
 from sidecar.store.backends import postgres_backend
+from sidecar.telemetry.metrics import Metrics
 
 SCRAPED_WITHIN_S, CERTIFICATE_DAYS = 300, 14
 
@@ -46,14 +47,14 @@ class ProductionCheck(NamedTuple):
     Attributes:
         not_ready: returns the reasons of ``/readyz``.
         replicas: returns the number of the group's sidecars that are ready to run tasks.
-        scraped_at: returns the monotonic time at which ``/metrics`` was last read, or None.
+        metrics: knows when ``/metrics`` was last read.
         shares_user: returns whether the agent runs as this process's user; it blocks.
     """
 
     config: Config
     not_ready: Callable[[], Sequence[NotReady]]
     replicas: Callable[[], Awaitable[int]]
-    scraped_at: Callable[[], float | None]
+    metrics: Metrics
     shares_user: Callable[[], bool]
 
     def routes(self, operators: Operators) -> list[Route]:
@@ -67,7 +68,7 @@ class ProductionCheck(NamedTuple):
 
     async def gaps(self) -> list[Gap]:
         """Returns the present gaps."""
-        config, scraped_at = self.config, self.scraped_at()
+        config, scraped_at = self.config, self.metrics.scraped_at
         found = [Gap("readiness", *each) for each in self.not_ready()]
         found += await asyncio.to_thread(lambda: [*_of_callers(config), *_of_tls(config), *_of_keys(config)])
         try:

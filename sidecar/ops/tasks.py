@@ -32,6 +32,7 @@ from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import PRINCIPAL, is_worker_journal
 from sidecar.config import Config
+from sidecar.console import GREEN, RED, visible
 from sidecar.errors import ConfigError, ErasurePending, OrderRefused, StoreCorrupt
 from sidecar.ops import inspect
 from sidecar.ops.calls import print_questioned
@@ -40,7 +41,7 @@ from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader
 from sidecar.ops.orders import TASKS
 from sidecar.ops.readonly import open_journals
-from sidecar.ops.timeline import day, paint, visible
+from sidecar.ops.timeline import day
 from sidecar.records import TaskOrder, TaskView
 from sidecar.store.backends import backend_for
 
@@ -50,7 +51,6 @@ _ORDER_FIELDS = ("why", "to", "force", "not_done", "deadline", "step")
 _DAY_S = 86_400
 _SHORT = 8
 _WIDEST = 500
-_GREEN, _RED = "32", "31"
 
 
 def run_task_command(screen: CommandOutput, config: Config, args: argparse.Namespace, direct: Direct) -> int:
@@ -92,7 +92,7 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
             "--deadline applies only to workers' handoffs, not to a client's task", "remove --deadline"
         )
     else:
-        status = order(screen, config, action, task, details)
+        status = _answer(screen, task, *send_order(config, TASKS, {"action": action, "task": task, **details}))
     if action == "erase" and status == OK and config.store.remote and not screen.json:
         screen.line(
             "  Postgres keeps the content in dead rows until they are vacuumed, and in its WAL and backups"
@@ -109,7 +109,7 @@ def purge(screen: CommandOutput, config: Config, days: float) -> int:
     if screen.json:
         screen.object({"purged": gone, "waiting": waiting})
         return OK
-    screen.line(f"{paint('done', _GREEN, on=screen.colour)}  finished handoffs deleted: {gone}")
+    screen.line(f"{screen.paint('done', GREEN)}  finished handoffs deleted: {gone}")
     if waiting:
         screen.line(f"  unresolved dead letters kept: {waiting} (dhp-sidecar dlq list)")
     return OK
@@ -142,19 +142,6 @@ def list_dead_letters(reader: JournalReader, screen: CommandOutput) -> int:
     return _list(reader, screen, {State.FAILED, State.EXPIRED}, _dead_letter, "no unresolved dead letters")
 
 
-def order(screen: CommandOutput, config: Config, action: str, task: str, details: Mapping[str, Any]) -> int:
-    """Sends an order about a task to a running sidecar and prints the result.
-
-    Returns:
-        ``OK`` if the order was executed; ``PROBLEMS_FOUND`` if it was not or the outcome is unknown.
-
-    Raises:
-        ConfigError: no sidecar answers at the control port.
-    """
-    status, answer = send_order(config, TASKS, {"action": action, "task": task, **details})
-    return _answer(screen, task, status, answer)
-
-
 def _directly(screen: CommandOutput, order: TaskOrder, direct: Direct) -> int:
     try:
         return _answer(screen, order.task, http.client.OK, direct(order))
@@ -185,7 +172,7 @@ def _answer(screen: CommandOutput, task: str, status: int, answer: Json) -> int:
         screen.line(visible(str(answer[FORK])))
     else:
         retried = f", sent again as task {answer['retried']}" if answer.get("retried") else ""
-        done = paint("done", _GREEN, on=screen.colour)
+        done = screen.paint("done", GREEN)
         state = visible(str(answer.get("state")))
         waits = ": the next free sidecar continues it" if state == State.ORPHANED else ""
         where = " on the hosts that answer" if answer.get("away") else ""
@@ -258,7 +245,7 @@ def _list(
             screen.object({"task": view.task_id, "context": view.context_id, **details})
             continue
         since = day(details["since"]) if "since" in details else ""
-        label = paint(visible(str(details["reason"])), _RED, on=screen.colour)
+        label = screen.paint(visible(str(details["reason"])), RED)
         screen.line(f"{visible(view.task_id, sys.maxsize)}  {since}  {label}".rstrip())
         if details.get("detail"):
             screen.line(f"    {visible(str(details['detail']), _WIDEST)}")

@@ -5,6 +5,7 @@ Text from agents and clients is escaped, so that it cannot inject terminal contr
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -23,39 +24,32 @@ from bridge.lifecycle.handoff import attempts_delta
 from bridge.lifecycle.push import PUSHES
 from bridge.workspace.history import History
 from bridge.workspace.steps import steps
+from sidecar.console import BOLD, CYAN, DIM, GREEN, RED, YELLOW, counted, paint, visible
 
 Body = dict[str, Any]
 FOLD_FROM = 4
-_TEXT_MAX = 60
 _WARNING_MAX = 200
 _CALL_MAX = 1000
-_GREEN, _RED, _YELLOW, _CYAN, _DIM, _BOLD = "32", "31", "33", "36", "2", "1"
 _COLOURS: dict[Kind, str] = {
-    Kind.CLAIMED: _CYAN,
-    Kind.BOUND: _CYAN,
-    Kind.ORPHANED: _YELLOW,
-    Kind.REWOUND: _YELLOW,
-    Kind.CANCEL: _YELLOW,
-    Kind.REVIEW: _RED,
-    Kind.COMPLETED: _GREEN,
-    Kind.REPLY: _GREEN,
-    Kind.FAILED: _RED,
-    Kind.REJECTED: _RED,
-    Kind.EXPIRED: _RED,
-    Kind.CANCELED: _YELLOW,
-    Kind.STEP: _BOLD,
+    Kind.CLAIMED: CYAN,
+    Kind.BOUND: CYAN,
+    Kind.ORPHANED: YELLOW,
+    Kind.REWOUND: YELLOW,
+    Kind.CANCEL: YELLOW,
+    Kind.REVIEW: RED,
+    Kind.COMPLETED: GREEN,
+    Kind.REPLY: GREEN,
+    Kind.FAILED: RED,
+    Kind.REJECTED: RED,
+    Kind.EXPIRED: RED,
+    Kind.CANCELED: YELLOW,
+    Kind.STEP: BOLD,
 }
 
 
-def paint(text: str, colour: str, *, on: bool) -> str:
-    """Returns the text in a terminal colour if ``on``, otherwise unchanged."""
-    return f"\x1b[{colour}m{text}\x1b[0m" if on and colour else text
-
-
-def visible(text: str, longest: int = _TEXT_MAX) -> str:
-    """Returns the text with unprintable characters escaped, truncated to ``longest`` characters."""
-    clean = "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
-    return clean if len(clean) <= longest else clean[: longest - 1] + "…"
+def short_state(task_state: str) -> str:
+    """Returns an A2A state as people write it, such as ``input-required``."""
+    return task_state.removeprefix("TASK_STATE_").lower().replace("_", "-")
 
 
 def clock(at_ms: int) -> str:
@@ -95,10 +89,10 @@ def timeline(entries: Sequence[Entry], *, colour: bool = False, everything: bool
             else f"{len(group)} events in {took}: {_artifacts(group)}"
         )
         kind = paint(f"{first.kind:<10}", _COLOURS.get(first.kind, ""), on=colour)
-        moment = paint(clock(first.at), _DIM, on=colour)
+        moment = paint(clock(first.at), DIM, on=colour)
         yield f"{seq:>11}  {moment}  {f'f{first.fence.n}':<4} {kind}  {detail}".rstrip()
         for text in (warnings[entry.seq] for entry in group if entry.seq in warnings):
-            yield f"{'':32}{paint('warning   ', _YELLOW, on=colour)}  {visible(text, _WARNING_MAX)}"
+            yield f"{'':32}{paint('warning   ', YELLOW, on=colour)}  {visible(text, _WARNING_MAX)}"
 
 
 def rows(entries: Sequence[Entry]) -> list[Body]:
@@ -190,11 +184,10 @@ def groups(entries: Sequence[Entry], *, everything: bool) -> Iterator[list[Entry
 
 
 def _artifacts(group: Iterable[Entry]) -> str:
-    names: dict[str, int] = {}
+    names = Counter[str]()
     for entry in group:
         fields = describe(entry).split(" ", 2)
-        name = " ".join(fields[:2]) if fields[0] in ("artifact", "status") else fields[0]
-        names[name] = names.get(name, 0) + 1
+        names[" ".join(fields[:2]) if fields[0] in ("artifact", "status") else fields[0]] += 1
     listed = [f"{name} x{count}" if count > 1 else name for name, count in names.items()]
     return ", ".join(listed[:4]) + (f" and {len(listed) - 4} more" if len(listed) > 4 else "")
 
@@ -208,7 +201,7 @@ def _describe_dispatched(body: Body) -> str:
 
 
 def _describe_claimed(body: Body, runs: int) -> str:
-    run_count = f", {runs} {'run' if runs == 1 else 'runs'} so far" if runs else ""
+    run_count = f", {counted(runs, 'run')} so far" if runs else ""
     return f"by {visible(body['owner'])}: {visible(str(body.get('reason', '?')))}{run_count}"
 
 
@@ -236,7 +229,7 @@ def _event(body: Body) -> str:
 
 
 def _status(status: Body) -> str:
-    state = str(status.get("state", "?")).removeprefix("TASK_STATE_").lower().replace("_", "-")
+    state = short_state(str(status.get("state", "?")))
     return f"{visible(state)} {_parts((status.get('message') or {}).get('parts'))}".rstrip()
 
 

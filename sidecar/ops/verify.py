@@ -22,7 +22,8 @@ from bridge.lifecycle.erasure import erased_by, is_erased, outline
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work, is_worker_journal
-from sidecar.ops.timeline import day, visible
+from sidecar.console import visible
+from sidecar.ops.timeline import day
 from sidecar.records import Caller, TaskView
 from sidecar.runtime.views import UNLOAD_BYTES, row_of
 

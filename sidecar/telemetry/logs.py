@@ -18,6 +18,7 @@ from typing import Any, TextIO
 import orjson
 
 from sidecar.config import LogOptions
+from sidecar.console import DIM, paint, visible
 from sidecar.telemetry.context import PLAIN
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName", "color_message"}
@@ -37,17 +38,8 @@ _SECRET_TEXT = (
 _SUSPECT = re.compile(r"bearer|basic|:[^/@\s]*@|key|token|secret|password", re.IGNORECASE)
 _FIRST = ("task", "fence", "session")
 _COLOURS = {"DEBUG": "2", "INFO": "32", "WARNING": "33", "ERROR": "31", "CRITICAL": "1;31"}
-_QUIET = (
-    "uvicorn",
-    "uvicorn.error",
-    "uvicorn.access",
-    "grpc",
-    "httpx",
-    "httpcore",
-    "aiohttp.access",
-    "alembic",
-    "sqlalchemy.engine",
-)
+_UVICORN = ("uvicorn", "uvicorn.error", "uvicorn.access")
+_QUIET = (*_UVICORN, "grpc", "httpx", "httpcore", "aiohttp.access", "alembic", "sqlalchemy.engine")
 
 
 def configure(
@@ -84,7 +76,7 @@ def configure(
         logging.getLogger(each).setLevel(logging.WARNING)
     os.putenv("GRPC_VERBOSITY", "NONE")  # gRPC's C++ core would log in its own format
     # Uvicorn's handlers would log in their own format.
-    for each in ("uvicorn", "uvicorn.error", "uvicorn.access"):
+    for each in _UVICORN:
         logging.getLogger(each).handlers.clear()
         logging.getLogger(each).propagate = True
     logging.raiseExceptions = False
@@ -129,19 +121,16 @@ class TextLines(logging.Formatter):
 
     def _line(self, record: logging.LogRecord, message: str, colour: str) -> str:
         fields = "  ".join(f"{key}={_short(key, value)}" for key, value in fields_of(record).items())
-        level = self._paint(f"{record.levelname.lower():<7}", colour)
-        clock = self._paint(f"{_when(record).astimezone():%H:%M:%S.%f}"[:-3], "2")
-        return f"{clock} {level} {message}" + (f"  {self._paint(fields, '2')}" if fields else "")
-
-    def _paint(self, text: str, colour: str) -> str:
-        return f"\x1b[{colour}m{text}\x1b[0m" if self._colour else text
+        level = paint(f"{record.levelname.lower():<7}", colour, on=self._colour)
+        clock = paint(f"{_when(record).astimezone():%H:%M:%S.%f}"[:-3], DIM, on=self._colour)
+        return f"{clock} {level} {message}" + (f"  {paint(fields, DIM, on=self._colour)}" if fields else "")
 
 
 class PlainLines(TextLines):
     """Formats the few records for a person at a terminal, beside the agent's own output: the message only."""
 
     def _line(self, record: logging.LogRecord, message: str, colour: str) -> str:  # noqa: ARG002
-        return f"{self._paint('dhp-sidecar:', colour)} {message}"
+        return f"{paint('dhp-sidecar:', colour, on=self._colour)} {message}"
 
 
 def fields_of(record: logging.LogRecord) -> dict[str, Any]:
@@ -190,7 +179,7 @@ def _to_json(line: dict[str, Any]) -> bytes:
 
 def _escape(text: str) -> str:
     # Escape control characters, so that an agent's text cannot forge log lines.
-    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
+    return visible(text, sys.maxsize)
 
 
 def _short(key: str, value: Any) -> str:

@@ -8,6 +8,7 @@ undeclared name raises an error.
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -154,12 +155,16 @@ class Metrics:
 
     Args:
         strict: raise on an unknown name or label instead of logging it once.
+
+    Attributes:
+        scraped_at: the monotonic time of the last ``page``, or None.
     """
 
     def __init__(self, *, strict: bool = False) -> None:
         disable_created_metrics()  # type: ignore[no-untyped-call] # omit the unused _created samples
         self.registry = CollectorRegistry()
         self._strict = strict
+        self.scraped_at: float | None = None
         self._logged: set[str] = set()
         self._labelled: dict[tuple[object, ...], Counter] = {}  # a label lookup costs more than the increment
         self._counters = {
@@ -212,6 +217,7 @@ class Metrics:
 
     def page(self) -> bytes:
         """Returns all metrics in the text format that ``CONTENT_TYPE`` names."""
+        self.scraped_at = time.monotonic()
         return generate_latest(self.registry)
 
     def value(self, sample: str, **labels: str) -> float:

@@ -28,10 +28,10 @@ from sidecar.config import Config, cluster_secret, fallback_secrets
 from sidecar.config.keys import KeyRing
 from sidecar.config.secret_files import read_secrets
 from sidecar.config.store_url import redacted
+from sidecar.console import visible
 from sidecar.errors import ConfigError, SchemaNewer, SecretUnreadable, StoreCorrupt
 from sidecar.ops.inspect import OK, CommandOutput, verdict_of
 from sidecar.ops.readonly import open_journals
-from sidecar.ops.timeline import visible
 from sidecar.push.vault import Vault
 from sidecar.store.backends import postgres_backend
 from sidecar.store.sqlite import snapshot as snapshots

@@ -6,10 +6,9 @@ The script is generated from the parser and is static, so pressing Tab starts no
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator
 
 from sidecar.console import print_line
-from sidecar.ops.arguments import Actions, add_command
+from sidecar.ops.arguments import Actions, add_command, all_arguments
 
 _ABOUT = "print the script that lets a shell complete commands and flags"
 _INSTALL = """\
@@ -34,7 +33,7 @@ def print_script(parser: argparse.ArgumentParser, shell: str) -> int:
     """Prints the script for a shell. It changes the parser's arguments, so the parser must not be used again."""
     import shtab  # noqa: PLC0415 - no other command needs it
 
-    for argument in _arguments(parser):
+    for argument in all_arguments(parser):
         metavar = str(argument.metavar)
         if metavar.startswith("DIR") or argument.dest in _DIRECTORIES:
             vars(argument)["complete"] = shtab.DIRECTORY
@@ -44,12 +43,3 @@ def print_script(parser: argparse.ArgumentParser, shell: str) -> int:
             argument.choices = metavar.split("|")
     print_line(shtab.complete(parser, shell))
     return 0
-
-
-def _arguments(parser: argparse.ArgumentParser) -> Iterator[argparse.Action]:
-    for argument in parser._actions:  # noqa: SLF001 - argparse has no public list
-        if isinstance(argument.choices, dict):
-            for command in argument.choices.values():
-                yield from _arguments(command)
-        else:
-            yield argument

@@ -31,11 +31,12 @@ from sidecar.agent.listeners import runs_as_this_user
 from sidecar.agent.responses import CONNECTION_REFUSED
 from sidecar.config import Config
 from sidecar.config.options import is_loopback
+from sidecar.console import counted, visible
 from sidecar.errors import AgentError, AgentRefuses, ConfigError
 from sidecar.ops.client import WHERE, control_request
 from sidecar.ops.orders import PRODUCTION
 from sidecar.ops.production import SAME_USER
-from sidecar.ops.timeline import visible
+from sidecar.ops.timeline import short_state
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
@@ -357,9 +358,10 @@ class _Doctor:
             report.warning(f"the agent ended the task as {answer.outcome}", "see the agent's log")
         if not answer.events:
             return None
-        events = f"{answer.events} event{'' if answer.events == 1 else 's'}"
         description = f': "{report.clean(answer.text)}"' if answer.text else ""
-        return f"{report.clean(answer.outcome)} after {took:.1f} s and {events}{description}"
+        return (
+            f"{report.clean(answer.outcome)} after {took:.1f} s and {counted(answer.events, 'event')}{description}"
+        )
 
     def _failure(self, end: RunEnd | None) -> str:
         if end is None:
@@ -379,7 +381,7 @@ class _Answer:
 
     @property
     def outcome(self) -> str:
-        return self.state.removeprefix("TASK_STATE_").lower().replace("_", "-") or "answered"
+        return short_state(self.state) or "answered"
 
     @property
     def text(self) -> str:

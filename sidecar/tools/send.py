@@ -22,6 +22,7 @@ from bridge.lifecycle.states import State
 from sidecar.agent import AgentSettings, HttpAgentLink
 from sidecar.agent.address import without_queries
 from sidecar.config import WILDCARDS, Config
+from sidecar.config.options import authority
 from sidecar.config.secret_files import read_authorization
 from sidecar.console import harmless
 from sidecar.errors import AgentError, AgentRefuses, SidecarError
@@ -144,8 +145,8 @@ def run(config: Config, request: Request) -> int:
     Raises:
         SidecarError: the sidecar cannot be reached, or refuses the message.
     """
-    host = "127.0.0.1" if config.host in WILDCARDS else config.host.strip("[]")
-    own = f"{config.tls.scheme('a2a')}://{f'[{host}]' if ':' in host else host}:{config.port}"
+    host = "127.0.0.1" if config.host in WILDCARDS else config.host
+    own = f"{config.tls.scheme('a2a')}://{authority(host, config.port)}"
     request = replace(request, url=request.url or own)
     tls = TlsFiles(cert=config.tls.cert_file, key=config.tls.key_file, ca=config.tls.ca_file)
     printer = Printer(sys.stdout, sys.stderr)

@@ -14,9 +14,8 @@ from bridge.forks.copies import FORK
 from bridge.jsontext import parse
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import PRINCIPAL
-from sidecar.console import REASON_MAX
+from sidecar.console import REASON_MAX, visible
 from sidecar.errors import BadInput, OrderRefused, SidecarError
-from sidecar.ops.timeline import visible
 from sidecar.ops.web.index import Row
 from sidecar.ops.web.mount import ConsoleDeps
 from sidecar.ports import StoreInspector

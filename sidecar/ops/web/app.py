@@ -47,6 +47,7 @@ from sidecar.ops.web.login import Logins
 from sidecar.ops.web.mount import PREFIX, ConsoleDeps
 from sidecar.ops.web.task import Question, TaskRecord, TaskRecords
 from sidecar.store.backends import backend_for
+from sidecar.util.background import wait_for_event
 from sidecar.util.text_files import BOM
 
 log = logging.getLogger(__name__)
@@ -219,9 +220,8 @@ class Console:
                         yield f"data: {json.dumps(html.decode())}\n\n"
                     else:
                         yield ": unchanged\n\n"
-                    with suppress(TimeoutError):
-                        pause_s = max(REFRESH_S, (time.monotonic() - began) / BUSY_SHARE)
-                        await asyncio.wait_for(self._closing.wait(), min(pause_s, REFRESH_MAX_S))
+                    pause_s = max(REFRESH_S, (time.monotonic() - began) / BUSY_SHARE)
+                    await wait_for_event(self._closing, min(pause_s, REFRESH_MAX_S))
             finally:
                 self._streams -= 1
 

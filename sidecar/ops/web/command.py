@@ -19,7 +19,7 @@ from starlette.routing import Route
 from bridge.a2a.auth.requirements import Requirement, authenticates, requirements_of, unmet_for_operators
 from sidecar.config import Config, cluster_secret, peer_secrets
 from sidecar.config.local_token import LocalToken
-from sidecar.config.options import is_loopback
+from sidecar.config.options import authority, is_loopback
 from sidecar.config.store_url import redacted
 from sidecar.errors import ConfigError, OrderRefused, StoreError, StoreUnavailable
 from sidecar.net.hosts import only_known_hosts
@@ -89,7 +89,7 @@ async def _serve(config: Config, port: int, console: LazyConsole, operators: Ope
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop)
         host, port = listener.getsockname()[:2]
-        address = f"{config.tls.scheme('control')}://{f'[{host}]' if ':' in host else host}:{port}{PREFIX}"
+        address = f"{config.tls.scheme('control')}://{authority(host, port)}{PREFIX}"
         address += operators.link_query() if sys.stdout.isatty() else ""  # others may read a log
         print(f"The console for {redacted(config.store.url)} is at {address}", flush=True)  # noqa: T201
         await web.serve([listener])

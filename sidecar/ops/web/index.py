@@ -25,6 +25,7 @@ from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.summary import WORKING
 from bridge.lifecycle.work import GROUP, PRINCIPAL
 from sidecar.ops.calls import call_log
+from sidecar.ops.timeline import short_state
 from sidecar.ops.web.history import UNREADABLE, History
 from sidecar.ops.web.hosts import Hosts
 from sidecar.ops.web.mount import PEER_REQUEST, ConsoleDeps
@@ -110,7 +111,7 @@ class Row(msgspec.Struct, frozen=True):
             return self.state
         if self.ended:
             return next(name for name, states in A2A_STATES.items() if self.state in states)
-        shown = self.task_state.removeprefix("TASK_STATE_").lower().replace("_", "-")
+        shown = short_state(self.task_state)
         if self.state is State.SUSPENDED:
             return shown if shown in _WAITING_NAMES else "input-required"
         return shown if A2A_STATES.get(shown) is _UNFINISHED else "working" if self.attempts else "submitted"

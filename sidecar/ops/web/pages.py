@@ -10,6 +10,7 @@ from urllib.parse import quote, urlencode
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
 import sidecar
+from sidecar.console import counted
 from sidecar.ops import timeline
 from sidecar.ops.web.actions import ACTIONS
 from sidecar.ops.web.index import EXAMINED_MAX, SUMMARY_TASKS, VIEWS
@@ -37,16 +38,12 @@ def _link(path: str = "", **query: object) -> str:
     return f"{PREFIX}{quote(path)}{'?' * bool(encoded)}{encoded}"
 
 
-def _count(number: int, one: str, plural: str = "") -> str:
-    return f"{number:,} {one if number == 1 else plural or one + 's'}"
-
-
 _TEMPLATES = Environment(
     loader=PackageLoader(__package__), autoescape=True, undefined=StrictUndefined, auto_reload=False,
     trim_blocks=True, lstrip_blocks=True,
 )  # fmt: skip
 _TEMPLATES.filters |= {
-    "duration": duration, "ago": _ago, "day": timeline.day, "clock": timeline.clock, "counted": _count,
+    "duration": duration, "ago": _ago, "day": timeline.day, "clock": timeline.clock, "counted": counted,
     "number": "{:,}".format, "json": lambda value: json.dumps(value, default=str),
     "shown": lambda value: json.dumps(value, default=str, ensure_ascii=False),
 }  # fmt: skip

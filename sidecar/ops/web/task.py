@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -36,6 +36,8 @@ from sidecar.ops.web.mount import ClusterAccess
 from sidecar.ports import StoreInspector
 
 Json = dict[str, Any]
+T = TypeVar("T")
+
 LINES_PER_PAGE = 100
 ITEMS_MAX = 50
 _TASK_ID = re.compile(r"[\w.:-]{1,128}", re.ASCII)
@@ -55,6 +57,18 @@ class Question(NamedTuple):
 
     request: str
     difference: list[str]
+
+
+def _readable(items: Callable[[TaskRecord], Iterator[T]]) -> Callable[[TaskRecord], list[T]]:
+    """Makes a generator method return its first items, up to one that cannot be read."""
+
+    def listed(record: TaskRecord) -> list[T]:
+        found: list[T] = []
+        with suppress(*UNREADABLE):
+            found.extend(islice(items(record), ITEMS_MAX))
+        return found
+
+    return listed
 
 
 class TaskRecord:
@@ -90,19 +104,34 @@ class TaskRecord:
         return {each.row.step: Question(whole_request(each.request), each.difference) for each in views}
 
     @cached_property
-    def inputs(self) -> list[tuple[str, str]]:
+    @_readable
+    def inputs(self) -> Iterator[tuple[str, str]]:
         """A worker's inputs, as a heading and a text."""
-        return _readable(self._inputs())
+        yield "", _pretty(self.dispatched["intent"]["inputs"])
 
     @cached_property
-    def outputs(self) -> list[tuple[str, str]]:
+    @_readable
+    def outputs(self) -> Iterator[tuple[str, str]]:
         """A worker's result or last checkpoint, as a heading and a text."""
-        return _readable(self._outputs())
+        if any(each.kind is Kind.COMPLETED for each in self.entries):
+            yield "", _pretty(evidence.result_of(self.entries))
+            return
+        steps = (
+            parse_stored(each.body) for each in reversed(self.entries) if each.kind is Kind.STEP and each.body
+        )
+        yield from islice((("last checkpoint", _pretty(each["state"])) for each in steps if "state" in each), 1)
 
     @cached_property
-    def ids(self) -> list[tuple[str, str]]:
+    @_readable
+    def ids(self) -> Iterator[tuple[str, str]]:
         """The names under which the task is known elsewhere, each with its label."""
-        return _readable(self._ids())
+        yield "Last hash", self.verdict.tip.hash
+        yield "Handoff", self.dispatched["handoff"]
+        yield "Context", self.context or self.dispatched.get("context") or ""
+        yield "Caller", self.dispatched["key"]["principal"]
+        yield "Tenant", self.dispatched["key"]["tenant"]
+        if traceparent := self.dispatched.get("trace"):
+            yield "Trace", traceparent.split("-")[1]
 
     @cached_property
     def effects(self) -> list[Json]:
@@ -166,27 +195,6 @@ class TaskRecord:
             texts += (text for seq, text in warnings.items() if first.seq <= seq <= last.seq)
             lines.append(Line(first, last, "; ".join(texts), first.seq in failures))
         return lines, len(groups) > LINES_PER_PAGE
-
-    def _ids(self) -> Iterator[tuple[str, str]]:
-        yield "Last hash", self.verdict.tip.hash
-        yield "Handoff", self.dispatched["handoff"]
-        yield "Context", self.context or self.dispatched.get("context") or ""
-        yield "Caller", self.dispatched["key"]["principal"]
-        yield "Tenant", self.dispatched["key"]["tenant"]
-        if traceparent := self.dispatched.get("trace"):
-            yield "Trace", traceparent.split("-")[1]
-
-    def _inputs(self) -> Iterator[tuple[str, str]]:
-        yield "", _pretty(self.dispatched["intent"]["inputs"])
-
-    def _outputs(self) -> Iterator[tuple[str, str]]:
-        if any(each.kind is Kind.COMPLETED for each in self.entries):
-            yield "", _pretty(evidence.result_of(self.entries))
-            return
-        steps = (
-            parse_stored(each.body) for each in reversed(self.entries) if each.kind is Kind.STEP and each.body
-        )
-        yield from islice((("last checkpoint", _pretty(each["state"])) for each in steps if "state" in each), 1)
 
 
 class TaskRecords:
@@ -254,14 +262,6 @@ class TaskRecords:
             with suppress(StoreError):  # without its peers, the console still shows what this host has
                 return await self._cluster.entries(task, after)
         return ()
-
-
-def _readable(items: Iterator[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Returns the first items, up to one that cannot be read."""
-    found: list[tuple[str, str]] = []
-    with suppress(*UNREADABLE):
-        found.extend(islice(items, ITEMS_MAX))
-    return found
 
 
 def _pretty(value: object) -> str:

@@ -16,10 +16,19 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from sidecar.console import directory, file, positive, print_line, whole
+from sidecar.console import (
+    BOLD,
+    GREEN,
+    RED,
+    directory,
+    file,
+    paint,
+    positive,
+    print_line,
+    whole,
+)
 
 Json = dict[str, Any]
-GREEN, RED = 32, 31
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -81,7 +90,7 @@ def clean(report: Json) -> bool:
 def verdict(report: Json, *, colour: bool) -> str:
     """Returns the last line of a storm's text report."""
     line = f"STORM: {'CLEAN' if clean(report) else 'BROKEN'} (seed {report['plan']['seed']})"
-    return f"\x1b[1;{GREEN if clean(report) else RED}m{line}\x1b[0m" if colour else line
+    return paint(line, f"{BOLD};{GREEN if clean(report) else RED}", on=colour)
 
 
 def verify_store(url: str, name: str) -> list[str]:

@@ -17,6 +17,7 @@ from sidecar.tools.chaos.client import INPUT_REQUIRED, GatewayClient, OperationR
 from sidecar.tools.chaos.history import History
 from sidecar.tools.chaos.plan import STEPS
 from sidecar.tools.chaos.script import ENDLESS_STEPS, Script
+from sidecar.util.background import cancel_and_wait
 
 Json = dict[str, Any]
 RETRY_S = 0.3
@@ -170,8 +171,7 @@ class StormClient:
                 await asyncio.sleep(RETRY_S)
             await following
         finally:
-            following.cancel()
-            await asyncio.gather(following, return_exceptions=True)
+            await cancel_and_wait(following)
 
     # --- retries and reconnection ---
 

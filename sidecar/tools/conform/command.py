@@ -10,7 +10,13 @@ from typing import Any, Final
 
 import sidecar
 from sidecar.config.store_url import is_postgres, redacted
-from sidecar.console import CommandParser, Parser, place, print_line
+from sidecar.console import (
+    CommandParser,
+    Parser,
+    paint,
+    place,
+    print_line,
+)
 from sidecar.tools.conform.actors import silence_logs
 from sidecar.tools.conform.catalog import KINDS
 from sidecar.tools.conform.runner import Verdict, run_checks
@@ -69,9 +75,7 @@ def carry_out(arguments: Sequence[str], env: Mapping[str, str]) -> int:
 
 def line(verdict: Verdict, *, colour: bool = False) -> str:
     """Formats a verdict as one line, plus a line with the reason if there is one."""
-    result = f"{verdict.result:<8}"
-    if colour:
-        result = f"\x1b[{_COLOURS[verdict.result]}m{result}\x1b[0m"
+    result = paint(f"{verdict.result:<8}", _COLOURS[verdict.result], on=colour)
     reason = f"\n{'':14}{verdict.reason}" if verdict.reason else ""
     return f"{verdict.number:>2}  {result}  {KINDS[verdict.number].promise}{reason}"
 

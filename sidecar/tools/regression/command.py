@@ -26,12 +26,17 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal
 from sidecar.config import Config, load, validate_for_run
-from sidecar.console import EXIT_INTERRUPTED, harmless
+from sidecar.console import (
+    EXIT_INTERRUPTED,
+    GREEN,
+    RED,
+    counted,
+    visible,
+)
 from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
 from sidecar.main import Sidecar, serve
 from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
-from sidecar.ops.timeline import paint, visible
 from sidecar.ops.verify import read_export, verify
 from sidecar.ports import Sealer
 from sidecar.proxy.offline import Comparison, Expected, OfflineRecorder
@@ -44,7 +49,6 @@ from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
 POLL_S = 0.02
 DIFF_LINES_MAX, LOG_LINES, LINE_MAX = 200, 20, 1000
 _AT_REST = (*FINAL, State.SUSPENDED, State.REVIEW)
-_COLOURS = {"@": "36", "-": "31", "+": "32"}
 
 
 @dataclass
@@ -281,29 +285,22 @@ def _process_state(sandbox: Sandbox, log: Path) -> Iterator[None]:
 
 
 def _report(screen: CommandOutput, file: Path, trial: Trial, log: Sequence[str]) -> None:
-    """Prints a file's outcomes. Untrusted text is indented, and sets no colours."""
+    """Prints a file's outcomes."""
     for case in trial.cases:
         name = f"{visible(str(file), LINE_MAX)}  task {case.handoff.task_id}"
         if case.difference is None:
             screen.line(f"not run  {name}")
         elif not case.difference:
-            calls = f"{case.calls:,} call{'s' * (case.calls != 1)}"
-            screen.line(f"{paint('ok', '32', on=screen.colour)}    {name}: {calls}, the same result")
+            screen.line(f"{screen.paint('ok', GREEN)}    {name}: {counted(case.calls, 'call')}, the same result")
         else:
             heading, *lines = case.difference
-            screen.line(f"{paint('FAIL', '31', on=screen.colour)}  {name}: {visible(heading, LINE_MAX)}")
-            _print_untrusted(screen, lines[:DIFF_LINES_MAX], is_diff=True)
+            screen.line(f"{screen.paint('FAIL', RED)}  {name}: {visible(heading, LINE_MAX)}")
+            for line in lines[:DIFF_LINES_MAX]:
+                screen.quote(line, is_diff=True, longest=LINE_MAX)
             if len(lines) > DIFF_LINES_MAX:
                 screen.line(f"    … and {len(lines) - DIFF_LINES_MAX:,} more lines")
             if log and not heading.startswith(("the agent's call", "the agent made")):
                 screen.line("  the agent's last output:")
-                _print_untrusted(screen, log, is_diff=False)
+                screen.quote("\n".join(log), longest=LINE_MAX)
     for each in trial.refused[:LOG_LINES]:
         screen.line(f"  refused {visible(each, LINE_MAX)}")
-
-
-def _print_untrusted(screen: CommandOutput, lines: Sequence[str], *, is_diff: bool) -> None:
-    for line in (piece for each in lines for piece in each.expandtabs(4).split("\n")):
-        colour = _COLOURS.get(line[:1], "") if is_diff else ""
-        text = harmless(line[:LINE_MAX]) + "…" * (len(line) > LINE_MAX)
-        screen.line("    " + paint(text, colour, on=screen.colour and bool(colour)))

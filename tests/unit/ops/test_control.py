@@ -9,8 +9,9 @@ import pytest
 
 import sidecar
 from sidecar.errors import StoreUnavailable
-from sidecar.ops.control import ClusterEndpointDeps, control_app
+from sidecar.ops.control import control_app
 from sidecar.ops.operators import Operators
+from sidecar.ops.orders import ClusterEndpointDeps
 from sidecar.ops.readiness import NotReady
 from sidecar.records import MemberOrder, TaskOrder
 from sidecar.telemetry.metrics import Metrics

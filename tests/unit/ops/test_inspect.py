@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from bridge.journal import Tip
+from sidecar.console import visible
 from sidecar.errors import ConfigError
 from sidecar.ops.inspect import (
     CommandOutput,
@@ -20,7 +21,7 @@ from sidecar.ops.inspect import (
     verify_export,
     verify_store,
 )
-from sidecar.ops.timeline import describe, timeline, visible
+from sidecar.ops.timeline import describe, timeline
 from tests.unit.ops.journals import MemoryReader, killed_and_finished
 
 TASK, ENTRIES = killed_and_finished()

@@ -9,9 +9,9 @@ import pytest
 
 from sidecar.errors import ConfigError
 from sidecar.ops import operators as module
-from sidecar.ops.control import ClusterEndpointDeps, control_app
+from sidecar.ops.control import control_app
 from sidecar.ops.operators import Operators
-from sidecar.ops.orders import NONCE, PROOF, proof, signature
+from sidecar.ops.orders import NONCE, PROOF, ClusterEndpointDeps, proof, signature
 from sidecar.telemetry.metrics import Metrics
 from tests.unit.ops.test_control import Health
 
