@@ -24,7 +24,6 @@ from urllib.parse import urlsplit
 from bridge.calls.ledger import FILES_TARGET
 from sidecar.config.callers import AuthOptions, LimitOptions
 from sidecar.config.options import (
-    LOOPBACK_FOR_WILDCARD,
     Option,
     authority,
     build,

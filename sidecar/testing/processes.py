@@ -20,11 +20,12 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar
 
 import httpx
 
 from sidecar.config.tls import PORT_NAMES, TlsOptions
+from sidecar.testing.nursery import ForkedProcess
 from sidecar.util.host import VARIABLE
 
 DEADLINE_S = 30.0
@@ -89,23 +90,7 @@ def _ports() -> Iterator[int]:
     return itertools.cycle(random.Random().sample(PORTS, len(PORTS)))  # noqa: S311 - not a secret
 
 
-class Running(Protocol):
-    """The subset of the ``subprocess.Popen`` API that ``Process`` needs."""
-
-    pid: int
-
-    @property
-    def returncode(self) -> int | Any:
-        """The exit status, or the negated number of the signal that ended the process."""
-        ...
-
-    def poll(self) -> int | None:
-        """Returns the exit status, or None while the process runs."""
-        ...
-
-    def wait(self) -> int:
-        """Blocks until the process has ended."""
-        ...
+Running = subprocess.Popen[bytes] | ForkedProcess
 
 
 class Process:
@@ -183,7 +168,7 @@ class Process:
         """Waits for the process to exit by itself, and returns its exit status."""
         await wait_for(lambda: not self.alive, deadline_s, f"{self.name} ends")
         assert self._process is not None
-        return self._process.returncode
+        return self._process.wait()
 
     def lines(self) -> list[str]:
         """Returns the complete lines of the log, across all restarts."""

@@ -22,10 +22,10 @@ from __future__ import annotations
 import asyncio
 import sys
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from io import BytesIO, StringIO
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 from urllib.parse import urlsplit
 
 import httpx
@@ -36,6 +36,8 @@ from sidecar.ops import inspect
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH, AgentProcess, Process, SidecarProcess, free_port, wait_for
 from sidecar.testing.recording import Json, Recording, from_raw, from_sdk
+
+T = TypeVar("T")
 
 READY_S = 60.0
 V1 = {"A2A-Version": "1.0"}
@@ -89,9 +91,7 @@ class Stage:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: object
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     def start_agent(
@@ -196,7 +196,7 @@ class Stage:
 
     async def journal(self, task_id: str) -> list[Entry]:
         """Returns a task's committed entries, read from the database file."""
-        return await asyncio.to_thread(_journal, self.store_url, task_id)
+        return await self._read(lambda reader: list(reader.entries(task_id)))
 
     async def kinds(self, task_id: str) -> list[str]:
         """Returns the kinds of a task's journal entries."""
@@ -204,12 +204,12 @@ class Stage:
 
     async def task_ids(self) -> list[str]:
         """Returns the ids of all dispatched tasks, including those that no client has learned."""
-        return await asyncio.to_thread(_task_ids, self.store_url)
+        return await self._read(lambda reader: list(reader.find("")))
 
     async def verify(self) -> None:
         """Runs ``dhp-sidecar verify`` on the whole store and asserts that it passes."""
-        status, output = await asyncio.to_thread(_verify, self.store_url)
-        assert status == inspect.OK, output
+        screen = inspect.CommandOutput(out := StringIO(), BytesIO())
+        assert await self._read(lambda reader: inspect.verify_store(reader, screen)) == inspect.OK, out.getvalue()
 
     async def close(self) -> None:
         """Disconnects all clients and kills all processes."""
@@ -230,6 +230,13 @@ class Stage:
                 sys.stderr.write("\n".join([f"== {process.name}", *process.lines()[-LOG_LINES_SHOWN:], ""]))
         self._closed = True
 
+    async def _read(self, use: Callable[[inspect.JournalReader], T]) -> T:
+        def read() -> T:
+            with open_journals(self.store_url) as reader:
+                return use(reader)
+
+        return await asyncio.to_thread(read)
+
     def _record(self, recording: Recording) -> Recording:
         self._recordings.append(recording)
         return recording
@@ -247,19 +254,3 @@ class Stage:
 def _rpc_path(card: Json) -> str:
     found = [each["url"] for each in card["supportedInterfaces"] if each["protocolBinding"] == "JSONRPC"]
     return urlsplit(found[0]).path or "/" if found else ""
-
-
-def _journal(store: str, task_id: str) -> list[Entry]:
-    with open_journals(store) as reader:
-        return list(reader.entries(task_id))
-
-
-def _task_ids(store: str) -> list[str]:
-    with open_journals(store) as reader:
-        return list(reader.find(""))
-
-
-def _verify(store: str) -> tuple[int, str]:
-    with open_journals(store) as reader:
-        status = inspect.verify_store(reader, inspect.CommandOutput(out := StringIO(), BytesIO()), "")
-    return status, out.getvalue()

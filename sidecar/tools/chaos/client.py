@@ -29,13 +29,16 @@ from sidecar.tools.chaos.checks.observations import TERMINAL, Json, state_of
 from sidecar.tools.chaos.history import History
 
 # -----------------------------------------------------------------------------------------------------------------
-# An httpx transport that captures an SDK client's responses, because the SDK drops the SSE ids.
+# An httpx hook that captures an SDK client's responses, because the SDK drops the SSE ids.
 #
-# The SDK client is unmodified; it is only given an httpx client with this transport.
+# The SDK client is unmodified; it is only given an httpx client with this hook.
 
 
 CODES = {"TASK_NOT_FOUND": -32001, "TASK_NOT_CANCELABLE": -32002, "UNSUPPORTED_OPERATION": -32004}
 """JSON-RPC codes, which histories use, by HTTP+JSON error reason. Any other reason counts as an internal error."""
+
+
+OnFrame = Callable[[int | None, Json], None]
 
 
 class Tap:
@@ -52,7 +55,7 @@ class Tap:
         frames: the number of events received.
     """
 
-    def __init__(self, frame: Callable[[int | None, Json], None], *, wrapped: bool) -> None:
+    def __init__(self, frame: OnFrame, *, wrapped: bool) -> None:
         self.frame, self._wrapped = frame, wrapped
         self.answer: Json | None = None
         self.error: Json | None = None
@@ -115,26 +118,14 @@ TAP: ContextVar[Tap | None] = ContextVar("TAP", default=None)
 """The tap of the operation that the current coroutine is running."""
 
 
-class TappedTransport(httpx.AsyncBaseTransport):
-    """The default httpx transport, which also copies each response to the current operation's ``Tap``."""
-
-    def __init__(self) -> None:
-        self._inner = httpx.AsyncHTTPTransport()
-
-    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        """Sends a request and attaches the current operation's ``Tap`` to the response."""
-        tap = TAP.get()
-        response = await self._inner.handle_async_request(request)
-        if tap is not None and not request.url.path.endswith("agent-card.json"):
-            tap.record_activity()
-            assert isinstance(response.stream, httpx.AsyncByteStream)
-            events = response.headers.get("content-type", "").startswith("text/event-stream")
-            response.stream = _TappedStream(response.stream, tap, events=events)
-        return response
-
-    async def aclose(self) -> None:
-        """Closes the wrapped transport."""
-        await self._inner.aclose()
+async def _attach_tap(response: httpx.Response) -> None:
+    """Copies a response's body to the current operation's ``Tap`` while it is read."""
+    tap = TAP.get()
+    if tap is not None and not response.url.path.endswith("agent-card.json"):
+        tap.record_activity()
+        assert isinstance(response.stream, httpx.AsyncByteStream)
+        events = response.headers.get("content-type", "").startswith("text/event-stream")
+        response.stream = _TappedStream(response.stream, tap, events=events)
 
 
 class _TappedStream(httpx.AsyncByteStream):
@@ -268,7 +259,9 @@ class GatewayClient:
         if self._sdk is None:
             # httpx's default timeout, but longer for connecting: all clients share one process, which may lag.
             timeout = httpx.Timeout(5.0, connect=30.0)
-            self._web = httpx.AsyncClient(transport=TappedTransport(), timeout=timeout)
+            self._web = httpx.AsyncClient(
+                event_hooks={"response": [_attach_tap]}, timeout=timeout, trust_env=False
+            )
             config = ClientConfig(
                 httpx_client=self._web, streaming=self._streaming, supported_protocol_bindings=[self._binding]
             )
@@ -297,7 +290,7 @@ class GatewayClient:
                         break
             return {"events": yielded, "left": left}
 
-        await self._carry_out(op, seen, self._tap(frame), work())
+        await self._carry_out(op, seen, frame, work())
         if seen.answer:
             seen.apply(seen.answer)
         return seen
@@ -312,15 +305,15 @@ class GatewayClient:
             await call(await self._client())
             return {}
 
-        await self._carry_out(op, seen, self._tap(lambda *_: None), work())
+        await self._carry_out(op, seen, lambda *_: None, work())
         if seen.answer and method != "ListTasks":
             seen.apply({"task": seen.answer})
         return seen
 
-    def _tap(self, frame: Callable[[int | None, Json], None]) -> Tap:
-        return Tap(frame, wrapped=self._binding == "JSONRPC")
-
-    async def _carry_out(self, op: int, seen: OperationResult, tap: Tap, work: Coroutine[Any, Any, Json]) -> None:
+    async def _carry_out(
+        self, op: int, seen: OperationResult, frame: OnFrame, work: Coroutine[Any, Any, Json]
+    ) -> None:
+        tap = Tap(frame, wrapped=self._binding == "JSONRPC")
         end_fields: Json = {}
         before = TAP.set(tap)
         try:

@@ -11,15 +11,15 @@ import resource
 import signal
 from collections import Counter
 from contextlib import suppress
-from pathlib import Path
 
 import httpx
+import psutil
 
 from sidecar.testing.processes import Process, SidecarProcess, wait_for
 from sidecar.tools.chaos import clocks, schedule
 from sidecar.tools.chaos.checks.leaks import Samples
 from sidecar.tools.chaos.history import History
-from sidecar.tools.chaos.processes import ProcessEnvironment, ProcessGroup, StormAgent
+from sidecar.tools.chaos.processes import ProcessGroup, StormAgent
 from sidecar.tools.chaos.schedule import DRAIN_S, Fault
 from sidecar.tools.chaos.topology import DATABASE, PAIR
 
@@ -39,7 +39,7 @@ class World:
     """All processes of one storm.
 
     Args:
-        stage: their environment; its directory must be empty.
+        group: the started processes.
         history: records faults and recoveries.
 
     Attributes:
@@ -48,8 +48,8 @@ class World:
         problems: descriptions of process failures that the history does not show.
     """
 
-    def __init__(self, stage: ProcessEnvironment, history: History) -> None:
-        self.history, self._stage = history, stage
+    def __init__(self, group: ProcessGroup, history: History) -> None:
+        self.history, self._group = history, group
         self.samples = Samples()
         self.faults: Counter[str] = Counter()
         self.skipped = 0
@@ -57,20 +57,21 @@ class World:
         self._recovering: set[str] = set()
         self._database_turn = asyncio.Lock()
         self._web = httpx.AsyncClient(timeout=5)
-        self._cast = ProcessGroup(stage)
-        self.processes, self.stores = self._cast.processes, self._cast.stores
-        self._process_ids = {_process_identity(process.pid) for process in self.processes.values()}
+        self.processes, self.stores = group.processes, group.stores
+        self._started: list[psutil.Process] = []
+        for process in self.processes.values():
+            self._remember(process)
 
     @property
     def frames(self) -> dict[str, int]:
         """The switch's counts of passed and lost frames; empty without simulated hosts."""
-        hosts = self._stage.hosts
+        hosts = self._group.hosts
         return {"passed": hosts.switch.forwarded, "lost": hosts.switch.dropped} if hosts else {}
 
     @property
     def gates(self) -> dict[str, str]:
         """The URLs for clients, by name: the gateways, or both sidecars of a pair."""
-        topology = self._stage.topology
+        topology = self._group.plan.topology
         names = topology.sidecars if topology.kind == PAIR else topology.gates
         found = {name: self.processes[name] for name in names}
         return {name: process.url for name, process in found.items() if isinstance(process, SidecarProcess)}
@@ -94,23 +95,22 @@ class World:
 
     async def stop(self) -> None:
         """Stops all processes with SIGTERM, sidecars first, and lists those that fail to exit in ``problems``."""
-        ordered = sorted(self.processes.items(), key=lambda item: item[0], reverse=True)
-        for name, process in ordered:
+        for name, process in sorted(self.processes.items(), reverse=True):
             process.signal(signal.SIGTERM)
             await self._exits(name, process)
-        left = sorted(pid for pid, began in self._process_ids if began and _process_identity(pid) == (pid, began))
-        if left:
+        if left := sorted(each.pid for each in self._started if each.is_running()):
             self.problems.append(f"left running: {left}")
 
     async def close(self) -> None:
         """Kills all remaining processes."""
-        self._cast.close()
+        self._group.close()
         await self._web.aclose()
 
     async def _carry_out(self, fault: Fault) -> None:
         await asyncio.sleep(max(0.0, fault.at - self.history.now()))
         if fault.action == "clock":  # a clock jump does not count as an outage
-            self._strike(fault, fault.action)
+            for name in fault.targets:
+                clocks.move(self._group.directory, name, fault.by)
             self.faults["clock"] += 1
             self.history.note("clock", targets=fault.targets, by=fault.by)
             return
@@ -142,7 +142,7 @@ class World:
         self._recovering.difference_update(hit)
 
     async def _crash_database(self, fault: Fault) -> None:
-        database = self._stage.database
+        database = self._group.database
         assert database is not None
         async with self._database_turn:
             self.faults[fault.kind] += 1
@@ -156,21 +156,18 @@ class World:
         await asyncio.sleep(fault.hold)
         self._strike(fault, "clear")
         for name in fault.targets:
-            await self._is_back(name, self.processes[name])
+            await self._is_back(self.processes[name])
 
     def _strike(self, fault: Fault, action: str) -> None:
-        if fault.action == "clock":
-            for name in fault.targets:
-                clocks.move(self._stage.directory, name, fault.by)
-        elif fault.action == "full":
+        if fault.action == "full":
             maximum = FULL_BYTES if action == "full" else resource.RLIM_INFINITY
             for name in fault.targets:
                 with suppress(ProcessLookupError):
                     resource.prlimit(
                         self.processes[name].pid, resource.RLIMIT_FSIZE, (maximum, resource.RLIM_INFINITY)
                     )
-        elif self._stage.hosts is not None:
-            schedule.strike(self._stage.hosts.switch, action, fault.targets, self._stage.topology.hosts)
+        elif self._group.hosts is not None:
+            schedule.strike(self._group.hosts.switch, action, fault.targets, self._group.plan.topology.hosts)
 
     async def _recover(self, name: str, fault: Fault) -> None:
         process = self.processes[name]
@@ -178,7 +175,7 @@ class World:
             await asyncio.sleep(fault.hold)
             process.signal(signal.SIGCONT)
             self.history.note("continued", target=name)
-            await self._is_back(name, process)
+            await self._is_back(process)
             return
         if fault.action == "term":
             await self._exits(name, process)
@@ -186,17 +183,25 @@ class World:
             process.kill()
         self.history.note("ended", target=name)
         await asyncio.sleep(fault.hold)
-        process.start()
-        self._process_ids.add(_process_identity(process.pid))
-        await self._is_back(name, process)
+        self._restart(process)
+        await self._is_back(process)
 
-    async def _is_back(self, name: str, process: Process) -> None:
+    def _restart(self, process: Process) -> None:
+        process.start()
+        self._remember(process)
+
+    def _remember(self, process: Process) -> None:
+        """Notes a start for the check that nothing is left running. psutil recognises a reused pid."""
+        with suppress(psutil.NoSuchProcess):
+            self._started.append(psutil.Process(process.pid))
+
+    async def _is_back(self, process: Process) -> None:
         try:
             await self._ready(process)
         except AssertionError as error:
             self.problems.append(str(error)[:500])
         else:
-            self.history.note("ready", target=name)
+            self.history.note("ready", target=process.name)
 
     async def _exits(self, name: str, process: Process) -> None:
         if isinstance(process, StormAgent):
@@ -215,9 +220,9 @@ class World:
 
     async def _ready(self, process: Process, *, fully: bool = False) -> None:
         async def answers() -> bool:
-            if not process.alive and self._stage.database and await process.exited() == STORE_ERROR:
-                process.start()  # a sidecar does not start without its database, and a service manager retries
-                self._process_ids.add(_process_identity(process.pid))
+            if not process.alive and self._group.database and await process.exited() == STORE_ERROR:
+                # A sidecar does not start without its database, and a service manager retries.
+                self._restart(process)
             assert process.alive, f"{process.name} exited during startup: {process.lines()[-5:]}"
             answer = await self._web.get(process.probe)
             if fully or answer.status_code != httpx.codes.SERVICE_UNAVAILABLE:
@@ -227,10 +232,3 @@ class World:
             return bool(reasons) and all("no agent" in each for each in reasons)
 
         await wait_for(answers, READY_S, f"{process.name} is ready")
-
-
-def _process_identity(pid: int) -> tuple[int, str]:
-    """Returns a process's pid and start time, which together identify the process even if the pid is reused."""
-    with suppress(OSError):
-        return pid, Path(f"/proc/{pid}/stat").read_text("ascii", "replace").rpartition(") ")[2].split()[19]
-    return pid, ""

@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -80,6 +81,26 @@ def run(args: argparse.Namespace, storm: Callable[[int, Path], Json], prefix: st
     if args.rounds > 1:
         print_line(f"{sum(map(clean, results))} of {args.rounds} rounds were clean, from seed {all_seeds[0]} on")
     return 0 if all(map(clean, results)) else 1
+
+
+class Progress:
+    """Prints a round's progress: one updated line on a terminal, otherwise a new line every ``every_s``."""
+
+    def __init__(self, every_s: float) -> None:
+        self._every_s, self._terminal = every_s, sys.stdout.isatty()
+        self._started_at = self._printed_at = time.monotonic()
+
+    def show(self, text: str) -> None:
+        """Prints the time since the start and the text, if a line is due."""
+        now = time.monotonic()
+        if self._terminal or now - self._printed_at >= self._every_s:
+            self._printed_at, line = now, f"{now - self._started_at:6.0f} s  {text}"
+            sys.stdout.write(f"\r\x1b[K{line}" if self._terminal else f"{line}\n")
+            sys.stdout.flush()
+
+    def close(self) -> None:
+        """Clears the line on a terminal."""
+        sys.stdout.write("\r\x1b[K" if self._terminal else "")
 
 
 def clean(report: Json) -> bool:

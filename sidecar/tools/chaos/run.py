@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
-from collections.abc import Iterable, Sequence
-from contextlib import closing, suppress
+from collections.abc import Sequence
+from contextlib import closing, nullcontext, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from sidecar.tools.chaos import clocks, report
+from sidecar.tools.chaos import report
 from sidecar.tools.chaos.checks.checker import BOUND_S, FINAL, damaged_tasks, find_violations
 from sidecar.tools.chaos.checks.databases import disagreements, name_of
 from sidecar.tools.chaos.client import GatewayClient
@@ -24,18 +23,17 @@ from sidecar.tools.chaos.history import History, Record, read
 from sidecar.tools.chaos.injector import World
 from sidecar.tools.chaos.network import HERE_ADDRESS, Hosts
 from sidecar.tools.chaos.plan import Plan
-from sidecar.tools.chaos.processes import BANK, ProcessEnvironment
+from sidecar.tools.chaos.processes import BANK, ProcessGroup
 from sidecar.tools.chaos.reviews import accept_reviews
-from sidecar.tools.chaos.rounds import Json, verify_store
-from sidecar.tools.chaos.schedule import DRAIN_S
+from sidecar.tools.chaos.rounds import Json, Progress, verify_store
 from sidecar.tools.chaos.script import payments
 from sidecar.tools.chaos.slots import TOO_MANY
 from sidecar.tools.chaos.topology import PAIR, POSTGRES
 from sidecar.tools.chaos.upstreams import Upstreams
 from sidecar.tools.chaos.workload import RETRY_S, SharedClientState, StormClient
+from sidecar.util.background import cancel_and_wait
 
 PROGRESS_EVERY_S = 30.0
-TERMINAL_PROGRESS_EVERY_S = 1.0
 PAGE_SIZE = 100
 OPEN_STATES = ("TASK_STATE_SUBMITTED", "TASK_STATE_WORKING")
 VOTERS = 3
@@ -54,24 +52,16 @@ async def storm(plan: Plan, directory: Path, *, verbose: bool = False) -> Json:
         The storm's result; ``rounds.clean`` says whether it passed.
     """
     logging.getLogger("httpx").setLevel(logging.WARNING)
-    if plan.topology.kind != POSTGRES:
-        return await _storm(plan, directory, None, verbose=verbose)
-    with closing(ReplicatedDatabase()) as database:
+    with closing(ReplicatedDatabase()) if plan.topology.kind == POSTGRES else nullcontext() as database:
         return await _storm(plan, directory, database, verbose=verbose)
 
 
 async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | None, *, verbose: bool) -> Json:
     history = History(directory / "history.jsonl")
     hosts = Hosts(plan.topology.hosts, plan.seed) if plan.networked else None
-    moved = clocks.variables(plan.clocks, directory, plan.topology.sidecars) if plan.clocks else {}
     upstreams = Upstreams(HERE_ADDRESS if hosts else "127.0.0.1", history)
-    stage = ProcessEnvironment(directory, plan.topology, plan.declared, DRAIN_S, hosts, moved, database=database)
-    url = upstreams.url if plan.recorded else ""
-    world = World(stage._replace(upstreams=url, max_running=plan.max_running), history)
-    board = SharedClientState(
-        world.gates, history, plan.seed, until=plan.seconds, steps=plan.steps, receipts=plan.declared,
-        recorded=plan.recorded,
-    )  # fmt: skip
+    world = World(ProcessGroup(plan, directory, hosts, upstreams.url, database), history)
+    board = SharedClientState(world.gates, history, plan)
     stores: Sequence[Path | str] = [database.url] if database else world.stores
     problems: list[str] = []
     background: list[asyncio.Task[None]] = []
@@ -93,16 +83,16 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         problems += [
             f"{running[each].name} still waits: {running[each].activity} {_where(each)}" for each in stuck
         ]
-        await _cancel_and_wait(stuck)
+        await cancel_and_wait(*stuck)
         problems += [f"{running[task].name} failed: {task.exception()!r}" for task in done if task.exception()]
         await _read_all_tasks(board)
-        await _cancel_and_wait(background)
+        await cancel_and_wait(*background)
         await world.stop()
         for key, nonce, step in payments(directory / BANK):
             history.note("paid", key=key, nonce=nonce, step=step)
     finally:
         # Cancel before the event loop closes, or a connection that is just being opened emits a warning.
-        await _cancel_and_wait([*running, *background])
+        await cancel_and_wait(*running, *background)
         await world.close()
         await upstreams.close()
         history.close()
@@ -113,14 +103,7 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         problems += await asyncio.to_thread(verify_store, url, name_of(store))
     differ = await asyncio.to_thread(disagreements, stores, 1 if plan.topology.kind == PAIR else VOTERS)
     problems += world.problems + world.samples.problems()
-    return await asyncio.to_thread(_build_report, plan, world, (problems, differ))
-
-
-async def _cancel_and_wait(tasks: Iterable[asyncio.Task[None]]) -> None:
-    """Cancels asyncio tasks and waits for them to end."""
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+    return await asyncio.to_thread(_build_report, plan, world, problems, differ)
 
 
 def _where(task: asyncio.Task[Any]) -> list[str]:
@@ -135,8 +118,7 @@ def _where(task: asyncio.Task[Any]) -> list[str]:
     return found
 
 
-def _build_report(plan: Plan, world: World, found: tuple[list[str], list[str]]) -> Json:
-    problems, differ = found
+def _build_report(plan: Plan, world: World, problems: list[str], differ: list[str]) -> Json:
     path = world.history.path
     lines = read(path)
     record = Record(lines)
@@ -171,7 +153,7 @@ async def _await_children(board: SharedClientState) -> None:
 
 async def _read_all_tasks(board: SharedClientState) -> None:
     """Reads every task with GetTask, and all pages of ListTasks, at every gateway."""
-    if board.recorded:
+    if board.plan.recorded:
         await _await_children(board)
     for gate, url in board.gates.items():
         wire = GatewayClient(FINAL, gate, url, board.history, streaming=False)
@@ -187,16 +169,8 @@ async def _read_all_tasks(board: SharedClientState) -> None:
 
 
 async def _print_progress(board: SharedClientState, world: World) -> None:
-    """Prints progress: one updated line on a terminal, otherwise a new line every 30 s."""
-    terminal = sys.stdout.isatty()
-    with suppress(asyncio.CancelledError):
+    with closing(Progress(PROGRESS_EVERY_S)) as progress:
         while True:
-            await asyncio.sleep(TERMINAL_PROGRESS_EVERY_S if terminal else PROGRESS_EVERY_S)
-            line = (
-                f"{board.history.now():6.0f} s  {len(board.task_ids)} tasks, {len(board.alive)} at work, "
-                f"{sum(world.faults.values())} faults"
-            )
-            sys.stdout.write(f"\r\x1b[K{line}" if terminal else f"{line}\n")
-            sys.stdout.flush()
-    if terminal:
-        sys.stdout.write("\r\x1b[K")
+            await asyncio.sleep(1)
+            faults = sum(world.faults.values())
+            progress.show(f"{len(board.task_ids)} tasks, {len(board.alive)} at work, {faults} faults")

@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 import random
 import uuid
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from sidecar.tools.chaos.client import INPUT_REQUIRED, GatewayClient, OperationResult
 from sidecar.tools.chaos.history import History
-from sidecar.tools.chaos.plan import STEPS
+from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.script import ENDLESS_STEPS, Script
 from sidecar.util.background import cancel_and_wait
 
@@ -47,19 +47,12 @@ class SharedClientState:
         gates: gateway URLs, by name.
         alive: unfinished tasks that a client is following.
         task_ids: all tasks whose id a client has learned.
-        until: the history time after which clients start no new action.
-        steps: the possible numbers of steps in a task.
-        receipts: whether the agents keep receipts.
-        recorded: whether the sidecars record their agents' calls.
+        plan: its ``seconds`` are the history time after which clients start no new action.
     """
 
     gates: dict[str, str]
     history: History
-    seed: int
-    until: float = 0.0
-    steps: tuple[int, ...] = STEPS
-    receipts: bool = True
-    recorded: bool = False
+    plan: Plan
     alive: set[str] = field(default_factory=set)
     task_ids: set[str] = field(default_factory=set)
 
@@ -70,7 +63,7 @@ class StormClient:
     def __init__(self, number: int, board: SharedClientState) -> None:
         self.name = f"client-{number:02d}"
         self._board = board
-        self._dice = random.Random(f"client {board.seed} {number}")
+        self._dice = random.Random(f"client {board.plan.seed} {number}")
         self._home = list(board.gates)[number % len(board.gates)]
         self._binding = "HTTP+JSON" if number % REST_EVERY == REST_EVERY - 1 else "JSONRPC"
         self._wires: dict[tuple[str, bool], GatewayClient] = {}
@@ -80,19 +73,15 @@ class StormClient:
     async def run(self) -> None:
         """Performs random client actions until the chaos run is over."""
         try:
-            while self._board.history.now() < self._board.until:
+            while self._board.history.now() < self._board.plan.seconds:
                 want = self._dice.choices(list(SCENARIO_WEIGHTS), list(SCENARIO_WEIGHTS.values()))[0]
                 self.activity = want
                 await getattr(self, f"_{want}")()
                 await asyncio.sleep(self._dice.uniform(0.05, 0.4))
             self.activity = "nothing"
         finally:
-            await self.close()
-
-    async def close(self) -> None:
-        """Closes all connections."""
-        for wire in self._wires.values():
-            await wire.close()
+            for wire in self._wires.values():
+                await wire.close()
 
     # --- actions ---
 
@@ -115,12 +104,9 @@ class StormClient:
 
     async def _poll(self) -> None:
         seen = await self._insist(self._message(self._script(self._kind())), repeat=True, returnImmediately=True)
-        self._record_result(seen)
         while seen.task and not seen.is_finished:
             await asyncio.sleep(self._dice.uniform(0.1, 0.8))
-            task = seen.task
-            seen = await self._retry(lambda wire, task=task: wire.get(task))  # type: ignore[misc]
-            seen.task = task
+            seen = await self._retry(GatewayClient.get, seen.task)
         self._board.alive.discard(seen.task)
 
     async def _watch(self) -> None:
@@ -133,16 +119,16 @@ class StormClient:
     async def _browse(self) -> None:
         token, size = "", self._dice.choice((5, 20, 100))
         for _ in range(self._dice.randint(1, 3)):
-            seen = await self._retry(lambda wire, token=token: wire.page(token, size))  # type: ignore[misc]
+            seen = await self._retry(GatewayClient.page, token, size)
             token = seen.answer.get("nextPageToken", "")
             if not token:
                 break
         for task in self._dice.sample(sorted(self._board.task_ids), min(3, len(self._board.task_ids))):
-            await self._retry(lambda wire, task=task: wire.get(task))  # type: ignore[misc]
+            await self._retry(GatewayClient.get, task)
 
     async def _cancel(self) -> None:
         script = self._script("endless", steps=ENDLESS_STEPS)
-        if self._board.recorded and self._dice.random() < 0.3:
+        if self._board.plan.recorded and self._dice.random() < 0.3:
             script = replace(script, kind="tree", steps=1, below="tree,endless")
         await self._cancelled(script, self._dice.uniform(0.2, 4))
 
@@ -180,9 +166,7 @@ class StormClient:
     ) -> OperationResult:
         """Sends a message and follows its task, across reconnects, until it asks for input or ends."""
         seen = await self._insist(message, leave)
-        self._record_result(seen)
         if seen.is_finished or seen.error == "-32004" or (seen.state == INPUT_REQUIRED and seen.error is None):
-            self._board.alive.discard(seen.task if seen.is_finished else "")
             return seen
         return await self._go_on(seen, leave)
 
@@ -201,8 +185,7 @@ class StormClient:
             seen = await self._wire(self._gate()).subscribe(task, after, done)
             last = seen.last if seen.last is not None else last
             if seen.error == "-32004":  # the task ended while this client was disconnected
-                seen = await self._retry(lambda wire: wire.get(task))
-                seen.task = task
+                seen = await self._retry(GatewayClient.get, task)
                 break
             if seen.is_finished or seen.state == INPUT_REQUIRED or (seen.error is None and leave(seen)):
                 break
@@ -219,15 +202,13 @@ class StormClient:
         while True:
             seen = await self._wire(self._gate(), streaming=not repeat).send(message, leave, **configuration)
             if seen.error is None or seen.error == "-32004" or (seen.last is not None and seen.task):
-                if repeat:
-                    self._record_result(seen)
-                    self._board.alive.discard(seen.task if seen.is_finished else "")
+                self._record_result(seen)
                 return seen
             await asyncio.sleep(RETRY_S)
 
-    async def _retry(self, call: Callable[[GatewayClient], Any]) -> OperationResult:
+    async def _retry(self, call: Callable[..., Awaitable[OperationResult]], *arguments: object) -> OperationResult:
         while True:
-            seen: OperationResult = await call(self._wire(self._gate()))
+            seen = await call(self._wire(self._gate()), *arguments)
             if seen.error is None:
                 return seen
             await asyncio.sleep(RETRY_S)
@@ -235,7 +216,9 @@ class StormClient:
     def _record_result(self, seen: OperationResult) -> None:
         if seen.task:
             self._board.task_ids.add(seen.task)
-            if not seen.is_finished:
+            if seen.is_finished:
+                self._board.alive.discard(seen.task)
+            else:
                 self._board.alive.add(seen.task)
 
     def _gate(self) -> str:
@@ -253,14 +236,14 @@ class StormClient:
         return wire
 
     def _kind(self) -> str:
-        kinds = KINDS | ({"paid": PAID} if self._board.receipts else {})
-        kinds |= {"recorded": RECORDED, "tree": TREE} if self._board.recorded else {}
+        kinds = KINDS | ({"paid": PAID} if self._board.plan.declared else {})
+        kinds |= {"recorded": RECORDED, "tree": TREE} if self._board.plan.recorded else {}
         return self._dice.choices(list(kinds), list(kinds.values()))[0]
 
     def _script(self, kind: str, steps: int = 0, questions: int = 0) -> Script:
         self._nonces += 1
         nonce = f"{self.name[-2:]}x{self._nonces}"
-        steps = steps or self._dice.choice(self._board.steps)
+        steps = steps or self._dice.choice(self._board.plan.steps)
         pace = self._dice.choice((0.02, 0.05, 0.1, 0.2)) if kind != "endless" else 0.1
         steps, below = self._dice.choice(TREE_SHAPES) if kind == "tree" else (steps, "")
         return Script(kind, nonce, steps, pace, self._dice.choice((1, 1, 5)), questions, below)

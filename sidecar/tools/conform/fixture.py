@@ -13,8 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple
 
 from sidecar.tools.conform import actors
 from sidecar.tools.conform.adapter import is_factory
@@ -70,10 +69,8 @@ class Fixture:
         self._processes: list[Any] = []
         self.store: Any = self.open()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, value: object, traceback: TracebackType | None) -> None:
+    def close(self) -> None:
+        """Wakes the paused threads, kills the processes and closes the stores."""
         for halts in self._halts:
             halts.wake()
         for process in self._processes:

@@ -7,12 +7,11 @@ With a custom ``Voter``, the test handoffs stay in that store, all ended or rele
 
 from __future__ import annotations
 
-import shutil
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
@@ -46,22 +45,19 @@ class Verdict(NamedTuple):
     seconds: float
 
 
-def run_checks(
-    where: str, numbers: Sequence[str], library: str = DEFAULT_ADAPTER, at_once: int = AT_ONCE
-) -> Iterator[Verdict]:
+def run_checks(where: str, numbers: Sequence[str], library: str = DEFAULT_ADAPTER) -> Iterator[Verdict]:
     """Runs checks and yields their verdicts in the order of ``numbers``, each as soon as it is ready.
 
     Args:
         where: see ``sidecar.tools.conform.adapter.opened``; "" means the system's temporary directory.
         numbers: keys of ``KINDS``.
         library: the name of the module under test.
-        at_once: the number of concurrent checks.
 
     Raises:
         ConfigError: the location does not exist or is not writable.
         StoreError: the store cannot be opened.
     """
-    with _temporary_directory(where) as place, _shared_store(where) as shared, ThreadPoolExecutor(at_once) as pool:
+    with _temporary_directory(where) as place, _shared_store(where) as shared, ThreadPoolExecutor(AT_ONCE) as pool:
 
         def judge(number: str) -> Verdict:
             own = shared or str(place / number)
@@ -77,7 +73,7 @@ def _run_check(number: str, subject: Subject) -> Verdict:
     result: Result = "passed"
     explanation = ""
     try:
-        with Fixture(subject) as fixture:
+        with closing(Fixture(subject)) as fixture:
             KINDS[number].check(fixture)
     except Broken as broken:
         result, explanation = "failed", str(broken)
@@ -100,15 +96,13 @@ def _temporary_directory(where: str) -> Iterator[Path]:
     """Provides a temporary directory on the same disk as the store."""
     parent_dir = _sibling_directory(where) if where and not is_postgres(where) else None
     try:
-        place = Path(tempfile.mkdtemp(prefix="conform-", dir=parent_dir))
+        place = tempfile.TemporaryDirectory(prefix="conform-", dir=parent_dir, ignore_cleanup_errors=True)
     except OSError as error:
         raise ConfigError(f"cannot write to {parent_dir}: {error.strerror}") from None
-    try:
+    with place as name:
         if parent_dir:
-            opened(str(place / "probe")).close()  # a full disk is a setup error, not a failed check
-        yield place
-    finally:
-        shutil.rmtree(place, ignore_errors=True)
+            opened(f"{name}/probe").close()  # a full disk is a setup error, not a failed check
+        yield Path(name)
 
 
 def _sibling_directory(where: str) -> Path | None:

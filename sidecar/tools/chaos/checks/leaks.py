@@ -14,6 +14,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
+import psutil
+
 LONG_S = 60.0
 MEMORY_MORE, MEMORY_MORE_KB = 1.25, 12 << 10
 FILES_MORE = 20
@@ -47,16 +49,12 @@ class Samples:
 
     def sample_process(self, t: float, name: str, pid: int) -> None:
         """Records a process's memory, open files and threads."""
-        with suppress(OSError, KeyError):
-            lines = Path(f"/proc/{pid}/status").read_text("utf-8").splitlines()
-            stats = {
-                name: value.split()[0]
-                for name, _, value in (line.partition(":") for line in lines)
-                if value.split()
-            }
-            files = sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
-            sample = Sample(t, int(stats["RssAnon"]), files, int(stats["Threads"]))
-            self.by_process.setdefault((name, pid), []).append(sample)
+        with suppress(psutil.Error):
+            process = psutil.Process(pid)
+            memory = process.memory_info()
+            if memory.rss and (shared := getattr(memory, "shared", None)) is not None:  # alive, and on Linux
+                sample = Sample(t, (memory.rss - shared) >> 10, process.num_fds(), process.num_threads())
+                self.by_process.setdefault((name, pid), []).append(sample)
 
     def sample_stores(self, t: float, stores: Sequence[Path]) -> None:
         """Measures the hosts' database and WAL files."""

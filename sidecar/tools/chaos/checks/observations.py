@@ -24,7 +24,6 @@ class ClientView:
         names: each artifact's name, by artifact id.
         messages: (message id, text) of each of the agent's status messages, in order.
         state: the task state without its prefix.
-        letters: the total length of all artifacts.
     """
 
     def __init__(self) -> None:
@@ -32,7 +31,6 @@ class ClientView:
         self.names: dict[str, str] = {}
         self.messages: list[tuple[str, str]] = []
         self.state = ""
-        self.letters = 0
 
     def apply(self, event: Json) -> None:
         """Applies one StreamResponse."""
@@ -43,16 +41,12 @@ class ClientView:
             artifacts = {each["artifactId"]: each for each in task.get("artifacts", [])}
             self.texts = {name: text_of(each) for name, each in artifacts.items()}
             self.names = {name: each.get("name", "") for name, each in artifacts.items()}
-            self.letters = sum(map(len, self.texts.values()))
         elif update := event.get("statusUpdate"):
             self._status(update["status"])
         elif update := event.get("artifactUpdate"):
             artifact = update["artifact"]
             name = artifact["artifactId"]
-            appended = bool(update.get("append"))
-            before = self.texts.get(name, "")
-            self.texts[name] = (before if appended else "") + text_of(artifact)
-            self.letters += len(self.texts[name]) - len(before)
+            self.texts[name] = (self.texts.get(name, "") if update.get("append") else "") + text_of(artifact)
             self.names[name] = artifact.get("name") or self.names.get(name, "")
 
     def _status(self, status: Json) -> None:
@@ -68,7 +62,7 @@ class ClientView:
     @property
     def size(self) -> tuple[int, int, bool]:
         """The task's progress: the number of status messages, the artifacts' length and whether it has ended."""
-        return len(self.messages), self.letters, self.state in TERMINAL
+        return len(self.messages), sum(map(len, self.texts.values())), self.state in TERMINAL
 
     @property
     def comparable(self) -> tuple[Any, ...]:

@@ -1,6 +1,6 @@
 """The worker and supervisor processes of a worker storm, which run until they are killed.
 
-    python -m sidecar.tools.chaos.workers.child worker|supervisor DIRECTORY NAME [FAILPOINT]
+    python -m sidecar.tools.chaos.workers.child worker|supervisor DIRECTORY NAME
 
 A worker handles each job as the manual recommends: it claims, continues from the last checkpoint, pays
 through effects and completes. It also writes progress notes for the checker.
@@ -143,14 +143,13 @@ class Failure(Exception):
     """The exception that a worker raises on purpose for a job that is planned to fail."""
 
 
-def main(role: str, directory: Path, name: str, point: str = "") -> None:
+def main(role: str, directory: Path, name: str) -> None:
     """Arms the failpoint, if any, and runs a worker or a supervisor."""
-    if point:
-        failpoints.arm({failpoints.VARIABLE: point, failpoints.CONSENT: "1"})
+    failpoints.arm(os.environ)
     if role == "supervisor":
         sys.exit(command.main([str(directory / STORE), name, "--json"]))
     Worker(directory, name).live()
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], Path(sys.argv[2]), *sys.argv[3:])
+    main(sys.argv[1], Path(sys.argv[2]), sys.argv[3])

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 import sys
-import time
 from collections.abc import Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -16,7 +16,7 @@ from sidecar.tools.chaos.rounds import Json
 from sidecar.tools.chaos.workers.plan import Plan
 
 NAME: Final = "dhp-chaos"
-PROGRESS_EVERY_S, TERMINAL_PROGRESS_EVERY_S = 10.0, 0.5
+PROGRESS_EVERY_S = 10.0
 
 _ABOUT = """\
 Runs a chaos test of a workers' store. Workers and supervisors are killed with SIGKILL on a seeded schedule while
@@ -72,11 +72,8 @@ def storm(plan: Plan, where: Path, *, verbose: bool = False) -> Json:
     from sidecar.tools.chaos.workers.checker import find_violations, journals, pauses, runs  # noqa: PLC0415
     from sidecar.tools.chaos.workers.injector import World  # noqa: PLC0415
 
-    world = World(plan, where)
-    try:
-        world.inject_kills(_Progress(plan.kills) if verbose else lambda *_: None)
-    finally:
-        world.close()
+    with closing(World(plan, where)) as world, closing(rounds.Progress(PROGRESS_EVERY_S)) as progress:
+        world.inject_kills(progress.show if verbose else lambda _: None)
     store = where / notes.STORE / "handoffs.db"
     written = [*notes.Tail(where / notes.NOTES).notes()]
     summaries, stored, paid = runs(written), journals(store), notes.paid(where / notes.BANK)
@@ -96,23 +93,6 @@ def _round(args: argparse.Namespace, seed: int, where: Path) -> Json:
     result = storm(Plan(seed, args.kills, args.workers, args.supervisors), where, verbose=True)
     print_line(report.text(result, colour=sys.stdout.isatty()))
     return result
-
-
-class _Progress:
-    """Prints progress: one updated line on a terminal, otherwise a new line every 10 s."""
-
-    def __init__(self, kills: int) -> None:
-        self._kills, self._started_at, self._printed_at = kills, time.monotonic(), time.monotonic()
-        self._terminal = sys.stdout.isatty()
-
-    def __call__(self, killed: int, handoffs: int) -> None:
-        now = time.monotonic()
-        if now - self._printed_at < (TERMINAL_PROGRESS_EVERY_S if self._terminal else PROGRESS_EVERY_S):
-            return
-        self._printed_at = now
-        line = f"{now - self._started_at:6.0f} s  {killed} of {self._kills} killed, {handoffs} handoffs"
-        sys.stdout.write(f"\r\x1b[K{line}\r" if self._terminal else f"{line}\n")
-        sys.stdout.flush()
 
 
 if __name__ == "__main__":

@@ -7,16 +7,17 @@ are ever killed.
 from __future__ import annotations
 
 import json
-import os
 import signal
 import sqlite3
+import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from sidecar.testing.nursery import ForkedProcess, ForkServer
+from sidecar.testing.nursery import ForkServer
+from sidecar.testing.processes import Process
 from sidecar.tools.chaos.workers import plan as planned
 from sidecar.tools.chaos.workers.notes import BEGUN, ENDED, JOBS, NOTES, STORE, Note, Tail
 from sidecar.tools.chaos.workers.plan import Job, Kill, Plan
@@ -49,31 +50,22 @@ class Death(NamedTuple):
     point: str
 
 
-class _ProcessSlot:
-    """A worker or supervisor slot and its current process."""
+class _ProcessSlot(Process):
+    """A worker or supervisor.
 
-    def __init__(self, role: str, name: str, directory: Path) -> None:
-        self.role, self.name, self.log = role, name, directory / f"{name}.log"
-        self.point, self.killed = "", True
-        self._directory, self._log_began = directory, 0
-        self._process: ForkedProcess | None = None
+    Attributes:
+        point: the failpoint of the last start, or "".
+        killed: whether the storm has killed it since then.
+    """
 
-    @property
-    def pid(self) -> int:
-        return self._process.pid if self._process else 0
+    def __init__(self, role: str, number: int, directory: Path) -> None:
+        self.role, name = role, f"{role}-{number}"
+        super().__init__(name, [sys.executable, "-m", CHILD_MODULE, role, str(directory), name], {}, directory, "")
 
-    @property
-    def alive(self) -> bool:
-        return self._process is not None and self._process.poll() is None
-
-    def start(self, nursery: ForkServer, point: str) -> None:
-        self.point, self.killed = point, False
-        with self.log.open("ab") as log:
-            self._log_began = log.tell()
-            arguments = [self.role, str(self._directory), self.name, *([point] if point else [])]
-            self._process = nursery.popen(
-                ["", "-m", CHILD_MODULE, *arguments], env={"PATH": os.defpath}, stdout=log
-            )
+    def start(self, failpoints: str = "") -> None:
+        self.point, self.killed = failpoints, False
+        self._log_began = self.log.stat().st_size if self.log.exists() else 0
+        super().start(failpoints)
 
     def log_output(self) -> str:
         """Returns the log output since the last start."""
@@ -104,21 +96,21 @@ class World:
         self._notes = Tail(directory / NOTES)
         self._at_work: dict[int, int] = {}
         self._points: dict[str, str] = {}
-        self._nursery = ForkServer(IMPORTED)
-        workers = [_ProcessSlot(WORKER, f"worker-{n}", directory) for n in range(plan.workers)]
-        supervisors = [_ProcessSlot(SUPERVISOR, f"supervisor-{n}", directory) for n in range(plan.supervisors)]
-        self._slots = [*workers, *supervisors]
         self._write()
+        self._nursery = ForkServer(IMPORTED)
+        _ProcessSlot.popen = staticmethod(self._nursery.popen)
+        counts = {WORKER: plan.workers, SUPERVISOR: plan.supervisors}
+        self._slots = [_ProcessSlot(role, n, directory) for role, count in counts.items() for n in range(count)]
 
-    def inject_kills(self, on_progress: Callable[[int, int], None]) -> None:
+    def inject_kills(self, on_progress: Callable[[str], None]) -> None:
         """Kills processes as planned, then waits for all handoffs to end.
 
         Args:
-            on_progress: a progress callback, called with the numbers of kills and of jobs so far.
+            on_progress: called with a line about the kills and the jobs so far.
         """
         for kill in self._plan.deaths():
             self._supervise(time.monotonic() + kill.after, more=True)
-            on_progress(len(self.deaths), len(self.jobs))
+            on_progress(f"{len(self.deaths)} of {self._plan.kills} killed, {len(self.jobs)} handoffs")
             if len(self.deaths) >= self._plan.kills:
                 break
             self._strike(kill)
@@ -177,7 +169,7 @@ class World:
                 )
             else:
                 self.problems.append(f"{slot.name} ended by itself: {slot.log_output()[-800:]}")
-        slot.start(self._nursery, self._points.pop(slot.name, ""))
+        slot.start(self._points.pop(slot.name, ""))
 
     def _strike(self, kill: Kill) -> None:
         victims = [*self._victims(kill)]
@@ -185,8 +177,7 @@ class World:
         at = time.monotonic()
         for slot in victims:
             slot.killed = True
-            with suppress(ProcessLookupError):  # it has just killed itself
-                os.kill(slot.pid, signal.SIGKILL)
+            slot.signal(signal.SIGKILL)
             self.deaths.append(Death(at, slot.pid, slot.role, supervisor_killed, ""))
         if victims and kill.point:
             self._points[victims[0].name] = kill.point
