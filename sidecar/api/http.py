@@ -9,13 +9,13 @@ import asyncio
 import logging
 import threading
 from codecs import BOM_UTF8
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from sidecar.worker.voter import Voter
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 DOCUMENT: Final = "/openapi.json"
 BODY_MAX: Final = 64 << 20
@@ -95,10 +93,6 @@ class WorkerApi:
 
         return carry_out(self._get_service().store, order)
 
-    def _with_service(self, use: Callable[[WorkerService], T]) -> Awaitable[T]:
-        """Calls a blocking function with the service in a thread."""
-        return asyncio.wrap_future(self._threads.submit(lambda: use(self._get_service())))
-
     async def close(self) -> None:
         """Closes the service. Its workers keep their claims, and continue at the next sidecar that they reach."""
         await asyncio.to_thread(self._close)
@@ -132,7 +126,9 @@ class WorkerApi:
             if operation == "recover":
                 answer = await self._serve_recover(request, body)
             else:
-                answer = await self._with_service(lambda service: write(_call(service, operation, request, body)))
+                answer = await asyncio.wrap_future(
+                    self._threads.submit(lambda: write(_call(self._get_service(), operation, request, body)))
+                )
         except SidecarError as error:
             return _failure(error)
         except Exception:

@@ -10,8 +10,9 @@ import msgspec
 from msgspec import Meta
 
 import sidecar
-from sidecar.api.service import LEASE_RANGE_S, LISTED_MAX, Json, WorkerService, signature_of
+from sidecar.api.service import LEASE_RANGE_S, LISTED_MAX, WorkerService, signature_of
 from sidecar.ops.orders import JSON, PROBLEM
+from sidecar.records import Json
 from sidecar.worker.routes import KEY_HEADER, ROUTES
 from sidecar.worker.validation import NAME_MAX, REASON_MAX
 

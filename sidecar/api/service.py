@@ -23,6 +23,7 @@ from sidecar import worker
 from sidecar.api.leases import HeldClaim, Leases
 from sidecar.errors import BadInput, Ended, StoreCorrupt
 from sidecar.ports import BlockingStore
+from sidecar.records import Json
 from sidecar.worker import approval, validation
 from sidecar.worker.claims import retry_while_held, take_back
 from sidecar.worker.effects import Effect, checkpoint_due
@@ -31,7 +32,6 @@ from sidecar.worker.queries import Status, inspect_fold, status_of
 from sidecar.worker.routes import ROUTES
 from sidecar.worker.store import Store
 
-Json = dict[str, Any]
 Unfinished = Literal["dispatched", "claimed", "running", "orphaned", "suspended", "review"]
 Outcome = Literal["not_done", "raised", "unknown"]
 

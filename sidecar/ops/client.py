@@ -23,6 +23,7 @@ from sidecar.errors import ConfigError
 from sidecar.net.tls import TlsFiles, blocking_client_context
 from sidecar.ops.inspect import CommandOutput
 from sidecar.ops.orders import CONSOLE, DRAIN, JSON, NONCE, PROOF, parse_json_object, proof, signature, ticket
+from sidecar.records import Json
 from sidecar.util.text_files import BOM
 
 TIMEOUT_S = 5.0
@@ -31,10 +32,8 @@ WHERE = "set the address with --host and --control-port; the environment and --c
 _IF_TLS = "give --tls-ca-file if and only if its control port uses TLS"
 _WIDEST = 2000
 
-Report = dict[str, Any]
 
-
-def send_order(config: Config, path: str, order: Mapping[str, Any], *, local: bool = True) -> tuple[int, Report]:
+def send_order(config: Config, path: str, order: Mapping[str, Any], *, local: bool = True) -> tuple[int, Json]:
     """Sends an order in the current user's name and returns the HTTP status and the response object.
 
     Raises:
@@ -45,7 +44,7 @@ def send_order(config: Config, path: str, order: Mapping[str, Any], *, local: bo
     return status, payload
 
 
-def report_failed_order(screen: CommandOutput, status: int, report: Report) -> None:
+def report_failed_order(screen: CommandOutput, status: int, report: Json) -> None:
     """Prints that an order was refused, is unfinished or has an unknown outcome, with the hint if any."""
     code, detail = report.get("code", status), visible(str(report.get("detail", "")), _WIDEST)
     changed = report.get("changed", False)
@@ -57,7 +56,7 @@ def report_failed_order(screen: CommandOutput, status: int, report: Report) -> N
 
 def control_request(
     config: Config, method: str, path: str, body: bytes = b"", *, local: bool = True
-) -> tuple[str, int, Report]:
+) -> tuple[str, int, Json]:
     """Sends a request to the control port and returns the URL, the HTTP status and the response object.
 
     If the sidecar asks for a credential, the request is sent again with a signature. The key itself is never sent.
@@ -117,7 +116,7 @@ def _signature_headers(
 
 def _exchange(
     config: Config, method: str, path: str, body: bytes, headers: Mapping[str, str]
-) -> tuple[str, int, Mapping[str, str], Report]:
+) -> tuple[str, int, Mapping[str, str], Json]:
     """Sends one request and returns the URL, the status, the response's headers and its object."""
     import httpx  # noqa: PLC0415 - commands that only read a store import this module too
 

@@ -16,9 +16,10 @@ from sidecar.config import Config
 from sidecar.config.options import with_scheme
 from sidecar.console import BOLD, DIM, GREEN, RED, YELLOW, counted, visible
 from sidecar.errors import ConfigError
-from sidecar.ops.client import WHERE, Report, control_request, report_failed_order, send_order
+from sidecar.ops.client import WHERE, control_request, report_failed_order, send_order
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.ops.orders import CLUSTER, MEMBERS
+from sidecar.records import Json
 
 _ID_SHOWN = 8
 _WIDEST = 200
@@ -34,7 +35,7 @@ def run(screen: CommandOutput, config: Config, args: argparse.Namespace) -> int:
     return change(screen, config, "plan" if args.action == "force" and not args.yes else args.action, args.what)
 
 
-def fetch(config: Config) -> Report:
+def fetch(config: Config) -> Json:
     """Returns the cluster report of the sidecar at the control port.
 
     Raises:
@@ -72,7 +73,7 @@ def wait_for_other_voters(config: Config) -> None:
         time.sleep(POLL_S)
 
 
-def awaited_voters(report: Report) -> list[str]:
+def awaited_voters(report: Json) -> list[str]:
     """Returns the voters that must be back before the reporting one stops.
 
     Voters that are stopping together go in the reverse order of their names. None waits if no other voter stays
@@ -123,7 +124,7 @@ def change(screen: CommandOutput, config: Config, action: str, target: str) -> i
     return OK if action != "plan" and status == HTTPStatus.OK else PROBLEMS_FOUND
 
 
-def _forced_change_notes(report: Report) -> Iterable[str]:
+def _forced_change_notes(report: Json) -> Iterable[str]:
     yield f"declared lost, and permanently excluded: {', '.join(report['lost'])}"
     yield f"left: {', '.join(report['left'])}"
     yield (
@@ -135,14 +136,14 @@ def _forced_change_notes(report: Report) -> Iterable[str]:
     yield "if a lost member is still running, stop it first: its work from now on is lost and may be done twice"
 
 
-def _done(screen: CommandOutput, report: Report) -> None:
+def _done(screen: CommandOutput, report: Json) -> None:
     now = ", ".join(each[:_ID_SHOWN] for each in report["members"])
     screen.line(f"done: version {report['list']} of the member list names {now}")
     if not report["settled"]:
         screen.line("some members may not have the new list yet: dhp-sidecar cluster show lists them")
 
 
-def show(screen: CommandOutput, report: Report, *, everything: bool = False) -> int:
+def show(screen: CommandOutput, report: Json, *, everything: bool = False) -> int:
     """Prints a cluster report.
 
     Args:
@@ -188,7 +189,7 @@ def show(screen: CommandOutput, report: Report, *, everything: bool = False) -> 
     return OK if report["well"] else PROBLEMS_FOUND
 
 
-def _describe_gossip(gossip: Report) -> str:
+def _describe_gossip(gossip: Json) -> str:
     members = gossip["members"]
     alive = sum(each["state"] == "alive" for each in members)
     others = [
@@ -201,7 +202,7 @@ def _describe_gossip(gossip: Report) -> str:
     return "; ".join([f"{alive} of {len(members)} alive", *others, owners])
 
 
-def _member(each: Report, *, formed: bool) -> tuple[Row, str]:
+def _member(each: Json, *, formed: bool) -> tuple[Row, str]:
     address = "(this sidecar)" if each["itself"] else each["address"] or "-"
     reached = "yes" if each["reached"] else f"no: {each['why']}"
     non_member = formed and each["voter"] and not each["member"]
@@ -213,7 +214,7 @@ def _member(each: Report, *, formed: bool) -> tuple[Row, str]:
     return row, RED if non_member or not each["reached"] else ""
 
 
-def _session(each: Report) -> tuple[Row, str]:
+def _session(each: Json) -> tuple[Row, str]:
     if each["over"]:
         state, colour = ("replaced" if each["over"] == "newer_boot" else str(each["over"])), DIM
     elif not each["lives"]:
@@ -235,7 +236,7 @@ def _session(each: Report) -> tuple[Row, str]:
     return row, colour
 
 
-def _owner(each: Report) -> tuple[Row, str]:
+def _owner(each: Json) -> tuple[Row, str]:
     name = each["name"] or ("unknown" if each["session"] else "nobody")
     gone = "" if each["lives"] or not each["session"] else " (gone)"
     row = (name + gone, each["session"][:_ID_SHOWN] or "-", f"{each['at_work']:,}", f"{each['waiting']:,}")

@@ -98,7 +98,12 @@ def control_app(  # noqa: PLR0913
         return response(Answer(200, CONTENT_TYPE, metrics.page()))
 
     async def report(_: Request) -> Response:
-        return response(await _cluster(cluster))
+        if cluster is None:
+            return response(problem(HTTPStatus.NOT_FOUND, NO_PEERS))
+        try:
+            return response(Answer(200, JSON, orjson.dumps(await cluster.report())))
+        except SidecarError as error:
+            return response(problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error)))
 
     async def members(request: Request) -> Response:
         if cluster is None:
@@ -142,15 +147,6 @@ def _readiness(health: HealthSource) -> Answer:
         return Answer(503, JSON, orjson.dumps({"status": "not ready", "reasons": causes, "next": steps}))
     warnings = health.warnings()
     return Answer(200, JSON, orjson.dumps({"status": "ready"} | ({"warnings": warnings} if warnings else {})))
-
-
-async def _cluster(deps: ClusterEndpointDeps | None) -> Answer:
-    if deps is None:
-        return problem(HTTPStatus.NOT_FOUND, NO_PEERS)
-    try:
-        return Answer(200, JSON, orjson.dumps(await deps.report()))
-    except SidecarError as error:
-        return problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
 
 
 async def _execute(request: Request, handler: Callable[[bytes], Awaitable[Answer]]) -> Answer:

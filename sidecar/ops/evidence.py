@@ -18,8 +18,8 @@ from bridge.review import resolved_receipts
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader, read_verified, resolve
 from sidecar.ops.timeline import row
 from sidecar.ops.verify import Verdict, fold_valid_prefix
+from sidecar.records import Json
 
-Json = dict[str, Any]
 _OPERATOR_KINDS = (Kind.REVIEW, Kind.RESOLVED, Kind.CANCEL)
 
 

@@ -42,10 +42,9 @@ from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader
 from sidecar.ops.orders import TASKS
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.timeline import day
-from sidecar.records import TaskOrder, TaskView
+from sidecar.records import Json, TaskOrder, TaskView
 from sidecar.store.backends import backend_for
 
-Json = dict[str, Any]
 Direct = Callable[[TaskOrder], Json]
 _ORDER_FIELDS = ("why", "to", "force", "not_done", "deadline", "step")
 _DAY_S = 86_400

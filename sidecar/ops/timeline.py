@@ -25,8 +25,8 @@ from bridge.lifecycle.push import PUSHES
 from bridge.workspace.history import History
 from bridge.workspace.steps import steps
 from sidecar.console import BOLD, CYAN, DIM, GREEN, RED, YELLOW, counted, paint, visible
+from sidecar.records import Json
 
-Body = dict[str, Any]
 FOLD_FROM = 4
 _WARNING_MAX = 200
 _CALL_MAX = 1000
@@ -95,7 +95,7 @@ def timeline(entries: Sequence[Entry], *, colour: bool = False, everything: bool
             yield f"{'':32}{paint('warning   ', YELLOW, on=colour)}  {visible(text, _WARNING_MAX)}"
 
 
-def rows(entries: Sequence[Entry]) -> list[Body]:
+def rows(entries: Sequence[Entry]) -> list[Json]:
     """Returns all entries as objects for ``show --json``."""
     runs = run_counts(entries)
     warnings = {seq: {"warning": text} for seq, text in warnings_of(entries).items()}
@@ -105,7 +105,7 @@ def rows(entries: Sequence[Entry]) -> list[Body]:
 def warnings_of(entries: Iterable[Entry]) -> dict[int, str]:
     """The task's notices (``bridge.a2a.reconciliation.notices``) as text, by the position where each begins."""
     found: dict[int, str] = {}
-    seen: list[Body] = []
+    seen: list[Json] = []
     for entry in entries:
         with suppress(BridgeError, AttributeError, TypeError, KeyError):
             for notice, text in _notices_in(entry):
@@ -115,7 +115,7 @@ def warnings_of(entries: Iterable[Entry]) -> dict[int, str]:
     return found
 
 
-def _notices_in(entry: Entry) -> Iterator[tuple[Body, str]]:
+def _notices_in(entry: Entry) -> Iterator[tuple[Json, str]]:
     if entry.kind is Kind.BOUND and entry.body:
         body = parse_stored(entry.body)
         if notice := body.get("files"):
@@ -159,7 +159,7 @@ def describe(entry: Entry, runs: int = 0) -> str:
         return "(its content cannot be read)"
 
 
-def row(entry: Entry, runs: int = 0) -> Body:
+def row(entry: Entry, runs: int = 0) -> Json:
     """Returns one entry as an object for ``show --json``."""
     return {
         "seq": entry.seq,
@@ -192,7 +192,7 @@ def _artifacts(group: Iterable[Entry]) -> str:
     return ", ".join(listed[:4]) + (f" and {len(listed) - 4} more" if len(listed) > 4 else "")
 
 
-def _describe_dispatched(body: Body) -> str:
+def _describe_dispatched(body: Json) -> str:
     key = body["key"]
     if not (kind := body["intent"]["kind"]).startswith(OF_CLIENTS):
         return f"handoff {body['handoff'][:12]}…  {visible(kind)}"
@@ -200,19 +200,19 @@ def _describe_dispatched(body: Body) -> str:
     return f"handoff {body['handoff'][:12]}…  message {visible(key['messageId'], 40)}  {text}".rstrip()
 
 
-def _describe_claimed(body: Body, runs: int) -> str:
+def _describe_claimed(body: Json, runs: int) -> str:
     run_count = f", {counted(runs, 'run')} so far" if runs else ""
     return f"by {visible(body['owner'])}: {visible(str(body.get('reason', '?')))}{run_count}"
 
 
-def _bound(body: Body, runs: int) -> str:
+def _bound(body: Json, runs: int) -> str:
     if body.get("endpoint") == "" and not body.get("fresh"):
         return "to no agent yet"
     text = f"run {runs or ''}".rstrip() + (" begins" if body.get("fresh") else "")
     return f"{text} at {visible(str(body.get('endpoint')))} {visible(str(body.get('task') or ''), 40)}".rstrip()
 
 
-def _event(body: Body) -> str:
+def _event(body: Json) -> str:
     event = body["event"]
     kind = dialect.kind_of(event)
     inner = dialect.body_of(event)
@@ -228,7 +228,7 @@ def _event(body: Body) -> str:
     return f"{kind} {_parts(inner.get('parts'))}".rstrip()
 
 
-def _status(status: Body) -> str:
+def _status(status: Json) -> str:
     state = short_state(str(status.get("state", "?")))
     return f"{visible(state)} {_parts((status.get('message') or {}).get('parts'))}".rstrip()
 
@@ -240,7 +240,7 @@ def _parts(parts: Any) -> str:
     return f"({len(parts)} parts without text)" if parts else ""
 
 
-def _terminal(body: Body) -> str:
+def _terminal(body: Json) -> str:
     phrases = [visible(str(body["reason"]))] if body.get("reason") else []
     if isinstance(body.get("event"), dict):
         phrases.append(_event(body))
@@ -249,13 +249,13 @@ def _terminal(body: Body) -> str:
     return "  ".join(phrases)
 
 
-def _step(body: Body) -> str:
+def _step(body: Json) -> str:
     phrases = [f"checkpoint {visible(str(body['state']))}"] if "state" in body else []
     marks = (f"effect {mark['step']:.40}: {mark['phase']}" for mark in body.get("receipts") or ())
     return ", ".join([*phrases, *map(visible, marks)])
 
 
-def _snapshot(body: Body) -> str:
+def _snapshot(body: Json) -> str:
     if "restored" in body:
         return f"files: restored the snapshot at entry {body['base']}"
     moment = " at the start of a turn" if "begins" in body else " at the end of a turn" if "ends" in body else ""
@@ -264,7 +264,7 @@ def _snapshot(body: Body) -> str:
     )
 
 
-_ABOUT_FILES: dict[str, Callable[[Body], str]] = {
+_ABOUT_FILES: dict[str, Callable[[Json], str]] = {
     "files": _snapshot,
     "content": lambda body: f"files: {sum(size for _, size in body['chunks']):,} bytes of new content",
     "unprotected": lambda body: f"files: not protected from here on: {body['reason']}",
@@ -274,14 +274,14 @@ _ABOUT_FILES: dict[str, Callable[[Body], str]] = {
 }
 
 
-def file_steps(entries: Sequence[Entry]) -> list[Body]:
+def file_steps(entries: Sequence[Entry]) -> list[Json]:
     """Returns the files that each step has changed (``bridge.workspace.steps``); none if they cannot be read."""
     with suppress(BridgeError, AttributeError, TypeError, LookupError, ValueError):
         return [*steps(History.of("", entries))]
     return []
 
 
-def _call(body: Body) -> str:
+def _call(body: Json) -> str:
     if "format" in body:
         return f"recorded in format {body['format']} from here on"
     if "change" in body:
@@ -304,13 +304,13 @@ def _call(body: Body) -> str:
     return visible(" ".join(str(each) for each in phrases if each), _CALL_MAX)
 
 
-def difference(miss: Body) -> str:
+def difference(miss: Json) -> str:
     """Describes the ``miss`` of a call. That of a fork's withheld effect has no paths."""
     nearest = step_of(miss["nearest"])
     return f"differs from {nearest} at {', '.join(miss['paths'])}" if miss["paths"] else f"repeats {nearest}"
 
 
-def _push(body: Body) -> str:
+def _push(body: Json) -> str:
     if "children" in body:
         return "its children are canceled if it fails" if body["children"] else "its open children were canceled"
     if "set" in body:
@@ -327,19 +327,19 @@ def _push(body: Body) -> str:
     )
 
 
-def _describe_resolved(body: Body) -> str:
+def _describe_resolved(body: Json) -> str:
     return f"content erased by {visible(str(body['by']))}" if body.get("erased") else _describe_fields(body)
 
 
-def _describe_fields(body: Body) -> str:
+def _describe_fields(body: Json) -> str:
     return "  ".join(f"{visible(str(key))}={visible(str(value), 40)}" for key, value in body.items())
 
 
-_DESCRIBERS_WITH_ATTEMPT: dict[Kind, Callable[[Body, int], str]] = {
+_DESCRIBERS_WITH_ATTEMPT: dict[Kind, Callable[[Json, int], str]] = {
     Kind.CLAIMED: _describe_claimed,
     Kind.BOUND: _bound,
 }
-_DESCRIBE: dict[Kind, Callable[[Body], str]] = {
+_DESCRIBE: dict[Kind, Callable[[Json], str]] = {
     Kind.DISPATCHED: _describe_dispatched,
     Kind.EVENT: _event,
     Kind.ORPHANED: lambda body: "waits in the queue" if "queue" in body else _describe_fields(body),

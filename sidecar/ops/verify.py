@@ -113,9 +113,11 @@ def verify(task: str, entries: Sequence[Entry], stored: Stored | None = None, *,
         stored: the data stored alongside it; None for an export.
         unreadable: the error message, if the entries could not be read.
     """
-    if not unreadable and is_erased(entries):
+    if unreadable:
+        return _verdict(Handoff.absent(task), unreadable)
+    if is_erased(entries):
         return _verify_erased(task, entries, stored)
-    found = _verify_journal(task, entries, stored, unreadable)
+    found = _verify_journal(task, entries, stored)
     return found if found.problems or found.note else replace(found, note=_forced_change_warning(entries))
 
 
@@ -156,10 +158,8 @@ def _forced_change_warning(entries: Sequence[Entry]) -> str:
     return ""
 
 
-def _verify_journal(task: str, entries: Sequence[Entry], stored: Stored | None, unreadable: str) -> Verdict:
+def _verify_journal(task: str, entries: Sequence[Entry], stored: Stored | None) -> Verdict:
     handoff = Handoff.absent(task)
-    if unreadable:
-        return _verdict(handoff, unreadable)
     try:
         for entry in entries:
             handoff.apply(entry)

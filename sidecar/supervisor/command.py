@@ -14,12 +14,11 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final
 
 from sidecar.console import CommandParser, Parser, duration, ended, place, positive, print_line
 from sidecar.errors import BadInput, ConfigError, StoreError
-
-Json = dict[str, Any]
+from sidecar.records import Json
 
 NAME: Final = "dhp-supervisor"
 AT_ONCE: Final = 4

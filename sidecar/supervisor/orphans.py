@@ -6,20 +6,19 @@ it was read. So a faster claimant wins, and a supervisor that dies leaves nothin
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bridge.consensus.lease import Evidence
 from bridge.journal import Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work
+from sidecar.records import Json
 from sidecar.worker import Store
 from sidecar.worker.approval import expire, is_reserved_for_requester
 from sidecar.worker.fences import claim_and_append
 from sidecar.worker.journal import DEADLINE, used_up
 from sidecar.worker.validation import has_passed
-
-Json = dict[str, Any]
 
 ORPHANED, DEAD_LETTER = "orphaned", "dead_letter"
 OWNED: Final = (State.CLAIMED, State.RUNNING)

@@ -8,11 +8,10 @@ from __future__ import annotations
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from sidecar.records import Json
 from sidecar.util.background import backoff
-
-Json = dict[str, Any]
 
 STARTED, NOT_STARTED, ENDED_BADLY = "started", "not_started", "ended_badly"
 WAIT_S, WAIT_MAX_S = 1.0, 60.0

@@ -10,17 +10,16 @@ from collections.abc import Iterator
 from datetime import datetime
 from heapq import heappop, heappush
 from time import time
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bridge.lifecycle.attempts import PLANNED
 from sidecar.errors import SidecarError
 from sidecar.ports import StoreMonitor
+from sidecar.records import Json
 from sidecar.supervisor.orphans import ORPHANED, Finding, settle_orphan
 from sidecar.supervisor.starter import WorkerLauncher
 from sidecar.worker import Store
 from sidecar.worker.validation import now_ms
-
-Json = dict[str, Any]
 
 ACTS, STANDS_BY, UNREADABLE = "acts", "stands_by", "unreadable"
 POLL_S: Final = 0.5

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import orjson
 
@@ -33,12 +33,11 @@ from sidecar.errors import ConfigError, SchemaNewer, SecretUnreadable, StoreCorr
 from sidecar.ops.inspect import OK, CommandOutput, verdict_of
 from sidecar.ops.readonly import open_journals
 from sidecar.push.vault import Vault
+from sidecar.records import Json
 from sidecar.store.backends import postgres_backend
 from sidecar.store.sqlite import snapshot as snapshots
 from sidecar.store.sqlite.connection import auxiliary_path, translate_errors
 from sidecar.store.sqlite.snapshot import Snapshot
-
-Json = dict[str, Any]
 
 FORMAT: Final = 1
 MANIFEST, DATABASE = "manifest.json", "journal.db"

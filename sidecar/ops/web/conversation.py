@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import orjson
 
@@ -12,8 +12,7 @@ from bridge.a2a.task.journal_fold import FOLDED, message_of, refold
 from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored
 from sidecar.ops.web.history import text_of
-
-Json = dict[str, Any]
+from sidecar.records import Json
 
 _IDS = re.compile(rb'"(messageId|artifactId)"\s*:\s*("(?:[^"\\]|\\.)*")')
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from bridge.a2a.protocol import dialect
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
@@ -25,8 +25,8 @@ from bridge.lifecycle.attempts import OPERATOR, PLANNED
 from bridge.lifecycle.handoff import attempts_delta
 from bridge.lifecycle.states import FINAL, TRANSITIONS, State
 from bridge.review import DONE
+from sidecar.records import Json
 
-Json = dict[str, Any]
 UNREADABLE = (BridgeError, AttributeError, TypeError, KeyError, ValueError, IndexError)
 """The errors that reading a body of an unexpected shape can raise."""
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -34,8 +34,8 @@ from sidecar.ops.web.history import UNREADABLE, History
 from sidecar.ops.web.index import Row
 from sidecar.ops.web.mount import ClusterAccess
 from sidecar.ports import StoreInspector
+from sidecar.records import Json
 
-Json = dict[str, Any]
 T = TypeVar("T")
 
 LINES_PER_PAGE = 100

@@ -25,8 +25,8 @@ from a2a.types import (
 )
 from google.protobuf.json_format import ParseDict
 
-from sidecar.tools.chaos.checks.observations import TERMINAL, Json, state_of
-from sidecar.tools.chaos.history import History
+from sidecar.tools.chaos.checks.observations import TERMINAL, state_of
+from sidecar.tools.chaos.history import History, Json
 
 # -----------------------------------------------------------------------------------------------------------------
 # An httpx hook that captures an SDK client's responses, because the SDK drops the SSE ids.

@@ -14,12 +14,11 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from sidecar.tools.chaos.client import INPUT_REQUIRED, GatewayClient, OperationResult
-from sidecar.tools.chaos.history import History
+from sidecar.tools.chaos.history import History, Json
 from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.script import ENDLESS_STEPS, Script
 from sidecar.util.background import cancel_and_wait
 
-Json = dict[str, Any]
 RETRY_S = 0.3
 REST_EVERY = 3
 """Every third client uses the HTTP+JSON binding."""

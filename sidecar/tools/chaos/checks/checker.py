@@ -14,7 +14,6 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 from sidecar.tools.chaos.checks.observations import (
     TERMINAL,
@@ -26,7 +25,7 @@ from sidecar.tools.chaos.checks.observations import (
     text_of,
     view_from_task,
 )
-from sidecar.tools.chaos.history import STREAMS, Op, Record, read
+from sidecar.tools.chaos.history import STREAMS, Json, Op, Record, read
 from sidecar.tools.chaos.script import PAYING, Script, outcome, parse
 from sidecar.tools.chaos.topology import DATABASE
 
@@ -112,7 +111,6 @@ def kind(record: Record, op: Op) -> str:
 # The invariants.
 
 
-Json = dict[str, Any]
 BOUND_S = 60.0
 """The time within which all tasks must end once every process has recovered."""
 

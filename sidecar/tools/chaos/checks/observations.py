@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from sidecar.tools.chaos.history import Op, Record
+from sidecar.tools.chaos.history import Json, Op, Record
 
 # -----------------------------------------------------------------------------------------------------------------
 # A minimal fold of events into a Task, following the A2A specification.
@@ -12,7 +12,6 @@ from sidecar.tools.chaos.history import Op, Record
 # It is independent of the product's fold, so that a bug there cannot hide from the checker.
 
 
-Json = dict[str, Any]
 TERMINAL = frozenset({"COMPLETED", "FAILED", "CANCELED", "REJECTED"})
 
 
