@@ -498,12 +498,12 @@ class Sidecar:
 
 def _limit_memory(config: Config, scheduler: RunScheduler, metrics: Metrics) -> ClientLimits:
     """Configures the memory budget and its metrics, and returns the limits on clients."""
-    budget, front = memory.budget, config.front
+    budget, front, observer = memory.budget, config.front, metrics
     if (limit := memory.effective_limit(config.memory.bytes_max)) < config.memory.bytes_max:
         log.info("the cgroup's memory limit lowers the memory budget to %d MiB", limit >> 20)
     budget.configure(
         limit, config.memory.wait_s, memory.resident_meter(), lambda: not scheduler.load,
-        lambda: metrics.count("memory.refusals"),
+        lambda: observer.count("memory.refusals"),
     )  # fmt: skip
     metrics.watch("memory_budget_bytes", "size of the memory budget", lambda: budget.limit)
     metrics.watch("memory_reserved_bytes", "memory reserved by operations in progress", lambda: budget.reserved)
@@ -512,7 +512,7 @@ def _limit_memory(config: Config, scheduler: RunScheduler, metrics: Metrics) -> 
     metrics.watch("memory_reruns_waiting", "re-runs that wait for memory", lambda: scheduler.reruns.waiting)
     return ClientLimits(
         front.connections_max, front.body_timeout_s, front.reader_timeout_s,
-        lambda reason: metrics.count("connections_dropped", reason=reason),
+        lambda reason: observer.count("connections_dropped", reason=reason),
     )  # fmt: skip
 
 
