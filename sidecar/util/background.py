@@ -51,13 +51,6 @@ def failed_future(error: BaseException) -> asyncio.Future[Any]:
     return future
 
 
-async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
-    """Cancels tasks and waits for them to end, whatever they raise."""
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
-
-
 async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> None:
     """Waits until an event is set or the timeout has passed."""
     with suppress(TimeoutError):
