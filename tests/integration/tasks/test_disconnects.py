@@ -15,6 +15,7 @@ import uvicorn
 
 from sidecar.front.asgi import Receive, Scope, Send
 from sidecar.net.server import BoundedHttp, Server
+from tests.integration.support.processes import DEADLINE_S
 from tests.integration.support.proxies import Proxy
 from tests.integration.support.raw_agent import Exchange, RawAgent
 from tests.integration.support.raw_scripts import http_500, no_answer
@@ -138,6 +139,7 @@ async def test_a_proxy_that_cuts_idle_connections_takes_one_subscriber(stage: St
 
 async def test_no_connection_to_the_agent_is_lost(stage: Stage) -> None:
     """Four clients at a time abort 240 requests (the issue's 1,000, divided by 4) in any phase."""
+    stage.web.timeout = DEADLINE_S  # the sidecar may still be busy with the aborted requests
     chance = random.Random(SEED)
     scripts = [
         stream(task(WORKING), chunk("x", append=False), status(COMPLETED), pause_s=0.01),
@@ -162,7 +164,7 @@ async def test_no_connection_to_the_agent_is_lost(stage: Stage) -> None:
         await asyncio.gather(*(abort_some() for _ in range(4)))
         await wait_for(lambda: play.following == 0, what="every run has ended")
         play.parts["SendStreamingMessage"] = scripts[1]
-        after = stage.send(sidecar, "x")
+        after = stage.stream(sidecar, "SendStreamingMessage", message("x"))  # the SDK's client gives up after 5 s
         await after.ended()
         assert after.completed
         await wait_for(lambda: agent.open <= 16, what="connections are reused or closed")
