@@ -3,9 +3,10 @@
 Each mode runs two agents, their sidecars and a gateway. The owner starts tasks at the first sidecar, which is then
 killed together with its agent. In ``agent`` mode the expected answer of each cell is the agent's own.
 
-Each cell is tried once: one version of each binding at the sidecar before the takeover, and the other at the
-gateway after it. The modes take turns in which is first. With ``MATRIX=full`` every cell is tried at the sidecar
-and the gateway before the takeover, and at the gateway and the standby after it.
+In ``agent`` mode each cell is tried once, at the sidecar before the takeover or at the gateway after it. The other
+modes differ only in how they name the caller, so each takes one version of each binding; those that keep callers
+apart share the rest (``TURNS``). With ``MATRIX=full`` every cell is tried at the sidecar and the gateway before
+the takeover, and at the gateway and the standby after it.
 """
 
 from __future__ import annotations
@@ -35,6 +36,15 @@ ORDER = ("Create", "Get", "List", "Subscribe", "Delete", "Send", "Cancel")
 """The order of a caller's operations: each one leaves its task fit for the later ones."""
 SHOWN_MAX = 25
 FULL = os.environ.get("MATRIX") == "full"
+TURNS = {
+    "agent": (WIRES[::2], WIRES[1::2]),
+    "jwt": (["JSONRPC 1.0", "GRPC 0.3"], ["HTTP+JSON 1.0"]),
+    "token": (["HTTP+JSON 1.0"], ["JSONRPC 1.0", "GRPC 0.3"]),
+    "mtls": (["HTTP+JSON 0.3"], ["JSONRPC 0.3", "GRPC 1.0"]),
+    "header": (["JSONRPC 0.3", "GRPC 1.0"], ["HTTP+JSON 0.3"]),
+    "none": (["HTTP+JSON 1.0", "GRPC 1.0"], ["JSONRPC 0.3"]),
+}
+"""Each mode's wires before and after the takeover."""
 
 
 def expected(mode, wire, caller, operation):
@@ -105,8 +115,7 @@ async def test_each_caller_gets_only_its_own_permissions(stage, name):
     await stage.ready()
     hook = f"{agents[1].url}/hook"
 
-    turn = [*MODES].index(name) % 2
-    early, late = (WIRES, WIRES) if FULL else (WIRES[turn::2], WIRES[1 - turn :: 2])
+    early, late = (WIRES, WIRES) if FULL else TURNS[name]
 
     def tried(server, wires):
         return answers(server, mode, owners_tasks(server, mode, wires), hook)
