@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import subprocess
-import sys
 import time
 from functools import partial
 
 from tests.integration.support import raw_scripts as bad
+from tests.integration.support.commands import command
 from tests.integration.support.raw_agent import Exchange, RawAgent
 from tests.integration.support.scripted import (
     COMPLETED,
@@ -23,7 +21,7 @@ from tests.integration.support.scripted import (
     stream,
     task,
 )
-from tests.integration.support.stage import V1, SidecarProcess, Stage, message, wait_for
+from tests.integration.support.stage import V1, Stage, message, wait_for
 
 TOLD_WITHIN_S = 5.0
 AT_ONCE = [
@@ -152,7 +150,9 @@ async def test_a_run_that_leads_to_nothing_is_parked_where_an_operator_sees_it(s
         assert play.asked.count("SendStreamingMessage") == 1
         assert (await stage.task(sidecar, seen.task_id))["status"]["state"] == WORKING
         assert await stage.metric(sidecar, "reviews") == 1
-        assert "review" in tasks_command(stage, sidecar)
+        assert sidecar.alive
+        listed = await command("tasks", DHP_SIDECAR_STORE=stage.store_url)
+        assert (listed.status, "review" in listed.out) == (0, True), listed
         canceled = await stage.rpc(sidecar, "CancelTask", {"id": seen.task_id})
         assert canceled["status"]["state"] == "TASK_STATE_CANCELED"  # a parked task can still be canceled
         await seen.ended()
@@ -178,10 +178,3 @@ async def test_everything_is_journalled_when_the_client_has_long_gone(stage: Sta
         assert text == "".join(f"{number} " for number in range(50))
         assert (await stage.kinds(first["id"])).count("event") == 51
     await stage.verify()
-
-
-def tasks_command(stage: Stage, sidecar: SidecarProcess) -> str:
-    assert sidecar.alive
-    env = {**os.environ, "DHP_SIDECAR_STORE": stage.store_url}
-    command = [sys.executable, "-m", "sidecar.cli", "tasks"]
-    return subprocess.run(command, env=env, capture_output=True, text=True, check=True).stdout

@@ -10,11 +10,11 @@ import asyncio
 import csv
 import io
 import signal
-import subprocess
 import sys
 import uuid
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import httpx
@@ -25,27 +25,37 @@ from google.protobuf import json_format
 
 from bridge.a2a.protocol.extension import CHECKPOINT, CONTINUES, EFFECT, RUN, URI
 from examples.pages import MODULES
+from sidecar.testing.processes import Process, Running
 from sidecar.tools.demo.slow_writer import PARAGRAPHS
 from sidecar.worker.ledger import from_wire
 from tests.integration.support.agents import free_port
+from tests.integration.support.forking import SDK_AGENT, server_with
 
 READY_S = 20.0
 STORY = "".join(" ".join(p.split()) + "\n" for p in PARAGRAPHS)
 
 
+class Forked(Process):
+    """A process that is forked with the SDK's server imported."""
+
+    @staticmethod
+    def popen(command: list[str], **options: Any) -> Running:
+        return server_with(SDK_AGENT).popen(command, **options)
+
+
 class Example:
     """One example in a process of its own."""
 
-    def __init__(self, name: str, *arguments: str) -> None:
+    def __init__(self, directory: Path, name: str, *arguments: str) -> None:
         self.url = f"http://127.0.0.1:{free_port()}"
         module = name if "." in name else f"examples.{name}"
         command = [sys.executable, "-m", module, "--port", self.url.rsplit(":", 1)[1], *arguments]
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        self.process = Forked(f"{name}-{self.url.rsplit(':', 1)[1]}", command, {}, directory, "")
 
     async def ready(self, path: str = "/.well-known/agent-card.json") -> None:
         async with httpx.AsyncClient() as web:
             for _ in range(int(READY_S / 0.05)):
-                assert self.process.poll() is None, "the example ended"
+                assert self.process.alive, self.process.lines()
                 try:
                     if (await web.get(self.url + path)).status_code == 200:
                         return
@@ -55,17 +65,17 @@ class Example:
 
     def stop(self) -> None:
         self.process.kill()
-        self.process.wait()
 
 
 @pytest.fixture(scope="module")
-def examples() -> Iterator[dict[str, Example]]:
+def examples(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Example]]:
+    directory = tmp_path_factory.mktemp("examples")
     started = {
-        "pages": Example("pages"),
-        "echo": Example("echo"),
-        "slow_writer": Example("slow_writer", "--pace", "0"),
-        "census": Example("census", "--pace", "0"),
-        "census_too": Example("census", "--pace", "0"),
+        "pages": Example(directory, "pages"),
+        "echo": Example(directory, "echo"),
+        "slow_writer": Example(directory, "slow_writer", "--pace", "0"),
+        "census": Example(directory, "census", "--pace", "0"),
+        "census_too": Example(directory, "census", "--pace", "0"),
     }
     yield started
     for example in started.values():
@@ -178,8 +188,8 @@ async def test_census_in_another_process_goes_on_from_the_checkpoint(examples: d
     assert [counts[name] for name in MODULES[20:26]] == [1, 1, 1, 1, 2, 2]
 
 
-async def test_an_intent_has_left_the_process_before_the_call_that_kills_it() -> None:
-    payer = Example("tests.integration.support.paying_agent")
+async def test_an_intent_has_left_the_process_before_the_call_that_kills_it(tmp_path: Path) -> None:
+    payer = Example(tmp_path, "tests.integration.support.paying_agent")
     got: list[StreamResponse] = []
     try:
         async with connected(payer) as client:
@@ -187,13 +197,12 @@ async def test_an_intent_has_left_the_process_before_the_call_that_kills_it() ->
                 await answers(client, "pay", {"attempt": 1, "fence": 1, "task": "public"}, got)
     finally:
         payer.stop()
-    assert payer.process.returncode == -signal.SIGKILL
+    assert await payer.process.exited() == -signal.SIGKILL
     assert metadata(got[-1])[EFFECT] == {"step": "pay", "phase": "intended", "key": "public/pay"}
 
 
 @pytest.mark.parametrize("name", ["pages", "echo", "slow_writer", "census"])
-def test_every_example_explains_itself(name: str) -> None:
-    shown = subprocess.run(
-        [sys.executable, "-m", f"examples.{name}", "--help"], capture_output=True, text=True, check=True
-    )
-    assert f"python -m examples.{name} --port" in shown.stdout
+async def test_every_example_explains_itself(name: str, tmp_path: Path) -> None:
+    shown = Forked(name, [sys.executable, "-m", f"examples.{name}", "--help"], {}, tmp_path, "")
+    assert await shown.exited() == 0
+    assert f"python -m examples.{name} --port" in shown.log.read_text()

@@ -6,17 +6,17 @@ import asyncio
 import json
 import os
 import shutil
-import subprocess
 import sys
-from functools import partial
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
 
 from sidecar.testing import SidecarProcess, free_port
+from sidecar.testing.nursery import ForkServer
+from tests.integration.support import commands, forking
 from tests.integration.support.browser import CHROMIUM, NARROW, WIDE, chromium
-from tests.integration.support.commands import Done
 from tests.integration.support.puppet import Upstream
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.stage import message, staged, wait_for
@@ -43,7 +43,8 @@ class Project:
         self.control_port = str(free_port())
         options = {"port": str(free_port()), "control_port": self.control_port, "store": stage.store_url}
         options |= {"record_port": "0", "grpc_port": "0", "workspace": "repo"}
-        launched = type("Launched", (SidecarProcess,), {"cwd": self.directory, "popen": subprocess.Popen})
+        self.forks = ForkServer(forking.PRELOADED["sidecar.cli"], cwd=self.directory)
+        launched = type("Launched", (SidecarProcess,), {"popen": self.forks.popen})
         env = self.env | {"OPENAI_API_KEY": "the-real-key"}
         self.sidecar = launched("run", options, stage.directory, env=env, command=AGENT)
         stage.processes.append(self.sidecar)
@@ -75,14 +76,7 @@ class Project:
 
     async def run(self, *arguments):
         env = {name: value for name, value in os.environ.items() if not name.startswith(("DHP_", "OPENAI_"))}
-        command = [sys.executable, "-m", "sidecar.cli", *map(str, arguments)]
-        done = await asyncio.to_thread(
-            partial(subprocess.run, capture_output=True, text=True),
-            command,
-            cwd=self.directory,
-            env=env | self.env,
-        )
-        return Done(done.returncode, done.stdout, done.stderr)
+        return await commands.run(self.forks.popen, arguments, env | self.env)
 
     async def export(self, task):
         (file := self.stage.directory / f"{task}.jsonl").write_text(
@@ -102,9 +96,10 @@ class Project:
 async def project(tmp_path_factory):
     async with staged(tmp_path_factory.mktemp("forks")) as stage, RawAgent(upstream := Upstream()) as server:
         project = Project(stage, upstream, server.url)
-        await stage.ready()
-        yield project
-        await stage.verify()
+        with closing(project.forks):
+            await stage.ready()
+            yield project
+            await stage.verify()
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

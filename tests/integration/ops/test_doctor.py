@@ -1,15 +1,13 @@
 """``dhp-sidecar doctor``, as the command line runs it."""
 
 import asyncio
-import subprocess
-import sys
 
 import grpc
 import pytest
 
 from sidecar import cli
 from tests.integration.agent.test_grpc import serving
-from tests.integration.support import raw_scripts
+from tests.integration.support import commands, raw_scripts
 from tests.integration.support.agents import free_port
 from tests.integration.support.labelled_agent import (
     OLD,
@@ -44,12 +42,11 @@ def line(text, label):
 async def test_an_sdk_agent_is_described_in_a_few_lines(stage: Stage):
     agent = stage.agent("long")
     await stage.ready()
-    command = [sys.executable, "-m", "sidecar.cli", "doctor", "--agent", agent.url, "--send", "steps=2 pace=0"]
-    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    done = await commands.command("doctor", "--agent", agent.url, "--send", "steps=2 pace=0")
+    assert (done.status, done.err) == (0, "")
     labels = ["agent", "card", "endpoint", "versions", "streaming", "authentication", "journal", "a kill costs"]
-    assert [each[:15].strip() for each in done.stdout.splitlines()] == [*labels, "message", "result"]
-    assert "completed" in line(done.stdout, "message")
+    assert [each[:15].strip() for each in done.out.splitlines()] == [*labels, "message", "result"]
+    assert "completed" in line(done.out, "message")
 
 
 async def test_an_agent_can_be_called_by_grpc_at_a_given_port(doctor):

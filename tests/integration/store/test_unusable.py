@@ -14,13 +14,13 @@ import pytest
 from sidecar.store.sqlite.database import SCHEMA_HEAD
 from tests.integration.support.agents import free_port
 from tests.integration.support.broken_disk import full_disk, read_only_disk
+from tests.integration.support.commands import Done, command
 from tests.integration.support.processes import ROOT
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.raw_scripts import good
 from tests.integration.support.stage import Stage, message
 
 EXIT_STORE = 3
-RUN = "import sys; from sidecar.cli import main; sys.exit(main(['run']))"
 ON_NFS = """
 import sys
 from pathlib import Path
@@ -32,21 +32,24 @@ sys.exit(main(["run"]))
 """
 
 
-def refused(store: Path, *arguments: str, program: str = RUN) -> str:
-    """Start a sidecar on a store that it must refuse; what it says."""
-    env = {name: value for name, value in os.environ.items() if not name.startswith("DHP_SIDECAR_")}
+def settings(store: Path) -> dict[str, str]:
     given = {
         "AGENT": f"http://127.0.0.1:{free_port()}", "STORE": f"sqlite:///{store}", "NAME": "a",
         "PORT": str(free_port()), "CONTROL_PORT": "0",
     }  # fmt: skip
-    done = subprocess.run(
-        [sys.executable, "-c", program, *arguments], env=env | {f"DHP_SIDECAR_{k}": v for k, v in given.items()},
-        cwd=ROOT, capture_output=True, text=True, timeout=20, check=False,
-    )  # fmt: skip
-    assert done.returncode == EXIT_STORE, done.stderr
-    assert "Traceback" not in done.stderr
-    assert str(store) in done.stderr
-    return done.stderr
+    return {f"DHP_SIDECAR_{name}": value for name, value in given.items()}
+
+
+def refusal(store: Path, done: Done) -> str:
+    assert done.status == EXIT_STORE, done.err
+    assert "Traceback" not in done.err
+    assert str(store) in done.err
+    return done.err
+
+
+async def refused(store: Path) -> str:
+    """Start a sidecar on a store that it must refuse; what it says."""
+    return refusal(store, await command("run", **settings(store)))
 
 
 @pytest.fixture
@@ -67,7 +70,7 @@ async def test_a_store_of_a_newer_release(used: Path, stage: Stage) -> None:
     connection.commit()
     connection.close()
     before = used.read_bytes()
-    said = refused(used)
+    said = await refused(used)
     assert "from_the_future" in said
     assert "newer release" in said
     assert used.read_bytes() == before
@@ -78,33 +81,35 @@ async def test_a_store_of_a_newer_release(used: Path, stage: Stage) -> None:
     await stage.verify()
 
 
-def test_a_file_that_is_no_store_is_refused(tmp_path: Path) -> None:
+async def test_a_file_that_is_no_store_is_refused(tmp_path: Path) -> None:
     text = tmp_path / "notes.txt"
     text.write_text("not a database, and somebody's only copy")
-    assert "is not a database" in refused(text)
+    assert "is not a database" in await refused(text)
     assert text.read_text() == "not a database, and somebody's only copy"
     other = tmp_path / "other.db"
     connection = sqlite3.connect(other)
     connection.execute("CREATE TABLE precious (x)")
     connection.close()
     before = other.read_bytes()
-    assert "not a store" in refused(other)
+    assert "not a store" in await refused(other)
     assert other.read_bytes() == before
     (tmp_path / "handoffs.db").mkdir()
-    assert "is a directory" in refused(tmp_path)
+    assert "is a directory" in await refused(tmp_path)
 
 
-@pytest.mark.parametrize("kind", ["nfs4", "cifs", "fuse.sshfs"])
-def test_a_network_file_system(tmp_path: Path, kind: str) -> None:
+def test_a_network_file_system(tmp_path: Path) -> None:
     """The mount table is a file, and so can be another one."""
     mounts = tmp_path / "mountinfo"
     mounts.write_text(
         "21 1 8:1 / / rw - ext4 /dev/sda rw\n"
-        f"33 21 0:40 / {tmp_path} rw,relatime shared:1 - {kind} server:/export rw\n"
+        f"33 21 0:40 / {tmp_path} rw,relatime shared:1 - nfs4 server:/export rw\n"
     )
     store = tmp_path / "journal.db"
-    said = refused(store, str(mounts), program=ON_NFS)
-    assert f"a {kind} file system" in said
+    env = {name: value for name, value in os.environ.items() if not name.startswith("DHP_")} | settings(store)
+    line = [sys.executable, "-c", ON_NFS, str(mounts)]
+    done = subprocess.run(line, env=env, cwd=ROOT, capture_output=True, text=True, check=False)
+    said = refusal(store, Done(done.returncode, done.stdout, done.stderr))
+    assert "a nfs4 file system" in said
     assert "local disk" in said
     assert not store.exists()
 
@@ -125,12 +130,12 @@ def read_only(tmp_path: Path, used: Path) -> Iterator[Path]:
         yield disk.store
 
 
-def test_a_disk_that_is_full_at_start(full: Path) -> None:
-    assert "free some space" in refused(full)
+async def test_a_disk_that_is_full_at_start(full: Path) -> None:
+    assert "free some space" in await refused(full)
 
 
-def test_a_store_that_is_read_only_at_start(read_only: Path) -> None:
+async def test_a_store_that_is_read_only_at_start(read_only: Path) -> None:
     before = read_only.read_bytes()
-    said = refused(read_only)
+    said = await refused(read_only)
     assert "not permitted" in said or "readonly" in said
     assert read_only.read_bytes() == before

@@ -27,13 +27,13 @@ import argparse
 import asyncio
 import json
 import os
-import subprocess
 import sys
 import time
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from a2a.server.agent_execution import AgentExecutor, RequestContext
@@ -47,6 +47,7 @@ from google.protobuf import json_format
 
 from sidecar.testing import processes
 from sidecar.worker import declare_durable, durable_run
+from tests.integration.support import forking
 from tests.integration.support.agent_card import NEW, REST_PATH, RPC_PATH, app_of, card_of
 from tests.integration.support.agent_push import push_handler_options
 
@@ -238,30 +239,27 @@ free_port = processes.free_port
 KINDS = {each.kind: each for each in (Echo, Long, Steady, Input, Cancel, Deaf, Silent, NonStreaming)}
 
 
+class Forked(processes.Process):
+    """A process that belongs to no stage."""
+
+    popen, cwd = staticmethod(forking.start), forking.ROOT
+    send_signal = processes.Process.signal
+
+
 @contextmanager
-def agent_process(kind: str, *args: str, port: int | None = None) -> Iterator[tuple[subprocess.Popen[str], str]]:
+def agent_process(kind: str, *args: str, port: int | None = None) -> Iterator[tuple[Forked, str]]:
     """Start an agent as a process; yields (process, url) once it serves. It is killed at the end."""
     port = port or free_port()
-    command = [
-        sys.executable,
-        "-m",
-        "tests.integration.support.agents",
-        "--agent",
-        kind,
-        "--port",
-        str(port),
-        *args,
-    ]
-    process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parents[3])
-    try:
-        assert process.stdout is not None
-        assert process.stdout.readline() == "ready\n", f"agent {kind} did not start"
-        yield process, f"http://127.0.0.1:{port}"
-    finally:
-        process.kill()
-        process.wait()
-        if process.stdout is not None:
-            process.stdout.close()
+    command = [sys.executable, "-m", __name__, "--agent", kind, "--port", str(port), *args]
+    with TemporaryDirectory() as directory:
+        process = Forked(kind, command, {}, Path(directory), "")
+        try:
+            while "ready" not in process.lines():
+                assert process.alive, f"agent {kind} did not start: {process.lines()}"
+                time.sleep(processes.POLL_S)
+            yield process, f"http://127.0.0.1:{port}"
+        finally:
+            process.kill()
 
 
 async def _sql_task_store(file: str) -> Any:

@@ -8,13 +8,13 @@ import re
 import shlex
 import signal
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from subprocess import DEVNULL
 from tempfile import NamedTemporaryFile
 from typing import NamedTuple
 
-from sidecar.testing.processes import POLL_S
+from sidecar.testing.processes import POLL_S, Running
 from tests.integration.support import forking
 from tests.integration.support.processes import ROOT
 
@@ -48,11 +48,16 @@ async def follow(lines: Iterable[str], cwd: Path, **variables: object) -> Done:
     return done
 
 
-async def command(*arguments: object) -> Done:
+async def command(*arguments: object, **variables: object) -> Done:
     """Runs one command, forked like a sidecar: a new interpreter would spend most of a second on imports."""
+    return await run(forking.start, arguments, _environment(**variables))
+
+
+async def run(start: Callable[..., Running], arguments: Iterable[object], env: dict[str, str]) -> Done:
+    """Runs one command in a process that ``start`` makes, such as the ``popen`` of a fork server."""
     line = [sys.executable, "-m", "sidecar.cli", *map(str, arguments)]
     with NamedTemporaryFile("a+b") as out, NamedTemporaryFile("a+b") as err:
-        process = forking.start(line, stdin=DEVNULL, stdout=out, stderr=err, cwd=ROOT, env=_environment())
+        process = start(line, stdin=DEVNULL, stdout=out, stderr=err, cwd=ROOT, env=env)
         try:
             while process.poll() is None:
                 await asyncio.sleep(POLL_S)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import subprocess
 import sys
@@ -13,6 +12,7 @@ import pytest
 
 from sidecar.testing.postgres import find_binaries, query
 from tests.contract.store.test_shared_bodies import sql
+from tests.integration.support import commands
 from tests.integration.support.puppet import command
 from tests.integration.support.stage import wait_for
 from tests.integration.workspace.conftest import begin, finish, host
@@ -64,9 +64,8 @@ async def test_tasks_share_their_files_until_the_last_is_erased_and_verify_reads
         assert await files_of(stage, second.task_id, "copy") == contents(files)
         await stage.verify()
         sql(stage.store_url, "UPDATE shared_bodies SET body = substr(body, 2)")
-        verify = [sys.executable, "-m", "sidecar.cli", "verify", "--store", stage.store_url]
-        done = await asyncio.to_thread(subprocess.run, verify, capture_output=True, text=True, check=False)
-        assert (done.returncode, second.task_id[:8] in done.stdout) == (1, True)
+        done = await commands.command("verify", "--store", stage.store_url)
+        assert (done.status, second.task_id[:8] in done.out) == (1, True)
 
 
 @pytest.mark.parametrize("stage", ["postgres"], indirect=True)
