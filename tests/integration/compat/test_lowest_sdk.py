@@ -12,8 +12,11 @@ import pytest
 
 from tests.integration.support.agent_card import NEW, OLD
 from tests.integration.support.agents import free_port
+from tests.integration.support.forking import PRELOADED
 from tests.integration.support.front_clients import BINDINGS
 from tests.integration.support.old_sdk import OldClient
+from tests.integration.support.overlays import server_on
+from tests.integration.support.processes import Process
 from tests.integration.support.stage import wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 from tests.overlay import ROOT, python_path
@@ -26,7 +29,11 @@ TASK = "steps=12 pace=0.01 hold=7 every=1"
 def lowest_sdk(monkeypatch):
     """Every process that the test starts imports the overlay's SDK."""
     monkeypatch.setenv("PYTHONPATH", python_path(PINS))
-    monkeypatch.setenv("STAGE_FORK", "0")  # a forked process would have the locked SDK imported already
+
+    def popen(command, **options):  # the usual fork servers have the locked SDK on their path
+        return server_on(PINS, PRELOADED[command[2]]).popen(command, **options)
+
+    monkeypatch.setattr(Process, "popen", staticmethod(popen))
 
 
 def test_the_overlay_has_the_lowest_version_that_is_allowed():

@@ -11,7 +11,7 @@ import pytest
 from tests.integration.support.agent_card import NEW, OLD
 from tests.integration.support.agents import free_port
 from tests.integration.support.front_clients import BINDINGS
-from tests.integration.support.old_sdk import OldClient
+from tests.integration.support.old_sdk import OldClient, client_server
 from tests.integration.support.stage import AgentProcess, SidecarProcess, Stage, wait_for
 
 WHOLE = "".join(f"[{step}]".ljust(16, "x") for step in range(1, 13))
@@ -23,6 +23,7 @@ Ask = Callable[..., OldClient]
 def ask(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Ask]:
     """Starts old clients, for each binding."""
     clients: list[OldClient] = []
+    client_server()
 
     def start(sidecar: SidecarProcess, *asked: str) -> OldClient:
         clients.append(client := OldClient(tmp_path, sidecar.url, request.param, *asked))

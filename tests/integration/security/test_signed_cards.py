@@ -40,13 +40,14 @@ def write_key_pair(key: PrivateKeyTypes, file: Path, secrecy: KeySerializationEn
     return file
 
 
-async def read(sidecar: SidecarProcess, key: Path, *, old: bool) -> tuple[int, str]:
-    """What a client of the new or the old SDK says that verifies the card."""
-    command = [sys.executable, str(READER), sidecar.url, str(key.with_suffix(".pub"))]
+async def read(sidecar: SidecarProcess, *pairs: Path, old: bool) -> list[str]:
+    """What a client of the new or the old SDK says that verifies the card with each of these keys."""
+    public = [each.with_suffix(".pub") for each in pairs]
+    command = [sys.executable, READER, sidecar.url, packages(), *public]
     env = environment() if old else dict(os.environ)
-    command += [] if old else [str(packages())]
     done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False, env=env)
-    return done.returncode, done.stdout if done.returncode == 0 else done.stderr
+    assert done.returncode == 0, done.stderr
+    return done.stdout.splitlines()
 
 
 async def test_clients_of_both_versions_accept_a_card_that_the_sidecar_signed(
@@ -59,10 +60,9 @@ async def test_clients_of_both_versions_accept_a_card_that_the_sidecar_signed(
     sidecar = stage.sidecar(agent, front__card_key_file=key)
     await stage.ready()
     for old in (False, True):
-        assert await read(sidecar, key, old=old) == (0, "test long ours\n")
-        status, said = await read(sidecar, other, old=old)
-        assert status
-        assert "No valid signature found" in said
+        accepted, refused = await read(sidecar, key, other, old=old)
+        assert accepted == "test long ours"
+        assert "No valid signature found" in refused
     etag = (await stage.web.get(sidecar.url + CARD)).headers["etag"]
     sidecar.kill()
     await stage.restart(sidecar)

@@ -1,9 +1,10 @@
 """A client that verifies a card's signature with the SDK's own resolver and verifier.
 
-    python card_reader.py URL PUBLIC_KEY_FILE [PACKAGES]
+    python card_reader.py URL PACKAGES PUBLIC_KEY_FILE…
 
-It prints the card's name and the key id, or fails. It runs on the current SDK and on the one before 1.0;
-``PACKAGES`` is where the current one finds its signing dependencies. It imports nothing from this project.
+For each key it prints the card's name and the key id, or the error. It runs on the current SDK and on the one
+before 1.0; ``PACKAGES`` is where the current one finds its signing dependencies. It imports nothing from this
+project.
 """
 
 from __future__ import annotations
@@ -17,8 +18,7 @@ from typing import Any
 import httpx
 
 
-async def main(url: str, key_file: str, *packages: str) -> None:
-    sys.path.extend(packages)
+async def read(url: str, key_file: str) -> str:
     resolver: Any = import_module("a2a.client").A2ACardResolver
     signing: Any = import_module("a2a.utils.signing")
     ids: list[str] = []
@@ -29,8 +29,17 @@ async def main(url: str, key_file: str, *packages: str) -> None:
 
     verifier = signing.create_signature_verifier(key_of, ["ES256", "RS256", "EdDSA"])
     async with httpx.AsyncClient() as web:
-        card = await resolver(web, url).get_agent_card(signature_verifier=verifier)
-    sys.stdout.write(f"{card.name} {ids[0]}\n")
+        try:
+            card = await resolver(web, url).get_agent_card(signature_verifier=verifier)
+        except signing.InvalidSignaturesError as error:
+            return str(error)
+    return f"{card.name} {ids[0]}"
+
+
+async def main(url: str, packages: str, *key_files: str) -> None:
+    sys.path.append(packages)
+    for each in key_files:
+        sys.stdout.write(await read(url, each) + "\n")
 
 
 if __name__ == "__main__":
