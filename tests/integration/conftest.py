@@ -3,13 +3,34 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from typing import Any
 
+import certifi
 import pytest
 
+from sidecar.testing.processes import Running
 from tests.integration.support.front_clients import BINDINGS, ClientOf, clients_over
+from tests.integration.support.processes import Process
 from tests.integration.support.stage import Stage, staged
+
+
+@pytest.fixture(autouse=True, scope="session")
+def sidecars_load_one_public_ca(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Spares each sidecar the parsing of the system's CAs, unless its test names a file."""
+    first, end, _ = certifi.contents().partition("-----END CERTIFICATE-----\n")
+    (file := tmp_path_factory.mktemp("trust") / "ca.pem").write_text(first + end, "ascii")
+    start, system = Process.popen, os.environ.get("SSL_CERT_FILE")
+
+    def popen(command: list[str], *, env: dict[str, str], **options: Any) -> Running:
+        if command[2:] == ["sidecar.cli", "run"] and env.get("SSL_CERT_FILE") == system:
+            env = env | {"SSL_CERT_FILE": str(file)}
+        return start(command, env=env, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Process, "popen", staticmethod(popen))
+        yield
 
 
 @pytest.fixture

@@ -11,6 +11,7 @@ from pathlib import Path
 from tests.integration.support.processes import ROOT
 
 HEAVY = ("a2a", "bridge.journal", "httpx", "orjson", "sidecar.testing.stage", "sqlalchemy", "starlette", "uvicorn")
+UNRELATED = ("-p", "no:schemathesis", "-p", "no:hypothesispytest")  # plugins that take seconds to import
 
 
 def run(directory: Path, text: str, *options: str) -> tuple[int, str]:
@@ -28,7 +29,7 @@ def run(directory: Path, text: str, *options: str) -> tuple[int, str]:
         "-c",
         os.devnull,
     ]
-    command += ["--rootdir", str(directory), "-W", "error", "--strict-markers", *options]
+    command += ["--rootdir", str(directory), "-W", "error", "--strict-markers", *UNRELATED, *options]
     done = subprocess.run(
         [*command, str(directory / "test_theirs.py")], cwd=ROOT, capture_output=True, text=True, check=False
     )
