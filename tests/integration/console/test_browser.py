@@ -23,7 +23,7 @@ pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="chromium is not on PAT
 expect.set_options(timeout=30_000)
 
 TOKEN = "an-operator-token-of-sufficient-length"
-EVENTS = 20_000
+EVENTS = 3_000  # more than the elements that a page may have
 
 
 async def abandoned_task(stage) -> str:

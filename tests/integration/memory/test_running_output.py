@@ -56,6 +56,16 @@ class OutputAgent(LargeAgent):
         ]
         return first, [{"artifactUpdate": ids | chunk} for chunk in chunks]
 
+    async def __call__(self, exchange: Exchange) -> None:
+        method, params = exchange.rpc["method"], exchange.rpc["params"]
+        if params.get("message", {}).get("taskId"):
+            reply = {"messageId": "reply", "role": "ROLE_AGENT", "parts": [{"text": "noted"}]}
+            await stream({"message": reply})(exchange)
+        elif method == "CancelTask" and params["id"] in self.tasks:
+            await exchange.answer(exchange.frame(self.tasks[params["id"]] | {"status": {"state": CANCELED}}))
+        else:
+            await super().__call__(exchange)
+
 
 def output_of(task: Json) -> list[str]:
     agent_messages = [each for each in task.get("history", ()) if each["role"] == "ROLE_AGENT"]
@@ -110,6 +120,15 @@ async def finish(stage: Stage, at: SidecarProcess, tasks: list[str], script: Out
     check_peak(at, load)
 
 
+async def takes_a_message_and_a_cancel(stage: Stage, at: SidecarProcess, task_id: str, output: list[str]) -> None:
+    later = large_message() | {"configuration": {"returnImmediately": True}}
+    later["message"]["taskId"] = task_id
+    await call(stage, at, "SendMessage", later)
+    canceled = await call(stage, at, "CancelTask", {"id": task_id})
+    assert (canceled["status"]["state"], output_of(canceled)) == (CANCELED, ["noted", *output])
+    assert canceled["history"][1]["messageId"] == later["message"]["messageId"]
+
+
 @pytest.mark.parametrize("shape", ["chunks", "one event", "statuses", "polled"])
 async def test_tasks_that_stay_open(stage: Stage, shape: str) -> None:
     script = OutputAgent(SIZE if shape == "one event" else MIB // 8, statuses=shape == "statuses")
@@ -120,6 +139,8 @@ async def test_tasks_that_stay_open(stage: Stage, shape: str) -> None:
         await all_reach(stage, sidecar, tasks, WORKING, script.pieces)
         if shape != "polled":  # each poll loads a Task
             await at_rest_within_budget(stage, sidecar)
+        if shape == "chunks":
+            await takes_a_message_and_a_cancel(stage, sidecar, tasks.pop(0), script.pieces)
         await finish(stage, sidecar, tasks, script, shape)
     await stage.verify()
 
@@ -172,35 +193,6 @@ async def test_a_standby_reruns_all_of_them_in_turn(stage: Stage) -> None:
         await wait_for(lambda: len(script.tasks) == TASKS - 1, TIMEOUT_S, "all run although none has ended")
         await finish(stage, standby, tasks, script, "re-runs")
     assert "rewound" not in await stage.kinds(tasks[-1])
-    await stage.verify()
-
-
-async def test_an_unloaded_task_takes_a_message_and_a_cancel(stage: Stage) -> None:
-    script = OutputAgent()
-
-    async def agent_script(exchange: Exchange) -> None:
-        params = exchange.rpc["params"]
-        if params.get("message", {}).get("taskId"):
-            reply = {"messageId": "reply", "role": "ROLE_AGENT", "parts": [{"text": "noted"}]}
-            await stream({"message": reply})(exchange)
-        elif exchange.rpc["method"] == "CancelTask":
-            await exchange.answer(exchange.frame(script.tasks[params["id"]] | {"status": {"state": CANCELED}}))
-        else:
-            await script(exchange)
-
-    async with RawAgent(agent_script) as agent:
-        sidecar = stage.sidecar(agent.url, **OPTIONS)
-        await stage.ready()
-        tasks = await begin_all(stage, sidecar)
-        await all_reach(stage, sidecar, tasks, WORKING, script.pieces)
-        await at_rest_within_budget(stage, sidecar)
-        later = large_message() | {"configuration": {"returnImmediately": True}}
-        later["message"]["taskId"] = tasks[0]
-        await call(stage, sidecar, "SendMessage", later)
-        canceled = await call(stage, sidecar, "CancelTask", {"id": tasks[0]})
-        assert (canceled["status"]["state"], output_of(canceled)) == (CANCELED, ["noted", *script.pieces])
-        assert canceled["history"][1]["messageId"] == later["message"]["messageId"]
-        await finish(stage, sidecar, tasks[1:], script, "a message and a cancel")
     await stage.verify()
 
 

@@ -11,7 +11,6 @@ from random import Random
 from typing import Any
 
 import httpx
-import pytest
 
 from tests.integration.support.corpus import (
     VALUES,
@@ -143,8 +142,8 @@ async def assert_in_stored_task(stage: Stage, at: SidecarProcess, binding: str, 
     assert same([each["parts"] for each in done["artifacts"]], due)
 
 
-@pytest.mark.parametrize("binding", PLACES)
-async def test_everything_arrives_though_the_agent_dies(stage: Stage, binding: str) -> None:
+async def test_everything_arrives_though_the_agent_dies(stage: Stage) -> None:
+    binding = "JSONRPC"  # tests/hosts/tasks/test_fidelity.py has the other
     dying, other = Speaker(binding, pause_at=5), Speaker(binding)
     sent = everything()
     async with dying.agent() as first, other.agent() as second:

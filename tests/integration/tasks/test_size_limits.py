@@ -64,16 +64,18 @@ async def test_a_large_file_is_echoed_in_the_history_and_as_an_artifact(stage: S
 
 
 @pytest.mark.parametrize("streaming", [True, False])
-async def test_a_restarted_sidecar_reattaches_to_a_task_of_17_mib(stage: Stage, streaming: bool) -> None:
+async def test_a_restarted_sidecar_reattaches_to_a_task_above_the_event_limit(
+    stage: Stage, streaming: bool
+) -> None:
     async with RawAgent(script := LargeAgent(), streaming=streaming) as agent:
-        sidecar = stage.sidecar(agent.url, agent__event_bytes_max="16MiB")
+        sidecar = stage.sidecar(agent.url, agent__event_bytes_max="2MiB")
         await stage.ready()
-        task = await started(stage, sidecar, large_message(chunks=17, hold=True))
-        await task_when(stage, sidecar, task, WORKING, 17 * MIB)
+        task = await started(stage, sidecar, large_message(chunks=3, hold=True))
+        await task_when(stage, sidecar, task, WORKING, 3 * MIB)
         sidecar.kill()
         await stage.restart(sidecar)
         script.go.set()
-        await task_when(stage, sidecar, task, COMPLETED, 17 * MIB)
+        await task_when(stage, sidecar, task, COMPLETED, 3 * MIB)
         assert len(script.tasks) == 1
 
 
