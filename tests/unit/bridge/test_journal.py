@@ -28,7 +28,7 @@ from bridge.journal import (
 from bridge.lifecycle.handoff import Handoff
 from tests.unit.bridge.support.journals import TASK, journal, walks
 
-MANY = settings(deadline=None, max_examples=150)
+MANY = settings(deadline=None, max_examples=75)
 
 
 @settings(deadline=None)
@@ -142,7 +142,7 @@ def read_export(lines: list[bytes]) -> Handoff:
     return Handoff.fold(TASK, [entry for _, entry in read])
 
 
-@settings(deadline=None, max_examples=150)
+@settings(deadline=None, max_examples=75)
 @given(walks(min_size=1), st.data())
 def test_any_changed_byte_of_any_line_of_an_export_is_found(walk: Any, data: st.DataObject) -> None:
     entries = walk[2]

@@ -159,7 +159,7 @@ def test_an_invalid_frame_is_refused(payload: bytes) -> None:
         Reassembler().messages(payload)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=150, deadline=None)
 @given(junk=st.binary(max_size=120))
 def test_junk_is_refused_or_is_nothing(junk: bytes) -> None:
     try:

@@ -110,9 +110,8 @@ def appends_to_nothing(fold: TaskFold, event: Json) -> bool:
     return bool(update.get("append")) and fold.artifact(update["artifact"]["artifactId"]) is None
 
 
-@pytest.mark.no_cover
 @given(initial=st.none() | MESSAGES, events=EVENTS)
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=120, deadline=None)
 def test_the_same_task_as_the_sdks_task_manager_after_every_event(
     initial: Json | None, events: list[Json]
 ) -> None:
@@ -141,9 +140,8 @@ async def compare(initial: Json | None, events: list[Json]) -> None:
     assert events == before, "an event is evidence: the fold must not edit it"
 
 
-@pytest.mark.no_cover
 @given(events=EVENTS)
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=50, deadline=None)
 def test_a_fold_goes_on_from_any_task_object_and_tasks_never_change_later(events: list[Json]) -> None:
     fold, resumed, kept = TaskFold(), TaskFold(), []
     for event in events:

@@ -140,7 +140,6 @@ VALUES = st.recursive(
 )
 
 
-@pytest.mark.no_cover
 @given(st.dictionaries(NAMES, VALUES, max_size=4), st.sampled_from(Layout))
 def test_any_json_gives_events_that_pass_the_strict_check(value, layout):
     for event in read_events(value, layout):

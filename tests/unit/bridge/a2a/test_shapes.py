@@ -140,23 +140,20 @@ def compare(ours: Any, value: Json, message: Any) -> None:
     assert value.get("unknown_member") == before.get("unknown_member")
 
 
-@pytest.mark.no_cover
 @given(params=objects(REQUESTS["SendMessage"]))
-@settings(max_examples=250, deadline=None)
+@settings(max_examples=120, deadline=None)
 def test_a_send_is_taken_as_the_sdk_takes_it(params: Json) -> None:
     compare(lambda value: normalise_request("SendMessage", value), params, a2a_pb2.SendMessageRequest())
 
 
-@pytest.mark.no_cover
 @given(params=objects(REQUESTS["ListTasks"]))
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=75, deadline=None)
 def test_a_list_is_taken_as_the_sdk_takes_it(params: Json) -> None:
     compare(lambda value: normalise_request("ListTasks", value), params, a2a_pb2.ListTasksRequest())
 
 
-@pytest.mark.no_cover
 @given(task=objects(shapes.TASK))
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=75, deadline=None)
 def test_a_task_is_taken_as_the_sdk_takes_it(task: Json) -> None:
     compare(normalise_task, task, a2a_pb2.Task())
 

@@ -382,7 +382,6 @@ VALUES = st.recursive(
 )
 
 
-@pytest.mark.no_cover
 @given(st.sampled_from(["GET", "POST"]), st.just("http://a/responses") | st.text(), VALUES)
 def test_malformed_input_never_raises(method, url, body):
     assert classify(method, url, MCP, body).api in Api

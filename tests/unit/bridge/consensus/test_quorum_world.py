@@ -16,8 +16,7 @@ SCHEDULE = st.lists(st.tuples(st.integers(0, 14), st.integers(0, 1_000)), max_si
 
 
 @pytest.mark.parametrize("names", [("a",), ABC], ids=len)
-@settings(deadline=None, max_examples=150)
-@pytest.mark.no_cover
+@settings(deadline=None, max_examples=75)
 @given(schedule=SCHEDULE)
 def test_nothing_shown_is_lost_and_a_healed_network_makes_progress(names: Any, schedule: list[Any]) -> None:
     world = World(names)

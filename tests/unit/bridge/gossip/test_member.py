@@ -91,7 +91,6 @@ def test_an_accusation_without_accusers_or_with_too_many_is_refused(row: Any) ->
         read_accused(row)
 
 
-@pytest.mark.no_cover
 @given(members, members, members)
 def test_merging_is_commutative_associative_and_idempotent(one: Member, two: Member, three: Member) -> None:
     assert merge_members(one, two) == merge_members(two, one)
@@ -100,7 +99,6 @@ def test_merging_is_commutative_associative_and_idempotent(one: Member, two: Mem
     assert merge_members(merge_members(one, two), one) == merge_members(one, two)
 
 
-@pytest.mark.no_cover
 @given(members, members)
 def test_no_incarnation_goes_back(one: Member, two: Member) -> None:
     both = merge_members(one, two)
@@ -108,7 +106,6 @@ def test_no_incarnation_goes_back(one: Member, two: Member) -> None:
     assert merge_accusations(both.accused, one.accused) == both.accused
 
 
-@pytest.mark.no_cover
 @given(words, accusations)
 def test_a_status_newer_than_an_accusation_clears_the_suspicion(word: MemberStatus, accusation: Any) -> None:
     if accusation is not None:

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -183,7 +182,6 @@ def test_a_departed_member_reports_itself_as_left() -> None:
     assert known.state("me") is State.LEFT
 
 
-@pytest.mark.no_cover
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 60_000)), max_size=30))
 def test_no_live_member_is_declared_dead_by_one_accuser(said: list[tuple[int, int]]) -> None:
     """Whatever one accuser says, as often as it likes: while others live, its word alone kills nobody."""

@@ -126,7 +126,6 @@ json_values = st.recursive(
 )
 
 
-@pytest.mark.no_cover
 @given(st.sampled_from(EACH), st.data())
 def test_any_replaced_field_is_accepted_or_refused_with_a_code(message: Any, data: Any) -> None:
     value = parse_json(write(build(message)))

@@ -184,7 +184,6 @@ def test_a_record_with_a_wrong_field_is_refused(place: int, wrong: Any) -> None:
         read_owned(row)
 
 
-@pytest.mark.no_cover
 @given(ownerships, ownerships, ownerships)
 def test_merging_is_commutative_associative_and_idempotent(
     one: OwnershipRecord, two: OwnershipRecord, three: OwnershipRecord
@@ -195,7 +194,6 @@ def test_merging_is_commutative_associative_and_idempotent(
     assert merge_ownership(merge_ownership(one, two), one) == merge_ownership(one, two)
 
 
-@pytest.mark.no_cover
 @given(ownerships, ownerships)
 def test_no_record_goes_back(one: OwnershipRecord, two: OwnershipRecord) -> None:
     both = merge_ownership(one, two)

@@ -1,6 +1,5 @@
 """Suspected members refute, absent members rejoin, and departed members are left alone."""
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -172,7 +171,6 @@ def test_a_leaving_member_announces_it_and_is_not_probed() -> None:
 
 
 @settings(max_examples=8, deadline=None)
-@pytest.mark.no_cover
 @given(st.lists(st.tuples(st.integers(1, 20), st.integers(0, 4)), max_size=8))
 def test_one_accuser_never_makes_a_responsive_member_dead(
     said: list[tuple[int, int]],
