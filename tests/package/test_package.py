@@ -24,7 +24,8 @@ from sidecar.testing import free_port, wait_for
 from sidecar.tools.demo.slow_writer import STORY
 
 pytestmark = pytest.mark.timeout(900)  # it includes downloads
-from_wheel = pytest.mark.xdist_group("wheel")
+# Each group has one installation, and about half of the work.
+from_wheel, from_git = pytest.mark.xdist_group("wheel"), pytest.mark.xdist_group("git")
 
 ROOT = Path(__file__).resolve().parents[2]
 STRAYS = ("notes.txt", "cluster.secret", "certs/ca.key", "sidecar/journal.db", "examples/node_modules/a.js")
@@ -119,6 +120,11 @@ def user(wheel, tmp_path_factory):
     return User(tmp_path_factory.mktemp("user"), wheel)
 
 
+@pytest.fixture(scope="module")
+def git_user(clone, tmp_path_factory):
+    return User(tmp_path_factory.mktemp("git_user"), f"git+file://{clone}")
+
+
 @from_wheel
 def test_the_sdist_has_the_sources_and_no_stray_file(clone, sdist):
     with tarfile.open(sdist) as archive:
@@ -140,19 +146,19 @@ def test_every_command_explains_itself_without_extras(user):
         assert f"usage: {script}" in user.run(f".venv/bin/{script} --help")
 
 
-def test_the_demo_runs_from_a_git_url(clone, tmp_path):
-    user = User(tmp_path, f"git+file://{clone}")
-    said = user.run(".venv/bin/dhp-sidecar demo")
+@from_git
+def test_the_demo_runs_from_a_git_url(git_user):
+    said = git_user.run(".venv/bin/dhp-sidecar demo")
     assert "SIGKILL" in said
     assert "Rescued" in said
     assert re.search(r"invoices sent +1\n", said)
-    assert not [*user.temporary.iterdir()]
+    assert not [*git_user.temporary.iterdir()]
 
 
-@from_wheel
-async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_set(user):
+@from_git
+async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_set(git_user):
     unrelated = {"HTTP_PROXY": f"http://127.0.0.1:{free_port()}", "DHP_SIDECAR_PORT": "not a port"}
-    with user.started(".venv/bin/dhp-sidecar", "demo", "--console", **unrelated) as (demo, said):
+    with git_user.started(".venv/bin/dhp-sidecar", "demo", "--console", **unrelated) as (demo, said):
         await wait_for(lambda: "Ctrl-C" in said() or demo.poll() is not None, 180)
         assert demo.poll() is None, said()
         [url], [task] = re.findall(r"http://\S+", said()), re.findall(r"completed task ([\w-]+)", said())
@@ -162,7 +168,7 @@ async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_s
         os.killpg(demo.pid, signal.SIGINT)
         assert demo.wait(30) == 0
         assert not [each for each in children if each.is_running()]
-        assert not [*user.temporary.iterdir()]
+        assert not [*git_user.temporary.iterdir()]
 
 
 @from_wheel
