@@ -79,7 +79,9 @@ def test_the_simulator_uses_no_rule_that_the_product_lacks() -> None:
     assert {"bridge.consensus.session.OwnSession:may_act", "bridge.lifecycle.recovery.decide"} <= simulated
     # The product renews on a timer of its own, at the same quarter of the TTL.
     renewal = {"bridge.consensus.lease.renewal_due", "bridge.consensus.session.OwnSession:is_renewal_due"}
-    assert sorted(simulated - IN_PRODUCT - renewal) == []
+    # The product stops at a *purged* refusal, but keeps its unfinished copy (docs/internals/stores.md).
+    adoption = {"bridge.consensus.tombstone.tombstone_in"}
+    assert sorted(simulated - IN_PRODUCT - renewal - adoption) == []
 
 
 def test_a_rule_without_a_caller_is_detected() -> None:

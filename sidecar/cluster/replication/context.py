@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from bridge.consensus.tombstone import Tombstone
 from bridge.consensus.voterset import Voters
 from bridge.journal import Entry, Fence
 from sidecar.errors import PeerUnavailable
@@ -64,7 +63,6 @@ class ReplicationContext:
         linger_s: how long an ended handoff is kept for entries that may follow its end.
         taken_in: called with the ids of local inbox rows that are committed in a journal of which this host is not
             a voter.
-        on_tombstone: called with every tombstone that a voter returns.
         committed: called with task, fence, journal and position when an owned journal's commit position advances.
         lost_voters: returns the voters that an operator has declared lost
             (``bridge.consensus.forced_reconfiguration``), for a given task.
@@ -79,7 +77,6 @@ class ReplicationContext:
     answer_s: float = 2.0
     linger_s: float = 120.0
     taken_in: Callable[[Sequence[int]], None] = _no_op
-    on_tombstone: Callable[[Tombstone], None] = _no_op
     committed: Callable[[str, Fence, Sequence[Entry], int], None] = _no_op
     lost_voters: Callable[[str], Voters] = _no_voters
     connected_voters: Callable[[], Collection[str]] = tuple

@@ -40,7 +40,6 @@ from bridge.consensus.proposal import (
 )
 from bridge.consensus.proposer import Proposer, Stage
 from bridge.consensus.quorum import Append, Appended, Granted, Refusal, Refused
-from bridge.consensus.tombstone import tombstone_in
 from bridge.consensus.voterset import Voters, has_majority
 from bridge.errors import BridgeError, InvariantViolation
 from bridge.journal import NO_FENCE, Entry, Fence, Kind, genesis, tip_of
@@ -740,8 +739,6 @@ class Replicator:
                 min(self.progress.acked_seq(each) for each in self.proposer.voters)
             )
         self.eviction.schedule_if_done()
-        if isinstance(answer, Refused) and (tombstone := tombstone_in(self.task, answer)) is not None:
-            self._replication.on_tombstone(tombstone)
 
     def _carry_out(self, effects: Sequence[Effect], *, pipelined: bool = False) -> None:
         for effect in effects:
