@@ -74,8 +74,7 @@ def run_ci(tmp_path, failing=""):
     """Run .ci/run with a make that only records its target, and fails for one; the result and the targets."""
     (tmp_path / ".ci").mkdir()
     shutil.copy(ROOT / ".ci" / "run", tmp_path / ".ci")
-    for script in ("setup", "python"):
-        (tmp_path / ".ci" / script).touch()
+    (tmp_path / ".ci" / "setup").touch()
     make = tmp_path / "make"
     make.write_text(f'#!/bin/sh\necho "$*" >> made\n[ "$*" != "{failing}" ] || {{ echo "failed: $*"; exit 2; }}\n')
     make.chmod(0o755)
