@@ -68,6 +68,8 @@ class ProcessGroup:
             port, routes = free_port(), f"model={upstreams},bank={upstreams},group={group}"
             record = {"record": routes, "record_port": port, "record__idempotent": "bank"} if plan.recorded else {}
             options = record | ({"queue__running_max": plan.max_running} if plan.max_running else {})
+            # Otherwise a kill between the agent's last event and the read of its Task needs an operator's review.
+            options |= {"agent__streams_everything": True}
             self.processes[agent] = actor = self._agent(agent, port)
             self.processes[sidecar] = self._sidecar(sidecar, agent=actor.url, drain_s=DRAIN_S, **options)
         for gate in topology.gates:

@@ -24,7 +24,6 @@ from sidecar.tools.chaos.injector import World
 from sidecar.tools.chaos.network import HERE_ADDRESS, Hosts
 from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.processes import BANK, ProcessGroup
-from sidecar.tools.chaos.reviews import accept_reviews
 from sidecar.tools.chaos.rounds import Json, Progress, verify_store
 from sidecar.tools.chaos.script import payments
 from sidecar.tools.chaos.slots import TOO_MANY
@@ -62,7 +61,6 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
     upstreams = Upstreams(HERE_ADDRESS if hosts else "127.0.0.1", history)
     world = World(ProcessGroup(plan, directory, hosts, upstreams.url, database), history)
     board = SharedClientState(world.gates, history, plan)
-    stores: Sequence[Path | str] = [database.url] if database else world.stores
     problems: list[str] = []
     background: list[asyncio.Task[None]] = []
     running: dict[asyncio.Task[None], StormClient] = {}
@@ -71,7 +69,7 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         await world.ready()
         history.restart()
         history.note("topology", **asdict(plan.topology))
-        background += map(asyncio.create_task, (world.sample(), accept_reviews(world, plan.topology, stores)))
+        background.append(asyncio.create_task(world.sample()))
         if verbose:
             background.append(asyncio.create_task(_print_progress(board, world)))
         clients = [StormClient(number, board) for number in range(plan.clients)]
@@ -98,6 +96,7 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         history.close()
         if hosts is not None:
             hosts.close()
+    stores: Sequence[Path | str] = [database.url] if database else world.stores
     for store in stores:
         url = f"sqlite:///{store}" if isinstance(store, Path) else store
         problems += await asyncio.to_thread(verify_store, url, name_of(store))

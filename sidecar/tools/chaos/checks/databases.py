@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -63,16 +63,6 @@ def disagreements(stores: Sequence[Path | str], voters: int) -> list[str]:
 def name_of(store: Path | str) -> str:
     """Returns a store's name for a report, without the password of a URL."""
     return store.name if isinstance(store, Path) else "postgres"
-
-
-def tasks_in_review(store: Path | str) -> list[str]:
-    """Returns the tasks that wait for an operator; none while a fault keeps the store from being read."""
-    with suppress(Exception):
-        if isinstance(store, str):
-            return [task for (task,) in query(store, "SELECT task FROM dhp.handoffs WHERE state = 'review'")]
-        with closing(sqlite3.connect(f"file:{store}?mode=ro", uri=True)) as file:
-            return [task for (task,) in file.execute("SELECT task FROM handoffs WHERE state = 'review'")]
-    return []
 
 
 def _in_postgres(url: str) -> dict[str, list[StoredEntry]]:
