@@ -433,3 +433,8 @@ class RpcError(SidecarError):
         super().__init__(message)
         self.number = number
         self.data = data
+
+    @classmethod
+    def of(cls, error: dict[str, Any]) -> Self:
+        """Returns the error for a JSON-RPC error object."""
+        return cls(error.get("code", -32603), error.get("message", ""), error.get("data"))

@@ -75,14 +75,14 @@ from sidecar.runtime.cards import CardStore, group_card_key
 from sidecar.runtime.concurrency import BackgroundTasks, read_with_retry
 from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment, HostClock
-from sidecar.runtime.execution.lookups import ContextLookup
 from sidecar.runtime.execution.responses import unseal_response
 from sidecar.runtime.forks import Forks
 from sidecar.runtime.housekeeping import IdleTaskMonitor, Retention
 from sidecar.runtime.inquiries import Inquiries
 from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.lease import Drainer, LeaseRenewer, run_until_set
+from sidecar.runtime.lease import Drainer, LeaseRenewer
 from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.lookups import ContextLookup
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.factory import OwnerFactory
 from sidecar.runtime.ownership.registry import OwnerRegistry
@@ -229,7 +229,7 @@ class Sidecar:
         self.metrics.watch("background_failures_total", description, background.failures)
         self.metrics.watch("ready", "1 if /readyz answers 200", lambda: not self.reasons_not_ready())
         self.metrics.watch("tasks_running", "tasks at work at this sidecar's agent", lambda: self.scheduler.load)
-        self.idle = IdleTaskMonitor(self.env, self.lease, self.peers, store, self.ownership)
+        self.idle = IdleTaskMonitor(self.env, self.lease, self.peers, store, self.ownership.owners)
         self.disk = disk_watch(cluster.store.local if cluster else store, config.store.bytes_max)
         for part in (self.link, self.idle, self.backlog, cluster.report if cluster else None, self.disk):
             for gauge in part.gauges() if part is not None else ():
@@ -280,7 +280,7 @@ class Sidecar:
         self.dequeuer = Dequeuer(
             env, lease, peers, link, store, self.backlog, survivors, self.supervisor.take_queued
         )
-        self.hang_watch = AgentWatchdog(env, link, self.ownership)
+        self.hang_watch = AgentWatchdog(env, link, self.ownership.owners)
 
     def _wire_requests(self) -> None:
         """Creates the parts that serve clients' requests."""
@@ -645,7 +645,10 @@ async def _wind_down(
         if working := sidecar.tasks_at_work:
             template = "stopping: %d running task(s) get up to %g s; a second signal stops at once"
             log.info(template, working, sidecar.config.drain_s, extra=PLAIN)
-        await run_until_set(at_once, sidecar.drain(clients))
+        try:
+            await background.finishes_before(sidecar.drain(clients), at_once.wait())
+        except Exception:
+            log.exception("draining failed; shutting down anyway")
     if launcher is not None and not sidecar.tasks_at_work:
         await launcher.stop(at_once)
 

@@ -21,6 +21,11 @@ class Caller:
     tenant: str = ""
     principal: str = "anonymous"
 
+    @classmethod
+    def of(cls, dispatched: Json) -> Caller:
+        """Returns the creator of a task, from the body of its ``dispatched`` entry."""
+        return cls(dispatched["key"]["tenant"], dispatched["key"]["principal"])
+
 
 class Use(StrEnum):
     """What a request does with a task. Only a read may rely on a cached decision about access."""

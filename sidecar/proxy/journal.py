@@ -23,8 +23,8 @@ from bridge.lifecycle.states import TRANSITIONS
 from sidecar.errors import SecretUnreadable, SidecarError
 from sidecar.ports import EntryReader, Sealer
 from sidecar.records import Json
-from sidecar.runtime.journal import entries_of, read_pages
-from sidecar.runtime.runs import CALL_WAIT_S, Run, RunJournal
+from sidecar.runtime.journal import OwnedJournal, entries_of, read_pages
+from sidecar.runtime.runs import CALL_WAIT_S, Run
 from sidecar.telemetry.prices import list_price
 
 COMMIT_S = 5.0
@@ -265,7 +265,7 @@ class CallJournal:
         # No server knows this session, so it counts as lost.
         return body | {"session": "unreadable"} if body.get("in_session") and "key" in body else body
 
-    def _writable(self) -> RunJournal:
+    def _writable(self) -> OwnedJournal:
         journal = self.run.journal
         if journal is None or journal.lost.is_set() or self.run.detached.is_set():
             raise fenced()

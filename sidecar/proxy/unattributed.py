@@ -26,14 +26,15 @@ from sidecar.proxy.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, forward, with_header
 from sidecar.records import Json
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.runs import Run, RunJournal
+from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.runs import Run
 from sidecar.util.caches import BoundedDict
 
 REPLAY_S = 3.0
 """The effect waits this long for re-runs to use their recordings, which it could otherwise be a repeat of."""
 ORIGINS_MAX = 10_000
 
-OwnedJournalOf = Callable[[str], Awaitable[RunJournal | None]]
+OwnedJournalOf = Callable[[str], Awaitable[OwnedJournal | None]]
 """Returns the journal of a task that this session owns, and loads it if need be."""
 
 

@@ -29,7 +29,7 @@ from sidecar.records import Json, SendCall, TaskOrder
 from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.forks import Forks
-from sidecar.runtime.journal import read_pages
+from sidecar.runtime.journal import entries_of
 from sidecar.runtime.ownership.inbox import apply_order
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import PeerDirectory
@@ -206,8 +206,7 @@ class OrderExecutor:
         return {"task": task, "state": str(Handoff.fold(task, await self._ownership.journal(task)).state)}
 
     async def _since(self, handoff: Handoff) -> Sequence[Entry]:
-        pages = read_pages(self._store, handoff.task_id, handoff.tip.seq)
-        return [entry async for page in pages for entry in page]
+        return [each async for each in entries_of(self._store, handoff.task_id, handoff.tip.seq)]
 
 
 _TASKS = "list tasks with dhp-sidecar tasks"

@@ -147,8 +147,8 @@ class Backlog:
 
     def put_back(self, handoff: Handoff, context: str, headers: Mapping[str, str], home: str, ms: int) -> Place:
         """Returns the place of an owned task. With ``ms``, a busy agent has asked for that pause."""
-        key, until = handoff.dispatched["key"], self._env.clock.wall_ms() + ms if ms else 0
-        caller = self._caller_label(Caller(key["tenant"], key["principal"]), headers)
+        until = self._env.clock.wall_ms() + ms if ms else 0
+        caller = self._caller_label(Caller.of(handoff.dispatched), headers)
         place = handoff.place or self._place(caller, depth_of(handoff.dispatched), context)
         place = place.again(home, until)
         if ms:
@@ -202,4 +202,4 @@ class Backlog:
         details = {"code": code, "retryable": "true", "retryAfter": "1"}
         error = error_object("Internal", f"Too many requests: {reason}", details)
         response = AgentResponse(429, (("retry-after", "1"),))
-        return RpcError(error["code"], error["message"], error["data"]).with_response(response)
+        return RpcError.of(error).with_response(response)

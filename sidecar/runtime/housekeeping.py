@@ -10,7 +10,7 @@ from typing import Protocol
 from sidecar.errors import StoreError
 from sidecar.ports import Cleanup, Gauge, Placement
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.workspace.marker import displaced
 
@@ -89,14 +89,14 @@ class IdleTaskMonitor:
     """Counts and logs idle tasks.
 
     Args:
-        ownership: supplies fence numbers for the log.
+        owners: supply fence numbers for the log.
     """
 
     def __init__(
-        self, env: Environment, lease: OwnLease, peers: PeerDirectory, store: IdleStore, ownership: OwnerRegistry
+        self, env: Environment, lease: OwnLease, peers: PeerDirectory, store: IdleStore, owners: OwnerTable
     ) -> None:
         self._env, self._lease, self._peers, self._store = env, lease, peers, store
-        self._ownership = ownership
+        self._owners = owners
         self._limit_s = env.config.front.idle_limit_s
         self._count = 0
 
@@ -137,13 +137,8 @@ class IdleTaskMonitor:
         return name == min({name, *live} & {*self._store.replica_names(task, all_too=True)}, default=name)
 
     def _log_idle(self, task: str, context: str, seconds: int) -> None:
-        owner = self._ownership.owners.get(task)
         template = (
             "task %s: idle, its client has not answered for %d s; it keeps waiting; see dhp-sidecar tasks --idle"
         )
-        log.warning(
-            template,
-            task,
-            seconds,
-            extra={"task": task, "fence": owner.journal.fence.n if owner else 0, "context": context},
-        )
+        fence = self._owners.fence_of(task)
+        log.warning(template, task, seconds, extra={"task": task, "fence": fence, "context": context})

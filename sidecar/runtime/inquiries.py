@@ -65,10 +65,10 @@ class Reply:
             error = refusal_object(end.status, f"The agent refuses the credentials: {end.detail}", end.challenge)
         return cls(answer_of_failure(end.status, end.error), error=error, response=end.response)
 
-    def refusal(self) -> RpcError:
-        """Returns the agent's error as its caller should get it."""
-        error = RpcError(self.error.get("code", -32603), self.error.get("message", ""), self.error.get("data"))
-        return error.with_response(self.response)
+    def raise_if_refused(self) -> None:
+        """Raises the agent's error as its caller should get it, if the agent has refused the caller."""
+        if self.answer is Answer.REFUSED:
+            raise RpcError.of(self.error).with_response(self.response)
 
 
 NO_REPLY = Reply(Answer.SILENT)

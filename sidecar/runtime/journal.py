@@ -118,11 +118,15 @@ class OwnedJournal:
         """Whether a write goes to the store at once, with no outage backlog ahead of it."""
         return self._offering is None and not self.lost.is_set()
 
+    def log_extra(self) -> dict[str, object]:
+        """Returns the fields that every log line about the task carries."""
+        return {"task": self.task_id, "fence": self.fence.n}
+
     def claimed(self, reason: str, *, bound: bool) -> None:
         """Records and logs that this session has just claimed the handoff."""
         self.claim, self.bound_ahead = reason, bound
         template = "task %s: claimed under fence %d (%s)"
-        log.info(template, self.task_id, self.fence.n, reason, extra=self._extra())
+        log.info(template, self.task_id, self.fence.n, reason, extra=self.log_extra())
 
     def write(
         self,
@@ -163,11 +167,6 @@ class OwnedJournal:
         if self._offering is None:
             self._offer(batch, may_wait=may_wait)
         return self.handoff.tip.seq
-
-    def use_binding(self) -> bool:
-        """Returns whether the next request's binding was committed with the claim. True at most once."""
-        ahead, self.bound_ahead = self.bound_ahead, False
-        return ahead
 
     async def written(self, seq: int | None = None) -> bool:
         """Waits until a position (default: the newest) is committed. Returns False if the journal is lost."""
@@ -250,7 +249,7 @@ class OwnedJournal:
 
     def _on_failure(self, error: BaseException) -> None:
         template = "task %s: an append failed unexpectedly; abandoning its journal"
-        log.error(template, self.task_id, exc_info=error, extra=self._extra())
+        log.error(template, self.task_id, exc_info=error, extra=self.log_extra())
         self.abandon()
 
     def _commit(self, batch: _Batch) -> None:
@@ -276,7 +275,7 @@ class OwnedJournal:
         log.warning(
             "task %s: a write under fence %d was refused (%s): another session owns it under fence %d",
             self.task_id, self.fence.n, answer.reason, answer.promised.n,
-            extra={"task": self.task_id, "fence": self.fence.n},
+            extra=self.log_extra(),
         )  # fmt: skip
         self._observer.count("writes_refused", sum(len(batch.entries) for batch in self._waiting))
         self._waiting.clear()
@@ -288,7 +287,7 @@ class OwnedJournal:
                 "task %s: %s; its events are held back until the store accepts writes",
                 self.task_id,
                 error,
-                extra=self._extra(),
+                extra=self.log_extra(),
             )
             self._observer.count("store_outages")
             self._offering = spawn(self._retry_backlog())
@@ -325,9 +324,6 @@ class OwnedJournal:
             else:
                 self._on_refusal(answer)
 
-    def _extra(self) -> dict[str, object]:
-        return {"task": self.task_id, "fence": self.fence.n}
-
 
 def _pass(entries: Sequence[Entry], moment: str) -> None:
     if failpoints.ARMED:
@@ -342,8 +338,8 @@ async def read_pages(store: EntryReader, task: str, after: int = 0) -> AsyncIter
         after = entries[-1].seq
 
 
-async def entries_of(store: EntryReader, task: str) -> AsyncIterator[Entry]:
-    """Yields a task's committed entries, without holding them all in memory."""
-    async for page in read_pages(store, task):
+async def entries_of(store: EntryReader, task: str, after: int = 0) -> AsyncIterator[Entry]:
+    """Yields a task's committed entries after a position, without holding them all in memory."""
+    async for page in read_pages(store, task, after):
         for entry in page:
             yield entry

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
 
 from bridge.consensus.lease import renewed
 from sidecar.errors import StoreError
@@ -240,14 +239,3 @@ class Drainer:
             log.warning("handing over tasks failed; will retry: %s", error)
             return True
         return responses() > 0
-
-
-async def run_until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
-    """Runs ``work`` until it finishes or the event is set."""
-    working, waiting = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
-    await asyncio.wait((working, waiting), return_when=asyncio.FIRST_COMPLETED)
-    for each in (working, waiting):
-        each.cancel()
-    outcome, _ = await asyncio.gather(working, waiting, return_exceptions=True)
-    if isinstance(outcome, Exception):
-        log.error("draining failed; shutting down anyway", exc_info=outcome)

@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 from uuid import uuid4
 
 from bridge.a2a.task.journal_fold import message_of
@@ -20,15 +20,12 @@ from bridge.calls.keys import Call
 from bridge.calls.playback import Playback
 from bridge.calls.requests import RequestWriter
 from bridge.calls.spend import Spend
-from bridge.journal import Draft
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from sidecar.records import Json
+from sidecar.runtime.journal import OwnedJournal
 from sidecar.util.background import wait_for_event
 from sidecar.util.caches import BoundedDict
-
-if TYPE_CHECKING:
-    from sidecar.telemetry.spans import TaskSpans
 
 CALL_WAIT_S = 600.0
 """The longest wait for the answer to a call that its agent no longer reads."""
@@ -36,26 +33,6 @@ POLL_S = 0.05
 HALT_S = 5.0
 ZOMBIES_MAX = 1_000
 ENDED_MAX = 10_000
-
-
-class RunJournal(Protocol):
-    """The part of ``OwnedJournal`` that records a run's calls."""
-
-    handoff: Handoff
-    lost: asyncio.Event
-    spans: TaskSpans | None
-
-    def write(self, drafts: Sequence[Draft], *, may_wait: bool = False) -> int:
-        """Appends drafts and returns the position of the last one."""
-        ...
-
-    async def written(self, seq: int | None = None) -> bool:
-        """Waits until a position is committed. Returns False if the journal is lost."""
-        ...
-
-    async def may_act(self, seq: int | None = None) -> bool:
-        """Like ``written``, and then waits until no other session can have taken over."""
-        ...
 
 
 class CallFiles(Protocol):
@@ -131,7 +108,7 @@ class Run:
     number: int
     token: str
     messages: Callable[[], Sequence[Json]]
-    journal: RunJournal | None = None
+    journal: OwnedJournal | None = None
     halt: Callable[[str], None] = lambda _: None
     on_children: Callable[[], None] = lambda: None
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
@@ -248,7 +225,7 @@ class Runs:
         self.reserving: set[str] = set()
         self.passes_state: bool | None = None
 
-    def attach(self, journal: RunJournal, halt: Callable[[str], None]) -> Run:
+    def attach(self, journal: OwnedJournal, halt: Callable[[str], None]) -> Run:
         """Makes the newest run of a handoff active."""
         handoff = journal.handoff
         task, number = handoff.task_id, handoff.attempts

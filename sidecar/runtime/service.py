@@ -150,11 +150,7 @@ class RuntimeTaskService:
         """Cancels the task and returns its final Task."""
         view = await self._queries.visible(task_id, caller)
         if view.task_state in TERMINAL_STATES:
-            raise A2AFault(
-                "TaskNotCancelable",
-                f"Task {task_id} is {view.task_state} and cannot be canceled",
-                {"taskId": task_id},
-            )
+            raise _not_cancelable(task_id, view.task_state)
         await self._in_reach(task_id)
         body = {
             "by": caller.principal,
@@ -172,9 +168,7 @@ class RuntimeTaskService:
             await self._ended_elsewhere(task_id, caller)
         _, task, state = await self._queries.snapshot(task_id, caller)
         if state != CANCELED:
-            raise A2AFault(
-                "TaskNotCancelable", f"Task {task_id} is {state} and cannot be canceled", {"taskId": task_id}
-            )
+            raise _not_cancelable(task_id, state)
         return task
 
     async def resolve(self, task_id: str, caller: Caller) -> str:
@@ -209,3 +203,7 @@ class RuntimeTaskService:
                         return
         except TimeoutError:
             raise A2AFault("Internal", f"Task {task_id}: its owner has not canceled it yet; ask again.") from None
+
+
+def _not_cancelable(task_id: str, state: str) -> A2AFault:
+    return A2AFault("TaskNotCancelable", f"Task {task_id} is {state} and cannot be canceled", {"taskId": task_id})

@@ -348,8 +348,7 @@ class StreamHub:
         return []
 
     def _error(self, error: Json) -> RpcError:
-        rpc_error = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
-        return rpc_error.with_response(self._unseal(error["http"]) if "http" in error else None)
+        return RpcError.of(error).with_response(self._unseal(error["http"]) if "http" in error else None)
 
 
 def _cost(read: tuple[Sequence[StreamItem], int]) -> int:

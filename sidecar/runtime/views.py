@@ -75,10 +75,9 @@ def _moment(status: Json, otherwise: int) -> int:
 
 def task_identity(handoff: Handoff, entries: Sequence[Entry]) -> tuple[Caller, str, TaskFold]:
     """Returns a journal's caller, its public context id, and the Task as clients see it."""
-    key = handoff.dispatched["key"]
     fold = refold(entries)
     context = fold.task().get("contextId") if fold.exists else None
-    return Caller(key["tenant"], key["principal"]), context or handoff.dispatched.get("context") or "", fold
+    return Caller.of(handoff.dispatched), context or handoff.dispatched.get("context") or "", fold
 
 
 def last_activity_ms(entries: Sequence[Entry]) -> int:
@@ -103,6 +102,12 @@ class ViewBuilder:
         self._seen: tuple[object, ...] = ()
         self._status, self._reported_ms = fold.status, reported_ms
 
+    @classmethod
+    def from_journal(cls, handoff: Handoff, entries: Sequence[Entry], clock: Clock) -> ViewBuilder:
+        """Returns the builder for a stored journal."""
+        caller, context, fold = task_identity(handoff, entries)
+        return cls(fold, caller, context, clock, last_activity_ms(entries))
+
     @property
     def in_memory(self) -> bool:
         """Whether the Task exists and is wholly in memory."""
@@ -122,4 +127,8 @@ class ViewBuilder:
         elif key == self._seen:
             return None
         self._seen = key
+        return self.current_row(handoff)
+
+    def current_row(self, handoff: Handoff) -> TaskView:
+        """Returns the row, whether or not it has changed."""
         return row_of(handoff, self.fold, self.caller, self.context_id, self._reported_ms)

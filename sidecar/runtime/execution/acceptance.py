@@ -74,8 +74,7 @@ class Acceptance:
     ) -> None:  # fmt: skip
         self._env, self._agent, self._credentials = env, agent, credentials
         self._journal, self._background = journal, background
-        key = journal.handoff.dispatched["key"]
-        self._caller = Caller(key["tenant"], key["principal"])
+        self._caller = Caller.of(journal.handoff.dispatched)
 
     def watch_later_message(self, run: AgentRun, grant: answered.CredentialsInForce) -> AgentRun:
         """Returns the run of a message with new credentials, which journals a grant once it is accepted."""

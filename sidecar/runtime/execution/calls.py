@@ -59,60 +59,60 @@ class RequestBuilder:
         shown: the output that clients have seen so far.
     """
 
-    def __init__(self, env: Environment, agent: LocalAgent, shown: ShownOutput) -> None:
+    def __init__(self, env: Environment, agent: LocalAgent, journal: OwnedJournal, shown: ShownOutput) -> None:
         self._env, self._agent = env, agent
-        self._shown = shown
+        self._journal, self._shown = journal, shown
 
-    def relay(self, journal: OwnedJournal, viewer: ViewBuilder, *, rerun: bool = False) -> Relay:
+    def relay(self, viewer: ViewBuilder, *, rerun: bool = False) -> Relay:
         """Returns a relay for the existing run or, with ``rerun``, for a new run from the last checkpoint."""
-        handoff = journal.handoff
+        handoff = self._journal.handoff
         bound = handoff.bound or {}
         known = ("", "") if rerun else (bound.get("task", ""), bound.get("context", ""))
         ids = IdMap(handoff.task_id, viewer.context_id, *known)
-        seed = self._initial_task(journal, viewer)
+        seed = self._initial_task(viewer)
         fresh = not rerun and handoff.attempts <= 1
         run = RunReconciler(self._shown, fresh=fresh, reattached=not rerun, seed=seed)
-        return Relay(journal, run, ids, viewer, self._env, self._agent.endpoint)
+        return Relay(self._journal, run, ids, viewer, self._env, self._agent.endpoint)
 
-    def first_message_params(self, journal: OwnedJournal, relay: Relay, *, rerun: bool) -> Json:
+    def first_message_params(self, relay: Relay, *, rerun: bool) -> Json:
         """Returns the message that starts a run: the client's own or, with ``rerun``, that plus the progress."""
-        request = journal.handoff.dispatched["intent"]["inputs"]
+        request = self._journal.handoff.dispatched["intent"]["inputs"]
         if not rerun:
-            return _in_tenant(first_message(request, relay.ids, self._attempt(journal)), relay)
+            return _in_tenant(first_message(request, relay.ids, self._attempt()), relay)
         if relay.run.shown.from_turn:
             request = relay.run.owed or request
-        message = resume_message(request, relay.ids, self._attempt(journal), self._progress(relay))
+        message = resume_message(request, relay.ids, self._attempt(), self._progress(relay))
         relay.run.answer_sent()
         return _in_tenant(message, relay)
 
-    def follow_up_params(self, entry: Json, journal: OwnedJournal, relay: Relay) -> Json:
+    def follow_up_params(self, entry: Json, relay: Relay) -> Json:
         """Returns the message for the existing run: a later message, or the replay of a recorded one."""
-        message = followup_message(entry, relay.ids, self._attempt(journal), self._progress(relay))
+        message = followup_message(entry, relay.ids, self._attempt(), self._progress(relay))
         relay.run.answer_sent()
         return _in_tenant(message if relay.part_ids is None else relay.part_ids.to_agent(message), relay)
 
-    def is_bound_already(self, journal: OwnedJournal, kind: RequestKind) -> bool:
+    def is_bound_already(self, kind: RequestKind) -> bool:
         """Returns whether the ``bound`` entry was committed with the dispatch or claim. Call only once."""
-        bound_ahead = journal.use_binding()
-        return journal.handoff.state is State.RUNNING and (
+        bound_ahead, self._journal.bound_ahead = self._journal.bound_ahead, False
+        return self._journal.handoff.state is State.RUNNING and (
             kind is RequestKind.BEGIN or (kind is RequestKind.RESUME and bound_ahead)
         )
 
-    def record_takeover(self, journal: OwnedJournal, request: Request) -> None:
+    def record_takeover(self, request: Request) -> None:
         """Records the takeover metrics if this is the first request after a claim."""
-        if journal.claim:
-            reason, journal.claim = journal.claim, ""
-            if reason == DEQUEUED and (place := journal.handoff.place) is not None:
+        if self._journal.claim:
+            reason, self._journal.claim = self._journal.claim, ""
+            if reason == DEQUEUED and (place := self._journal.handoff.place) is not None:
                 self._env.observer.observe("queue.wait", max(0, self._env.clock.wall_ms() - place.since) / 1000)
                 return
-            if journal.handoff.fork and journal.handoff.attempts <= 1 and request.starts_run:
+            if self._journal.handoff.fork and self._journal.handoff.attempts <= 1 and request.starts_run:
                 return
             self._env.observer.count("takeovers", reason=reason)
             if request.since is not None:
                 self._env.observer.observe("takeover", self._env.clock.monotonic() - request.since)
 
-    def _attempt(self, journal: OwnedJournal) -> Attempt:
-        return Attempt(journal.handoff.attempts, journal.fence.n, self._agent.link.durable)
+    def _attempt(self) -> Attempt:
+        return Attempt(self._journal.handoff.attempts, self._journal.fence.n, self._agent.link.durable)
 
     def _progress(self, relay: Relay) -> Progress:
         shown, cut = self._shown, self._shown.cut
@@ -123,13 +123,13 @@ class RequestBuilder:
             answer=relay.run.owed,
         )
 
-    def _initial_task(self, journal: OwnedJournal, viewer: ViewBuilder) -> Json:
-        message = journal.handoff.dispatched["intent"]["inputs"].get("message") or {}
+    def _initial_task(self, viewer: ViewBuilder) -> Json:
+        message = self._journal.handoff.dispatched["intent"]["inputs"].get("message") or {}
         return {
-            "id": journal.task_id,
+            "id": self._journal.task_id,
             "contextId": viewer.context_id,
             "status": {"state": "TASK_STATE_SUBMITTED"},
-            "history": [{**message, "taskId": journal.task_id, "contextId": viewer.context_id}],
+            "history": [{**message, "taskId": self._journal.task_id, "contextId": viewer.context_id}],
         }
 
 

@@ -352,8 +352,8 @@ class RunDriver:
         self.feed(on.Abort(FAILED, failure) if failure else on.CallUnsettled())
 
     def _crashed(self) -> on.Crashed:
-        task, template = self._journal.task_id, "task %s: following its agent failed with an unexpected error"
-        log.error(template, task, exc_info=True, extra={"task": task, "fence": self._journal.fence.n})  # noqa: LOG014
+        template = "task %s: following its agent failed with an unexpected error"
+        log.error(template, self._journal.task_id, exc_info=True, extra=self._journal.log_extra())  # noqa: LOG014
         self._env.observer.count("owner_failures")
         return on.Crashed()
 

@@ -238,5 +238,4 @@ class RunFinisher:
         self._journal.write([Draft(kind, write(body))], self._viewer.row)
 
     def _log(self, level: int, template: str, *args: object) -> None:
-        task = self._journal.task_id
-        log.log(level, template, task, *args, extra={"task": task, "fence": self._journal.fence.n})
+        log.log(level, template, self._journal.task_id, *args, extra=self._journal.log_extra())

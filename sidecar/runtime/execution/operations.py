@@ -25,13 +25,13 @@ from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import RequestBuilder, TaskAgentClient
 from sidecar.runtime.execution.follow_ups import FollowUps
-from sidecar.runtime.execution.lookups import ContextLookup
 from sidecar.runtime.execution.output import OutputUnavailable, TaskOutput
 from sidecar.runtime.execution.restore import ConversationRestorer, EarlierTasks
 from sidecar.runtime.execution.stream import TurnStream, read_error
 from sidecar.runtime.execution.turns import ConversationCheck
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.lookups import ContextLookup
 from sidecar.runtime.sessions import PeerDirectory
 from sidecar.runtime.views import ViewBuilder
 from sidecar.runtime.workspace.turns import TaskWorkspace
@@ -67,7 +67,7 @@ class AgentOperations:
         self._env, self._peers, self._agent, self._lookup = env, peers, agent, lookup
         self._journal, self._requests, self._viewer, self._background = journal, requests, viewer, background
         self.client, self.output, self.restorer = client, output, restorer
-        self.relay = requests.relay(journal, viewer)
+        self.relay = requests.relay(viewer)
         self.progress_at = self._requested_at = env.clock.monotonic()
         self._follow_ups = FollowUps(client, journal, background, output)
         self._conversation: ConversationCheck | None = None
@@ -87,7 +87,7 @@ class AgentOperations:
         """Carries out ``Prepare``."""
         await self.run_canceled()
         async with self.output.loaded(self.relay.run):
-            self.relay = self._requests.relay(self._journal, self._viewer, rerun=True)
+            self.relay = self._requests.relay(self._viewer, rerun=True)
         memory.current().release()
         replays = tuple(Request(RequestKind.FOLLOW, body, unasked=True) for body in self.relay.run.shown.unasked)
         await self.output.wait_to_rerun(self.relay.run)
@@ -106,7 +106,7 @@ class AgentOperations:
         journal, relay = self._journal, self.relay
         self._close_requested = False
         self._note_progress()
-        is_bound_already = self._requests.is_bound_already(journal, request.kind)
+        is_bound_already = self._requests.is_bound_already(request.kind)
         if request.kind is RequestKind.FOLLOW:
             relay.ids.rebind()
         bound = relay.begin_request(fresh=request.starts_run)
@@ -119,7 +119,7 @@ class AgentOperations:
             await self._look_up_references()
         if not await journal.may_act():
             return on.Fenced()
-        self._requests.record_takeover(journal, request)
+        self._requests.record_takeover(request)
         if not request.starts_run:
             reach("request.before_send")
         self._note_progress()
@@ -269,10 +269,8 @@ class AgentOperations:
             if relay is not self.relay:  # a re-run has begun meanwhile, and is sent the message again
                 raise OutputUnavailable
             if request.kind is RequestKind.FOLLOW:
-                return self._requests.follow_up_params(request.input, self._journal, relay)
-            message = self._requests.first_message_params(
-                self._journal, relay, rerun=request.kind is RequestKind.RESUME
-            )
+                return self._requests.follow_up_params(request.input, relay)
+            message = self._requests.first_message_params(relay, rerun=request.kind is RequestKind.RESUME)
         if self._workspace is not None and self._workspace.context:  # the agent finds its directory by this id
             message["message"] = {**message["message"], "contextId": self._workspace.context}
         return self.restorer.first_message_params(message)
@@ -456,5 +454,5 @@ class AgentOperations:
             for agent_task in agent_tasks:
                 await self.client.cancel(agent_task)
         except AgentError as error:
-            task, template = self._journal.task_id, "task %s: could not cancel its run at the agent: %s"
-            log.info(template, task, error, extra={"task": task, "fence": self._journal.fence.n})
+            template = "task %s: could not cancel its run at the agent: %s"
+            log.info(template, self._journal.task_id, error, extra=self._journal.log_extra())

@@ -24,12 +24,11 @@ from sidecar.ports import EntryReader, ReplicaCache
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import RETRY_MAX_S, OwnedJournal
+from sidecar.runtime.journal import READ_BYTES, READ_ENTRIES, RETRY_MAX_S, OwnedJournal
 from sidecar.runtime.scheduler import RerunQueue
 from sidecar.runtime.streams import StreamHub
 from sidecar.runtime.views import UNLOAD_BYTES, ViewBuilder
 
-READ_ENTRIES, READ_BYTES = 2000, 1 << 20
 BYTES_PER_ITEM = 16
 """Unloading visits every status and artifact. To stay linear, it waits for this much new output for each."""
 KEEP_FACTOR = 10

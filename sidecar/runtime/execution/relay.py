@@ -142,7 +142,7 @@ class Relay:
             self._notices.warn_of_files(handoff.attempts)
             self._notice_unrecorded = True
             text = "task %s: files not protected (an earlier run %r). %s"
-            log.warning(text, handoff.task_id, change, UNPROTECTED_FILES_TEXT, extra=self._extra())
+            log.warning(text, handoff.task_id, change, UNPROTECTED_FILES_TEXT, extra=self.journal.log_extra())
 
     def note_unprotected(self, reason: str) -> None:
         """Notes that the task's files are no longer saved. Its next status carries the notice."""
@@ -274,7 +274,7 @@ class Relay:
         marks, event = extension.take(event)
         for problem in marks.problems:
             template = "task %s: ignoring an invalid extension field from the agent: %s"
-            log.warning(template, self.journal.task_id, problem, extra=self._extra())
+            log.warning(template, self.journal.task_id, problem, extra=self.journal.log_extra())
         if self._awaits_first_event:
             self._adopt_context(context_id_of(event))
         elif self.ids.agent_context:
@@ -352,7 +352,10 @@ class Relay:
             self._report_notice()
         if self._notices.note_question(outcomes, self.run, self.journal.handoff.attempts):
             log.warning(
-                "task %s: question asked again. %s", self.journal.task_id, ASKED_AGAIN_TEXT, extra=self._extra()
+                "task %s: question asked again. %s",
+                self.journal.task_id,
+                ASKED_AGAIN_TEXT,
+                extra=self.journal.log_extra(),
             )
             self._observer.count("questions_asked_again")
         self._notices.attach(outcomes)
@@ -373,7 +376,7 @@ class Relay:
     def _report_notice(self) -> None:
         self._notice_unrecorded = False
         advance(self.viewer.fold, Kind.BOUND, self._notices.of_run)
-        task, extra = self.journal.task_id, self._extra()
+        task, extra = self.journal.task_id, self.journal.log_extra()
         if notice := self._notices.forgotten:
             text = "task %s: conversation forgotten (%s). %s "
             text += "Its answer may be wrong unless agents share their sessions."
@@ -419,9 +422,9 @@ class Relay:
 
     def _drop(self, error: BridgeError) -> None:
         log.warning(
-            "task %s: an event of its agent was dropped: %s", self.journal.task_id, error, extra=self._extra()
+            "task %s: an event of its agent was dropped: %s",
+            self.journal.task_id,
+            error,
+            extra=self.journal.log_extra(),
         )
         self._observer.count("events_dropped", reason=error.code)
-
-    def _extra(self) -> Json:
-        return {"task": self.journal.task_id, "fence": self.journal.fence.n}

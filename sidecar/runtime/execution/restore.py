@@ -20,10 +20,10 @@ from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, EntryReader
 from sidecar.records import Json, TaskView
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.execution.lookups import RESTORED_TASKS_MAX, ContextLookup
 from sidecar.runtime.execution.rehearsal import Rehearsal
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journal import OwnedJournal, entries_of
+from sidecar.runtime.lookups import RESTORED_TASKS_MAX, ContextLookup
 from sidecar.runtime.runs import Runs
 
 log = logging.getLogger(__name__)
@@ -76,9 +76,8 @@ class ConversationRestorer:
                     relay, earlier, Rehearsal(self._env, self._link, self._runs, relay, headers())
                 )
             except StoreError as error:
-                task, fence = self._journal.task_id, self._journal.fence.n
                 template = "task %s: cannot read its earlier turns: %s"
-                log.warning(template, task, error, extra={"task": task, "fence": fence})
+                log.warning(template, self._journal.task_id, error, extra=self._journal.log_extra())
         if restoration is not None:
             relay.note_restored(restoration)
         elif earlier.lost:

@@ -74,18 +74,13 @@ class TurnStream:
         )
         self._reader = TurnReader(run, self._turn)
         self._ready: list[Json] = []  # events that can be journalled now
-        self._final_event: Json | None = None  # the event that ends the turn, until ``finish`` journals it
+        self.final_event: Json | None = None  # the event that ends the turn, until ``finish`` journals it
         self._has_written = False
 
     @property
     def subscribed(self) -> bool:
         """Whether it is a subscription."""
         return self._overlap is not None
-
-    @property
-    def final_event(self) -> Json | None:
-        """The event that ends the turn, until ``finish`` has journalled it."""
-        return self._final_event
 
     @property
     def server_is_alive(self) -> bool:
@@ -106,14 +101,14 @@ class TurnStream:
         """Journals the next events, up to the one that ends the turn."""
         relay, reader, turn = self._relay, self._reader, self._turn
         await self._make_room()
-        while not reader.done and not self._ready and self._final_event is None:
+        while not reader.done and not self._ready and self.final_event is None:
             await self._receive()
-        if self._final_event is not None:
-            if self._final_event.get(INTERIM):
+        if self.final_event is not None:
+            if self.final_event.get(INTERIM):
                 return await self.finish(read_task=False)
             if turn.dropped:
                 self._env.observer.count("events_after_terminal", turn.dropped)
-            return on.TurnEnding(turn.has_result, turn.has_task, state_of(self._final_event) == CANCELED)
+            return on.TurnEnding(turn.has_result, turn.has_task, state_of(self.final_event) == CANCELED)
         if not self._ready:
             miss = self._replay_miss()
             return relay.outcome or (on.ReplayMissed(miss) if miss else on.StreamEnded(self._end()))
@@ -125,7 +120,7 @@ class TurnStream:
         """Journals the event that ends the turn, and with ``read_task`` what only the agent's stored Task has."""
         relay, last, handoff, entries_before = (
             self._relay,
-            self._final_event,
+            self.final_event,
             self._journal.handoff,
             self._relay.entry_count,
         )
@@ -146,7 +141,7 @@ class TurnStream:
                     return stored
                 await self._follow_ups.before_end([last], relay, stored)
                 relay.take([last], stored)
-        self._final_event = None
+        self.final_event = None
         return self._outcome() or on.Events(relay.entry_count > entries_before)
 
     async def _receive(self) -> None:
@@ -162,7 +157,7 @@ class TurnStream:
         elif turn.holds:
             await reader.peek_for_end()
         if batch is None or reader.done:
-            self._final_event = turn.release(closed=reader.closed)
+            self.final_event = turn.release(closed=reader.closed)
         (batch or []).clear()  # it may be large, and each generator between here and the agent refers to it
 
     async def _append_ready(self) -> None:
@@ -173,7 +168,7 @@ class TurnStream:
 
     def keep_result(self) -> None:
         """Carries out ``KeepResult``."""
-        if (last := self._final_event) is not None and "message" in (status_of(last) or ()):
+        if (last := self.final_event) is not None and "message" in (status_of(last) or ()):
             self._relay.take([mark_working(last)])
 
     async def _stored_task(self, last: Json) -> Json | on.ResultUnread | None:

@@ -18,9 +18,9 @@ from sidecar.records import Json, TaskView
 from sidecar.resources import memory
 from sidecar.runtime.bindings import Binding
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.execution.lookups import LOOKUP_TIMEOUT_S, ContextLookup
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.lookups import LOOKUP_TIMEOUT_S, ContextLookup
 
 log = logging.getLogger(__name__)
 
@@ -168,11 +168,10 @@ class ConversationCheck:
             context = await self._lookup.context_of(self._relay.journal.handoff, self._relay.viewer.caller)
             turns = await self._earlier_turns(context.views, started_since=True)
             if turns is None:
-                task, fence = self._relay.journal.task_id, self._relay.journal.fence.n
                 text = (
                     "task %s: cannot tell whether its agent has seen the earlier turns: the store did not answer"
                 )
-                log.warning(text, task, extra={"task": task, "fence": fence})
+                log.warning(text, self._relay.journal.task_id, extra=self._relay.journal.log_extra())
             elif reason := self._proven_loss(turns):
                 self._relay.note_forgotten(reason)
             elif await self._lacks_previous(turns):

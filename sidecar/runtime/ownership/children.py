@@ -13,7 +13,7 @@ from bridge.journal import Kind
 from bridge.jsontext import parse_stored
 from sidecar.ports import CHILD_NOT_FOUND, EntryReader, PushSender
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import read_pages
+from sidecar.runtime.journal import entries_of
 
 log = logging.getLogger(__name__)
 
@@ -45,10 +45,9 @@ class RemoteChildren:
 
     async def _open(self, task: str) -> list[tuple[str, str]]:
         children = OpenChildren()
-        async for entries in read_pages(self._store, task):
-            for entry in entries:
-                if entry.kind is Kind.CALL and entry.body:
-                    children.apply(parse_stored(entry.body))
+        async for entry in entries_of(self._store, task):
+            if entry.kind is Kind.CALL and entry.body:
+                children.apply(parse_stored(entry.body))
         return children.to_cancel()
 
     async def _cancel(self, parent: str, fence: int, address: str, child: str) -> None:

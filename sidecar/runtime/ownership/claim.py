@@ -27,7 +27,7 @@ from sidecar.records import Json, KeyRow, TaskView
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.local_agent import LocalAgent
 from sidecar.runtime.sessions import OwnLease
-from sidecar.runtime.views import ViewBuilder, last_activity_ms, row_of, task_identity
+from sidecar.runtime.views import ViewBuilder
 
 CLAIM_TRIES = 4
 
@@ -204,8 +204,8 @@ class Claimer:
         opening = chain(tip, fence, self._env.clock.wall_ms(), drafts)
         for entry in opening:
             handoff.apply(entry, trusted=True)
-        caller, context, fold = task_identity(handoff, entries)
-        view = row_of(handoff, fold, caller, context, last_activity_ms(entries))
+        viewer = ViewBuilder.from_journal(handoff, entries, self._env.clock)
+        view = viewer.current_row(handoff)
         reach("claim.before_commit")
         answer = self._store.voter.append_soon(Append(task, fence, tip.seq, tip.hash, opening, tip.seq), view)
         await asyncio.sleep(0)  # lets the append go out to the voters
@@ -213,5 +213,4 @@ class Claimer:
         if isinstance(await answer, Refused):
             return None
         reach("claim.after_commit")
-        viewer = ViewBuilder(fold, caller, context, self._env.clock, last_activity_ms(entries))
         return ClaimedHandoff(handoff, [*entries, *opening], shown, viewer, bound=binding is not None)

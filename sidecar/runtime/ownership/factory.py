@@ -20,12 +20,12 @@ from sidecar.runtime.execution.calls import RequestBuilder, TaskAgentClient
 from sidecar.runtime.execution.driver import RunDriver
 from sidecar.runtime.execution.endings import RunFinisher
 from sidecar.runtime.execution.facts import LiveFacts
-from sidecar.runtime.execution.lookups import ContextLookup, redirect_first_message
 from sidecar.runtime.execution.operations import AgentOperations
 from sidecar.runtime.execution.output import TaskOutput
 from sidecar.runtime.execution.restore import ConversationRestorer
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.lookups import ContextLookup, redirect_first_message
 from sidecar.runtime.ownership.owner import Owner
 from sidecar.runtime.runs import Runs
 from sidecar.runtime.scheduler import RunScheduler
@@ -83,7 +83,7 @@ class OwnerFactory:
             journal.spans.load(entries, claimed=claimed)
         operations = AgentOperations(
             env, peers, agent, lookup, journal=journal, viewer=viewer, background=background, client=client,
-            requests=RequestBuilder(env, agent, shown),
+            requests=RequestBuilder(env, agent, journal, shown),
             output=TaskOutput(env, store, self._hub, self._scheduler.reruns, journal, viewer),
             restorer=ConversationRestorer(env, agent.link, self._runs, store, lookup, journal),
             workspace=TaskWorkspace(env, agent.link, self._runs, store, lookup, journal, viewer)

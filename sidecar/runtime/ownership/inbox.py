@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
 
 from bridge.a2a.protocol.dialect import CANCELED, FAILED
 from bridge.journal import Draft, Kind
@@ -14,8 +13,8 @@ from bridge.lifecycle.push import clear_receivers_body
 from bridge.lifecycle.states import State
 from bridge.run.transitions import doubts_only_output
 from sidecar.errors import Fenced
-from sidecar.ports import EntryReader, Inbox
 from sidecar.records import InboxRow, Json, KeyRow
+from sidecar.runtime.lookups import InboxStore
 from sidecar.runtime.ownership.owner import Owner
 from sidecar.runtime.ownership.registry import FROM_CALLERS, OwnerRegistry
 from sidecar.runtime.requirements import PROOF
@@ -112,10 +111,6 @@ def _consume(owner: Owner, inbox: Sequence[int]) -> None:
 
 
 FORWARDED_CANCELS_MAX = 10_000
-
-
-class InboxStore(EntryReader, Inbox, Protocol):
-    """The store operations that ``InboxConsumer`` uses."""
 
 
 class InboxConsumer:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from bridge.a2a.protocol.dialect import SUBMITTED, WORKING, state_of
 from bridge.a2a.task.fold import TaskFold, task_json
@@ -23,7 +23,7 @@ from sidecar.resources import memory
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.ownership.children import RemoteChildren
-from sidecar.runtime.ownership.owner import Owner
+from sidecar.runtime.ownership.owner import Owner, OwnerTable
 from sidecar.runtime.sessions import OwnLease
 from sidecar.runtime.streams import StreamHub
 from sidecar.util.background import backoff, spawn
@@ -134,23 +134,11 @@ class OwnershipStatus(NamedTuple):
     ended: bool
 
 
-class DeliveryJournal(Protocol):
-    """The operations that a delivery needs on the task's journal."""
-
-    async def ownership_status(self, task: str) -> OwnershipStatus:
-        """Returns whether this session owns the task, and whether the task has ended."""
-        ...
-
-    async def commit_change(self, task: str, body: Body) -> bool:
-        """Commits a change to a receiver. Returns False if another session owns the task."""
-        ...
-
-
 class WebhookDelivery:
     """Posts all pending events of a task to one receiver.
 
     Args:
-        owning: gives access to the journal.
+        outboxes: gives access to the journal.
         receiver: the receiver as recorded in the journal.
 
     Attributes:
@@ -161,13 +149,13 @@ class WebhookDelivery:
 
     def __init__(  # noqa: PLR0913, PLR0917
         self, env: Environment, store: EntryReader, hub: StreamHub, push_sender: PushSender,
-        owning: DeliveryJournal, task: str, receiver: Receiver,
+        outboxes: Outboxes, task: str, receiver: Receiver,
     ) -> None:  # fmt: skip
         self.receiver = receiver
         self.fence = 0
         self.has_new_events = self.pausing = False
         self._env, self._store, self._hub, self._push_sender = env, store, hub, push_sender
-        self._journal, self._task = owning, task
+        self._outboxes, self._task = outboxes, task
         self._after, self._replay = receiver.after, TaskReplay(store, task)
         self._read, self._coalescer = receiver.after, Coalescer()
         self._failing_since: float | None = None
@@ -213,7 +201,7 @@ class WebhookDelivery:
 
     async def _post(self, frame: Frame) -> tuple[bool, DeliveryResult | None] | None:
         """Posts one event and records that. Returns None if both succeeded, else the result of ``_post_some``."""
-        if not (await self._journal.ownership_status(self._task)).owned:
+        if not (await self._outboxes.ownership_status(self._task)).owned:
             return False, None
         began = self._env.clock.monotonic()
         notice = Notification(f"{self._task}/{frame.seq}", frame.event, partial(self._task_at, frame.seq))
@@ -224,7 +212,7 @@ class WebhookDelivery:
         reach("push.after_post")
         self._env.observer.count("push.delivered")
         self._env.observer.observe("push", self._env.clock.monotonic() - began)
-        if not await self._journal.commit_change(self._task, push.delivery(self.receiver.id, frame.seq)):
+        if not await self._outboxes.commit_change(self._task, push.delivery(self.receiver.id, frame.seq)):
             return False, None
         self._after, self._failing_since, self._pauses = frame.seq, None, backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
         return None
@@ -243,7 +231,7 @@ class WebhookDelivery:
             self._failing_since = now
             template = "task %s: push delivery to %s failed; will retry: %s"
             log.warning(template, self._task, self.receiver.host, posted.problem, extra=self._extra())
-        owned, ended = await self._journal.ownership_status(self._task)
+        owned, ended = await self._outboxes.ownership_status(self._task)
         if not owned:
             return False
         patience_s = options.end_patience_s if ended else options.patience_s
@@ -251,7 +239,7 @@ class WebhookDelivery:
             final = ended or posted.final
             await self._give_up(posted, final=final)
             # If the task ended during that write, the receiver must still be sent the end.
-            return not final and (await self._journal.ownership_status(self._task)).ended
+            return not final and (await self._outboxes.ownership_status(self._task)).ended
         await self._pause()
         return True
 
@@ -262,7 +250,9 @@ class WebhookDelivery:
         self.pausing = False
 
     async def _give_up(self, posted: DeliveryResult, *, final: bool) -> None:
-        if await self._journal.commit_change(self._task, push.loss(self.receiver.id, posted.problem, final=final)):
+        if await self._outboxes.commit_change(
+            self._task, push.loss(self.receiver.id, posted.problem, final=final)
+        ):
             self._env.observer.count("push.given_up")
             until = "for good" if final else "until the task ends"
             template = "task %s: push delivery to %s is stopped %s: %s; see dhp-sidecar tasks --untold"
@@ -290,7 +280,6 @@ class Outboxes:
     """Starts and stops this session's deliveries.
 
     Args:
-        owners: the owners in memory, by task id.
         own: ``OwnerRegistry.own``, which loads or claims a task's owner.
 
     Attributes:
@@ -299,7 +288,7 @@ class Outboxes:
 
     def __init__(  # noqa: PLR0913, PLR0917
         self, env: Environment, lease: OwnLease, store: EntryReader, hub: StreamHub, push_sender: PushSender,
-        owners: Mapping[str, Owner], own: Callable[[str, str], Awaitable[Owner | None]],
+        owners: OwnerTable, own: Callable[[str, str], Awaitable[Owner | None]],
     ) -> None:  # fmt: skip
         self._env, self._lease, self._store = env, lease, store
         self._hub, self._push_sender = hub, push_sender
@@ -351,8 +340,7 @@ class Outboxes:
 
     async def ownership_status(self, task: str) -> OwnershipStatus:
         """Returns whether this session owns the task, and whether the task has ended."""
-        owner = self._owners.get(task)
-        if owner is not None and not owner.journal.lost.is_set():
+        if (owner := self._owners.live(task)) is not None:
             return OwnershipStatus(owned=True, ended=owner.is_terminal)
         row = await self._store.handoff_row(task)
         if row is None or row.released or row.owner != self._lease.session:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -30,6 +30,7 @@ from sidecar.runtime.execution.driver import RunDriver
 from sidecar.runtime.execution.facts import due_messages
 from sidecar.runtime.execution.operations import CANCEL_GRACE_S
 from sidecar.runtime.journal import OwnedJournal, entries_of
+from sidecar.runtime.ownership.children import RemoteChildren
 from sidecar.runtime.views import ViewBuilder
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -284,14 +285,14 @@ class Owner:
         """Orphans the run, because the agent answers no probe."""
         self._driver.feed(on.AgentHung())
 
-    def check(self, limit_s: float, bytes_max: int, has_child_at_work: Callable[[str], Awaitable[bool]]) -> None:
-        """Fails a run whose output exceeds ``bytes_max``; puts one in review that is silent for ``limit_s``.
+    def check(self, children: RemoteChildren) -> None:
+        """Fails a run whose output is too large; puts one in review that is silent for too long.
 
         Waiting is no silence. A run may also wait for its children unseen, for example for a webhook, so their
         agents are asked. It is stalled only if two askings, a whole limit apart, find none at work.
         """
-        calls = self.journal.handoff.calls
-        if self._driver.phase in OWNED and self.journal.handoff.output > bytes_max:
+        calls, limit_s = self.journal.handoff.calls, self._env.config.agent.progress_limit_s
+        if self._driver.phase in OWNED and self.journal.handoff.output > self._env.config.journal.task_bytes_max:
             self._env.observer.count("oversized")
             self._driver.feed(on.Abort(FAILED, notices.ENDLESS))
         elif min(self.silent_s, self._driver.since_wait_s) <= limit_s:
@@ -300,12 +301,12 @@ class Owner:
             self._driver.feed(on.Stalled())
         elif self._env.clock.monotonic() - self._asked_at > limit_s:
             self._asked_at = float("inf")
-            self._background.start(self._ask_children(has_child_at_work))
+            self._background.start(self._ask_children(children))
 
-    async def _ask_children(self, has_child_at_work: Callable[[str], Awaitable[bool]]) -> None:
+    async def _ask_children(self, children: RemoteChildren) -> None:
         try:
             with suppress(StoreError):
-                is_at_work = await has_child_at_work(self.task_id)
+                is_at_work = await children.any_at_work(self.task_id)
                 self._askings_in_vain = 0 if is_at_work else self._askings_in_vain + 1
         finally:
             self._asked_at = self._env.clock.monotonic()
@@ -341,3 +342,16 @@ class Owner:
         self._on_idle(self)
         if not self.is_dormant:
             self._sweep_requested.set()
+
+
+class OwnerTable(dict[str, Owner]):
+    """The owners in memory, by task id. One that has lost its handoff stays until the registry removes it."""
+
+    def live(self, task: str) -> Owner | None:
+        """Returns a task's owner, unless it has lost the handoff."""
+        owner = self.get(task)
+        return None if owner is None or owner.journal.lost.is_set() else owner
+
+    def fence_of(self, task: str) -> int:
+        """Returns the number of the fence under which a task is owned here, or 0."""
+        return self[task].journal.fence.n if task in self else 0

@@ -32,19 +32,19 @@ from sidecar.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, L
 from sidecar.resources import memory
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.execution.lookups import LOOKUP_TIMEOUT_S
+from sidecar.runtime.journal import READ_ENTRIES
+from sidecar.runtime.lookups import LOOKUP_TIMEOUT_S
 from sidecar.runtime.ownership.claim import Claimer, LoadedHandoff, shown_in
 from sidecar.runtime.ownership.factory import OwnerFactory
 from sidecar.runtime.ownership.outbox import Outboxes
-from sidecar.runtime.ownership.owner import Owner
+from sidecar.runtime.ownership.owner import Owner, OwnerTable
 from sidecar.runtime.requirements import GroupRequirement
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.runtime.streams import StreamHub
-from sidecar.runtime.views import ViewBuilder, last_activity_ms, row_of, task_identity
+from sidecar.runtime.views import ViewBuilder
 
 log = logging.getLogger(__name__)
 
-READ_CHUNK = 2000
 READ_BYTES = 4 << 20
 IDLE_UNLOAD_S = 5.0
 DORMANT_UNLOAD_S = 1.0
@@ -76,7 +76,7 @@ class OwnerRegistry:
         self._env, self._lease, self._peers, self._link = env, lease, peers, link
         self._store, self._hub, self._claimer, self._factory = store, hub, claimer, factory
         self.requirement, self.backlog = requirement, factory.backlog
-        self.owners: dict[str, Owner] = {}
+        self.owners = OwnerTable()
         self._all_owners: WeakSet[Owner] = WeakSet()  # includes fenced owners that still wait for their successor
         self._one_at_a_time = KeyedLock()
         self.outboxes = Outboxes(env, lease, store, hub, push_sender, self.owners, self.own)
@@ -110,18 +110,14 @@ class OwnerRegistry:
         """Creates a journal that shows the task as submitted and puts it into the queue, in one commit."""
         body, context = body | self.requirement.proof(task, Kind.DISPATCHED), body["context"] or str(uuid4())
         event = submitted_event(task, context, message_of(body))
-        fold, now_ms = TaskFold.from_task(event["task"]), self._env.clock.wall_ms()
+        viewer = self._new_viewer(TaskFold.from_task(event["task"]), call.caller, context)
         drafts = self._claimer.first_entries(body, call.receiver, ready=False, given_up=False)
         drafts.append(Draft(Kind.EVENT, write({"event": event})))
         try:
             async with self.backlog.admission(call, context, home) as place, self._one_at_a_time(task):
                 reach("accept.before_commit")
-                created = await self._claimer.begin_journal(
-                    task,
-                    [*drafts, *queue_entries(place, self._lease.name)],
-                    lambda begun: row_of(begun, fold, call.caller, context, now_ms),
-                    [key],
-                )
+                drafts += queue_entries(place, self._lease.name)
+                created = await self._claimer.begin_journal(task, drafts, viewer.current_row, [key])
         except RpcError:
             if (row := await self._store.handoff_row(task)) is not None and row.voter.tip.seq:
                 return False  # it may be a repeat, which needs no place
@@ -137,23 +133,16 @@ class OwnerRegistry:
         if not ready:  # another sidecar may start the first run
             body = body | self.requirement.proof(task, Kind.DISPATCHED)
         drafts = self._claimer.first_entries(body, call.receiver, ready=ready, given_up=given_up, to=home)
-        fold = advance(TaskFold(), Kind.DISPATCHED, body)
-        context, now_ms = body["context"] or "", self._env.clock.wall_ms()
+        viewer = self._new_viewer(advance(TaskFold(), Kind.DISPATCHED, body), call.caller, body["context"] or "")
         reach("accept.before_commit")
         # A sweep may see the commit before this call does. The lock keeps it from finding the handoff ownerless.
         async with self._one_at_a_time(task):
-            created = await self._claimer.begin_journal(
-                task,
-                drafts,
-                lambda begun: row_of(begun, fold, call.caller, context, now_ms),
-                [key],
-            )
+            created = await self._claimer.begin_journal(task, drafts, viewer.current_row, [key])
             if created is None:
                 return False
             reach("accept.after_commit")
             created.handoff.dispatched["intent"] = body["intent"]  # equal; shares a large message with the fold
             if not given_up:
-                viewer = ViewBuilder(fold, call.caller, context, self._env.clock, now_ms)
                 owner = self._install(created.handoff, created.entries, ShownOutput(), viewer)
                 self._hub.channel(task).base = 0  # no events precede, so the buffer is complete from 0
                 owner.start(Request(RequestKind.BEGIN, headers=call.headers))
@@ -176,16 +165,12 @@ class OwnerRegistry:
         Raises:
             StoreError: the journal may be incomplete.
         """
-        key, now_ms = parse_stored(opening[0].body)["key"], self._env.clock.wall_ms()
-        caller = Caller(key["tenant"], key["principal"])
+        viewer = self._new_viewer(fold, Caller.of(parse_stored(opening[0].body)), context)
         async with self._one_at_a_time(task):
-            created = await self._claimer.begin_journal(
-                task, opening, lambda begun: row_of(begun, fold, caller, context, now_ms)
-            )
+            created = await self._claimer.begin_journal(task, opening, viewer.current_row)
             if created is None:
                 return False
             reach("accept.after_commit")
-            viewer = ViewBuilder(fold, caller, context, self._env.clock, now_ms)
             owner = self._install(created.handoff, created.entries, ShownOutput(), viewer)
             for draft in rest:  # without an await, so that no sweep finds the owner idle before the last one
                 if draft.kind in FOLDED:
@@ -196,6 +181,9 @@ class OwnerRegistry:
         if not is_written:
             raise StoreUnavailable(f"task {task} was taken over before its journal was complete")
         return True
+
+    def _new_viewer(self, fold: TaskFold, caller: Caller, context: str) -> ViewBuilder:
+        return ViewBuilder(fold, caller, context, self._env.clock, self._env.clock.wall_ms())
 
     async def context_home(self, context: str | None, caller: Caller) -> str:
         """Returns the name of the other ready sidecar whose agent ran the context's newest task.
@@ -242,12 +230,10 @@ class OwnerRegistry:
         """
         if self._lease.superseded:
             return None
-        owner = self.owners.get(task)
-        if owner is not None and not owner.journal.lost.is_set():
+        if (owner := self.owners.live(task)) is not None:
             return owner
         async with self._one_at_a_time(task):
-            owner = self.owners.get(task)
-            if owner is not None and not owner.journal.lost.is_set():
+            if (owner := self.owners.live(task)) is not None:
                 return owner
             row = await self._store.handoff_row(task)
             if row is None or (not reason and row.owner != self._lease.session):
@@ -262,8 +248,7 @@ class OwnerRegistry:
             given_up = row.released or handoff.state in GIVEN_UP
             owned_here = handoff.tip.fence.session == self._lease.session and self._store.holds(task)
             if owned_here and not given_up:
-                caller, context, fold = task_identity(handoff, entries)
-                viewer = ViewBuilder(fold, caller, context, self._env.clock, last_activity_ms(entries))
+                viewer = ViewBuilder.from_journal(handoff, entries, self._env.clock)
                 shown = shown_in(entries) if handoff.terminal is None else ShownOutput()  # no run follows
                 return self._install(handoff, entries, shown, viewer)
             seen = max(handoff.fence, row.voter.tip.fence)
@@ -278,7 +263,7 @@ class OwnerRegistry:
         """Like ``journal``, but leaves the memory for working with it in the current reservation."""
         entries, size, read = list[Entry](), 0, self._store.entries
         # A reply is cut to a size, so a short one does not mean the end.
-        while more := await read(task, entries[-1].seq if entries else 0, READ_CHUNK, READ_BYTES):
+        while more := await read(task, entries[-1].seq if entries else 0, READ_ENTRIES, READ_BYTES):
             entries.extend(more := [*map(unloaded, more)])
             size += sum(len(entry.body or b"") for entry in more)
             await memory.reserve(memory.ANSWER_COPIES * size)

@@ -29,6 +29,7 @@ from sidecar.runtime.environment import Environment
 from sidecar.runtime.recovery.survivors import Survivors
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.telemetry.context import LogThrottle
+from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -73,9 +74,7 @@ class Dequeuer:
                 in_use = self._slots.is_limited or self._backlog.size.length or failed
                 if failed or not in_use:
                     await asyncio.sleep(COUNT_S)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_S if in_use else UNUSED_POLL_S):
-                        await changed.wait()
+                await wait_for_event(changed, POLL_S if in_use else UNUSED_POLL_S)
         finally:
             await self._background.cancel()
 

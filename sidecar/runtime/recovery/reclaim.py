@@ -26,18 +26,6 @@ def has_uncommitted_entries(row: HandoffRow) -> bool:
     return row.voter.committed < row.voter.tip.seq
 
 
-async def claim_to_learn(ownership: OwnerRegistry, task: str, reason: str, orphaned_ms: int) -> int:
-    """Claims an orphan in order to settle its journal and announce the commit position to the other voters.
-
-    Returns:
-        Milliseconds to wait before calling again, or 0 if the claim was tried. The next sweep does the rest.
-    """
-    if orphaned_ms < LEARN_AFTER_MS:
-        return LEARN_AFTER_MS - orphaned_ms
-    await ownership.own(task, reason)
-    return 0
-
-
 def reclaim_after_promise(store: Placement, observer: Observer, ownership: OwnerRegistry) -> list[str]:
     """Abandons and returns the tasks that a voter has promised to another session, which has not claimed them.
 

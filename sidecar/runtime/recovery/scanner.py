@@ -12,7 +12,7 @@ import asyncio
 import logging
 import shlex
 from collections.abc import Callable, Collection, Coroutine, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
@@ -56,7 +56,6 @@ from sidecar.runtime.recovery.crashes import CrashGuard
 from sidecar.runtime.recovery.reclaim import (
     LEARN_AFTER_MS,
     change_voters,
-    claim_to_learn,
     claim_to_notify,
     has_uncommitted_entries,
     reclaim_after_promise,
@@ -65,7 +64,7 @@ from sidecar.runtime.recovery.reclaim import (
 from sidecar.runtime.runs import token_of_run
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.telemetry.context import PLAIN, LogThrottle
-from sidecar.util.background import spawn
+from sidecar.util.background import spawn, wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -348,7 +347,7 @@ class RecoveryScanner:
         self._own_at = env.clock.monotonic()
         self._owners_checked_at = float("-inf")
         # A dropped job may be for one of this session's own handoffs, so a free slot triggers a full sweep.
-        self._job_runner = KeyedJobRunner(env, self._fence_of, self._resweep_own_soon, self.scan_all)
+        self._job_runner = KeyedJobRunner(env, ownership.owners.fence_of, self._resweep_own_soon, self.scan_all)
         config = env.config
         self._limits = Limits(
             attempts_max=config.takeover.attempts_max,
@@ -369,9 +368,7 @@ class RecoveryScanner:
         while True:
             # This short gap merges a burst of requests into one sweep and barely delays a single one.
             await asyncio.sleep(SWEEP_GAP_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(SWEEP_S):
-                    await self._sweep_requested.wait()
+            await wait_for_event(self._sweep_requested, SWEEP_S)
             self._sweep_requested.clear()
             try:
                 self._check_local_owners()
@@ -404,12 +401,8 @@ class RecoveryScanner:
         for task in [*self._to_reclaim]:
             self._job_runner.run(task, self._reclaim(task))
         self._ownership.let_go()
-        config = self._env.config
-        for owner in [] if config.observes else list(self._ownership.owners.values()):
-            owner.check(config.agent.progress_limit_s, config.journal.task_bytes_max, self._has_child_at_work)
-
-    async def _has_child_at_work(self, task: str) -> bool:
-        return await self._ownership.outboxes.children.any_at_work(task)
+        for owner in [] if self._env.config.observes else list(self._ownership.owners.values()):
+            owner.check(self._ownership.outboxes.children)
 
     async def _reclaim(self, task: str) -> None:
         """Claims a task again, retried until done: a voter lacks entries, and sweeps skip ended tasks."""
@@ -425,11 +418,12 @@ class RecoveryScanner:
         self._job_runner.run(task, change_voters(self._store, self._env.observer, self._ownership, task))
 
     async def _settle(self, task: str, reason: str, orphaned_ms: int) -> None:
-        later_ms = await claim_to_learn(self._ownership, task, reason, orphaned_ms)
-        if later_ms:
-            self._sweep_in(later_ms)
+        """Claims an orphan in order to settle its journal and announce the commit position to the other voters."""
+        if orphaned_ms < LEARN_AFTER_MS:
+            self._sweep_in(LEARN_AFTER_MS - orphaned_ms)
         else:
-            self.scan_all()
+            await self._ownership.own(task, reason)
+            self.scan_all()  # the next sweep does the rest
 
     async def sweep(self) -> None:
         """Examines every open handoff once. A failure on one does not block the others."""
@@ -500,8 +494,7 @@ class RecoveryScanner:
     def _claimable(self, row: HandoffRow, living: set[str]) -> bool:
         if row.task in self._of_workers and not self._needs_settling(row):
             return False
-        owner = self._ownership.owners.get(row.task)
-        if owner is not None and not owner.journal.lost.is_set():
+        if (owner := self._ownership.owners.live(row.task)) is not None:
             # Owned here: restart an owner that is idle although work is due.
             return owner.is_idle and row.state in (State.CLAIMED, State.RUNNING, State.ORPHANED)
         if row.state not in WORKING and self._ownership.outboxes.busy(row.task):
@@ -530,10 +523,6 @@ class RecoveryScanner:
         owner = self._ownership.owners.get(task)
         calls = owner.journal.handoff.calls if owner else None
         return calls is not None and calls.waits_for(self._slots.group_label())
-
-    def _fence_of(self, task: str) -> int:
-        owner = self._ownership.owners.get(task)
-        return owner.journal.fence.n if owner else 0
 
     async def _recover(self, row: HandoffRow, standbys: list[str], orphaned_ms: int, *, has_inbox: bool) -> None:
         """Takes over an orphan if it is this sidecar's turn, and then processes its inbox."""
@@ -586,11 +575,7 @@ class RecoveryScanner:
                 self._sweep_in(decision.ms)
             elif has_uncommitted_entries(row):
                 await self._settle(row.task, self._reason(row), orphaned_ms)
-            elif (
-                row.owner == self._lease.session
-                and not row.released
-                and await self._should_run_elsewhere(decision.reason)
-            ):
+            elif self._ownership.is_owner(row) and await self._should_run_elsewhere(decision.reason):
                 await release_unrunnable(self._ownership, row.task, self._reason(row))
             return
         depth = depth_of(handoff.dispatched)
@@ -626,11 +611,10 @@ class RecoveryScanner:
 
     async def _home_of(self, handoff: Handoff) -> str:
         """Returns the other sidecar that has a queued task's conversation, unless the task names this one."""
-        place, key = handoff.place, handoff.dispatched["key"]
+        place = handoff.place
         if place is None or place.lane == lane_of(place.caller, self._lease.name):
             return ""
-        caller = Caller(key["tenant"], key["principal"])
-        return await self._ownership.context_home(handoff.dispatched.get("context"), caller)
+        return await self._ownership.context_home(handoff.dispatched.get("context"), Caller.of(handoff.dispatched))
 
     async def _claim(self, row: HandoffRow, known: LoadedHandoff, decision: Decision, since: float) -> None:
         handoff, seq = known.handoff, known.handoff.tip.seq
@@ -683,8 +667,7 @@ class RecoveryScanner:
         is_first = isinstance(decision, Resume) and decision.run == 1 and handoff.place is not None
         if isinstance(decision, Reattach | Resume) and handoff.attempts and not is_first:
             line = notices.takeover_line(handoff, decision)
-            task, fence = owner.task_id, owner.journal.fence.n
-            log.info("task %s: %s", task, line, extra={**PLAIN, "task": task, "fence": fence})
+            log.info("task %s: %s", owner.task_id, line, extra={**PLAIN, **owner.journal.log_extra()})
         if isinstance(decision, Resume) and not is_first:
             self._env.observer.count("resumed", cut="checkpoint" if decision.cut else "start")
         owner.recover(decision, since)

@@ -13,8 +13,7 @@ import logging
 from sidecar.ports import AgentLink, Probe
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.ownership.owner import Owner
-from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.ownership.owner import Owner, OwnerTable
 
 log = logging.getLogger(__name__)
 
@@ -22,15 +21,11 @@ RETURN_POLL_S = 0.25
 
 
 class AgentWatchdog:
-    """Probes the local agent while runs are silent.
+    """Probes the local agent while runs are silent."""
 
-    Args:
-        ownership: lists the runs.
-    """
-
-    def __init__(self, env: Environment, link: AgentLink, ownership: OwnerRegistry) -> None:
+    def __init__(self, env: Environment, link: AgentLink, owners: OwnerTable) -> None:
         self._env, self._link = env, link
-        self._ownership = ownership
+        self._owners = owners
         self._background = BackgroundTasks()
 
     async def run_forever(self) -> None:
@@ -47,7 +42,7 @@ class AgentWatchdog:
 
     async def _check(self, pause_s: float, answered_at: float) -> float:
         """Checks once. Returns the time at which the agent last counted as responsive."""
-        silent = not self._env.config.observes and any(owner.silent_s > pause_s for owner in self._owners())
+        silent = not self._env.config.observes and any(owner.silent_s > pause_s for owner in self._owners.values())
         # Refused and broken connections are handled by the code that uses them.
         if not silent or await self._link.probe() is not Probe.HANGING:
             return self._env.clock.monotonic()
@@ -57,7 +52,7 @@ class AgentWatchdog:
         return answered_at
 
     def _give_up(self) -> None:
-        runs = [owner for owner in self._owners() if owner.working]
+        runs = [owner for owner in self._owners.values() if owner.working]
         log.error(
             "the agent at %s hangs: giving up its %d runs so that they can be taken over",
             self._link.endpoint,
@@ -72,6 +67,3 @@ class AgentWatchdog:
         while not self._link.ready:  # noqa: ASYNC110 - readiness has no event
             await asyncio.sleep(RETURN_POLL_S)
         await owner.cancel_run()
-
-    def _owners(self) -> list[Owner]:
-        return list(self._ownership.owners.values())

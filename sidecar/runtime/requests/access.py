@@ -111,8 +111,7 @@ class AccessControl:
         verdict, relation, reply = await self._decision(task, creator, headers, fresh=use is not Use.READ)
         if verdict is Verdict.ALLOW and use is Use.PUSH and relation is not CallerRelation.OWNER:
             reply = await self._query_task(task, creator, "ListTaskPushNotificationConfigs", "taskId", headers)
-        if reply.answer is Answer.REFUSED:
-            raise reply.refusal()
+        reply.raise_if_refused()
         if verdict is Verdict.UNKNOWN and not self._env.config.gateway:
             raise agent_unreachable_error(self._link, task)
         return caller if verdict is Verdict.ALLOW else Caller(caller.tenant, NOBODY)
@@ -153,8 +152,7 @@ class AccessControl:
         reply = await self._query_task(
             task, creator, "CancelTask", "id", headers, {"metadata": metadata} if metadata else {}
         )
-        if reply.answer is Answer.REFUSED:
-            raise reply.refusal()
+        reply.raise_if_refused()
         shown = (await self._decision(task, creator, headers)).reply.answer is Answer.FOUND
         if shown and reply.error.get("code") == ERRORS["TaskNotFound"].jsonrpc:
             raise not_found(task)
@@ -162,8 +160,8 @@ class AccessControl:
 
     async def check_credentials(self, tenant: str, headers: Mapping[str, str]) -> None:
         """Raises the agent's refusal if it rejects these credentials, whatever the task."""
-        if self.agent_decides and (reply := await self._get_unknown(tenant, headers)).answer is Answer.REFUSED:
-            raise reply.refusal()
+        if self.agent_decides:
+            (await self._get_unknown(tenant, headers)).raise_if_refused()
 
     async def admits(self, task: str, creator: TaskAccess, headers: Mapping[str, str]) -> bool:
         """Returns whether a caller may read a task in ``agent`` mode. Journals nothing."""
@@ -245,8 +243,7 @@ class AccessControl:
     async def _fail_like_unknown(self, task: str, tenant: str, headers: Mapping[str, str]) -> None:
         """Hides that a task exists: raises the error for an unknown id, unless that error is "not found"."""
         reply = await self._get_unknown(tenant, headers)
-        if reply.answer is Answer.REFUSED:
-            raise reply.refusal()
+        reply.raise_if_refused()
         if reply.answer is Answer.SILENT and not self._env.config.gateway:
             raise agent_unreachable_error(self._link, task)
 

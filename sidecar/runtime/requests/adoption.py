@@ -97,18 +97,14 @@ class TaskAdopter:
             past = None if found is None else self._convert(task, found)
             if (
                 past is None
-                or await self._is_foreign(past, caller)
+                or await is_foreign(self._store, caller, past.context)
                 or await self._is_journalled(task, past, caller)
             ):
                 self._absent.put(cache_key, value=True)
                 return False
             if await self._is_open(task, caller, headers):
                 past.entries.insert(0, answered.draft(answered.OpenToAll()))
-            return await self._consume_inbox(task, past, caller, self._credentials.credentials_to_store(headers))
-
-    async def _is_foreign(self, past: AdoptedTask, caller: Caller) -> bool:
-        """Returns whether the task is in a context that another caller has reserved."""
-        return await is_foreign(self._store, caller, past.context)
+            return await self._create_journal(task, past, caller, self._credentials.credentials_to_store(headers))
 
     async def _is_open(self, task: str, caller: Caller, headers: Mapping[str, str]) -> bool:
         """Returns whether the agent also shows, without credentials, a task that was asked for with some."""
@@ -164,7 +160,7 @@ class TaskAdopter:
                 return True
         return False
 
-    async def _consume_inbox(self, task: str, past: AdoptedTask, caller: Caller, extra_fields: Json) -> bool:
+    async def _create_journal(self, task: str, past: AdoptedTask, caller: Caller, extra_fields: Json) -> bool:
         intent = intent_of_adopted(task, past.message)
         named = {"task": task, "messageId": (past.message or {}).get("messageId") or "", "generation": 0}
         key = {"tenant": caller.tenant, "principal": caller.principal, **named}

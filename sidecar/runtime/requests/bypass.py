@@ -316,9 +316,7 @@ def _raise_for(end: RunEnd | None) -> None:
     if end is None or end.kind in (EndKind.CLEAN, EndKind.CLOSED):
         return
     if end.error is not None or end.response is not None:
-        error = error_of(end)
-        rpc_error = RpcError(error.get("code", -32603), error.get("message", ""), error.get("data"))
-        raise rpc_error.with_response(end.response)
+        raise RpcError.of(error_of(end)).with_response(end.response)
     if end.kind is EndKind.REFUSED:
         raise AgentUnavailable(end.detail)
     raise AgentError(unusable_response(end))

@@ -135,8 +135,7 @@ class TaskLister:
             "ListTasks", in_tenant(self._caller.tenant, pageSize=1, historyLength=0), self._headers
         )
         reply = await self._access.query_agent(question, TaskAccess(), known=True)
-        if reply.answer is Answer.REFUSED:
-            raise reply.refusal()
+        reply.raise_if_refused()
         if reply.answer is Answer.MISSING:  # the agent has no ListTasks
             await self._access.check_credentials(self._caller.tenant, self._headers)
 

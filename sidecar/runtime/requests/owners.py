@@ -58,8 +58,8 @@ class TaskOwners:
         """
         if (cached := self._cache.get(task)) is not None:
             return cached.access
-        if (handoff := self._in_memory(task)) is not None:
-            return self._keep(task, self._from_handoff(handoff))
+        if (owner := self._ownership.owners.live(task)) is not None:
+            return self._keep(task, self._from_handoff(owner.journal.handoff))
         async with self._read_lock(task):  # entries may be large, so concurrent requests share one read
             return (
                 cached.access
@@ -85,7 +85,8 @@ class TaskOwners:
         access, seq, at = self._cache.get(task) or _Folded(creator, 0)
         if now - at < age_s:
             return access
-        if (handoff := self._in_memory(task)) is not None:
+        if (owner := self._ownership.owners.live(task)) is not None:
+            handoff = owner.journal.handoff
             return access if handoff.tip.seq == seq else self._keep(task, self._from_handoff(handoff))
         try:
             async for entries in read_pages(self._store, task, seq):
@@ -100,10 +101,6 @@ class TaskOwners:
         """Applies a grant that may still be on its way to the journal."""
         if (cached := self._cache.get(task)) is not None:
             self._keep(task, cached._replace(access=self._advance(cached.access, Kind.ANSWERED, grant)))
-
-    def _in_memory(self, task: str) -> Handoff | None:
-        owner = self._ownership.owners.get(task)
-        return None if owner is None or owner.journal.lost.is_set() else owner.journal.handoff
 
     def _from_handoff(self, handoff: Handoff) -> _Folded:
         access = self._advance(TaskAccess(), Kind.DISPATCHED, handoff.dispatched)

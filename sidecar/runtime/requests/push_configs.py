@@ -208,8 +208,7 @@ class TaskPushConfigs:
             raise A2AFault(fault.name) from fault
 
     async def _handoff(self, task: str) -> Handoff:
-        owner = self._ownership.owners.get(task)
-        if owner is not None and not owner.journal.lost.is_set():
+        if (owner := self._ownership.owners.live(task)) is not None:
             return owner.journal.handoff
         return Handoff.fold(task, await self._ownership.journal(task))
 

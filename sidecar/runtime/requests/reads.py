@@ -114,8 +114,7 @@ class TaskQueries:
         owner = self._ownership.owners.get(task)
         if owner is not None and owner.viewer.caller == caller and owner.viewer.in_memory:
             await memory.reserve(memory.ANSWER_COPIES * owner.journal.handoff.size)
-        owner = self._ownership.owners.get(task)
-        if owner is not None and not owner.journal.lost.is_set() and owner.viewer.in_memory:
+        if (owner := self._ownership.owners.live(task)) is not None and owner.viewer.in_memory:
             viewer, seq = owner.viewer, owner.journal.handoff.tip.seq
             if viewer.caller != caller:
                 raise not_found(task)
@@ -166,8 +165,7 @@ class TaskQueries:
 
     async def holder(self, task: str) -> Holder:
         """Returns the task's owner, as far as this sidecar knows."""
-        owner = self._ownership.owners.get(task)
-        if owner is not None and not owner.journal.lost.is_set():
+        if (owner := self._ownership.owners.live(task)) is not None:
             return holder_of(owner.journal.handoff)
         return (await self._fold_remote(task)).holder
 

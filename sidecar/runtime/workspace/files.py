@@ -31,7 +31,7 @@ from sidecar.failpoints import reach
 from sidecar.ports import EntryReader
 from sidecar.records import KeyRow
 from sidecar.resources import memory
-from sidecar.runtime.journal import OwnedJournal, read_pages
+from sidecar.runtime.journal import OwnedJournal, entries_of
 from sidecar.workspace import writers
 from sidecar.workspace.directory import Directory
 from sidecar.workspace.marker import Marker, Notes, displaced
@@ -55,9 +55,8 @@ async def read_history(store: EntryReader, task: str) -> History:
     """
     history = History(task)
     try:
-        async for page in read_pages(store, task):
-            for entry in page:
-                history.apply(entry.seq, entry.kind, entry.body, entry.at)
+        async for entry in entries_of(store, task):
+            history.apply(entry.seq, entry.kind, entry.body, entry.at)
     except MalformedJson as error:
         raise WorkspaceError(f"the snapshots of task {task} cannot be read: {error}") from None
     row = await store.handoff_row(task)
@@ -153,10 +152,7 @@ class FileJournal:
 
     def log(self, level: int, template: str, *arguments: object) -> None:
         """Logs a line about the task."""
-        task = self.owned.task_id
-        log.log(
-            level, "task %s: %s", task, template % arguments, extra={"task": task, "fence": self.owned.fence.n}
-        )
+        log.log(level, "task %s: %s", self.owned.task_id, template % arguments, extra=self.owned.log_extra())
 
 
 class TaskFiles:

@@ -8,12 +8,10 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Protocol
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, state_of
 from bridge.a2a.task.journal_fold import message_of
 from bridge.jsontext import parse_stored
-from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.review import DONE
 from bridge.workspace.history import History, Snapshot
@@ -23,9 +21,10 @@ from bridge.workspace.turns import final_snapshot, is_related, next_turn
 from sidecar.config.workspace import OWN_DIRECTORY
 from sidecar.errors import AgentError, ConfigError, FilesInDoubt, WorkspaceError
 from sidecar.ports import AgentLink, EntryReader
-from sidecar.records import Caller, Json, KeyRow, TaskView
+from sidecar.records import Json
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.lookups import ContextLookup
 from sidecar.runtime.runs import Runs, token_of_run
 from sidecar.runtime.views import ViewBuilder
 from sidecar.runtime.workspace.calls import RunFiles
@@ -38,22 +37,6 @@ PROCESS_POLL_S = 0.25
 AGENT_TIMEOUT_S = 2.0
 LAST_WRITES_S = 60
 """A file that is this much newer than the takeover of a run was not written by that run."""
-
-
-class Conversations(Protocol):
-    """The part of ``ContextLookup`` that finds a task's conversation."""
-
-    async def tasks_in(self, context: str, handoff: Handoff, caller: Caller) -> Sequence[TaskView]:
-        """Returns the caller's newest tasks in a context."""
-        ...
-
-    async def reply_row(self, context: str, task: str, caller: Caller) -> KeyRow:
-        """Returns the row by which ``tasks_in`` finds a turn that ends in a Message."""
-        ...
-
-    async def stable_context(self, handoff: Handoff, context: str, caller: Caller) -> str:
-        """Returns an id for a public context that every agent can be given."""
-        ...
 
 
 class TaskWorkspace:
@@ -70,7 +53,7 @@ class TaskWorkspace:
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
-        self, env: Environment, link: AgentLink, runs: Runs, store: EntryReader, lookup: Conversations,
+        self, env: Environment, link: AgentLink, runs: Runs, store: EntryReader, lookup: ContextLookup,
         journal: OwnedJournal, viewer: ViewBuilder,
     ) -> None:  # fmt: skip
         self._config, self._options, self._link, self._runs = env.config, env.config.workspace, link, runs

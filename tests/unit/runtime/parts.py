@@ -9,8 +9,8 @@ from sidecar.runtime.backlog import Backlog
 from sidecar.runtime.bindings import BindingCache
 from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment, HostClock
-from sidecar.runtime.execution.lookups import ContextLookup
 from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.lookups import ContextLookup
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.factory import OwnerFactory
 from sidecar.runtime.ownership.registry import OwnerRegistry

@@ -16,6 +16,7 @@ from sidecar.errors import StoreUnavailable
 from sidecar.runtime.environment import HostClock
 from sidecar.runtime.lease import LeaseRenewer
 from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.recovery import scanner
 from sidecar.runtime.recovery.scanner import RecoveryScanner
 from sidecar.runtime.recovery.watchdog import AgentWatchdog
@@ -50,7 +51,8 @@ class World:
             sessions=SimpleNamespace(renew=self.fail, list=self.fail), drop_stale_claims=list
         )
         self.backlog = SimpleNamespace(slots=RunScheduler().slots)
-        self.owners = {"t": SimpleNamespace(working=True, silent_s=9.0, check=lambda *_: None)}
+        self.outboxes = SimpleNamespace(children=None)
+        self.owners = OwnerTable(t=SimpleNamespace(working=True, silent_s=9.0, check=lambda *_: None))
 
     def peers(self) -> PeerDirectory:
         peers = PeerDirectory(self, self.lease, self.store.sessions)
@@ -82,7 +84,7 @@ LOOPS: dict[str, Callable[[Any], Coroutine[Any, Any, None]]] = {
     "membership": lambda world: LeaseRenewer(
         world, world.lease, world.peers(), world.link, RunScheduler(), world.store.sessions, None, world
     ).run_forever(),
-    "hangs": lambda world: AgentWatchdog(world, world.link, world).run_forever(),
+    "hangs": lambda world: AgentWatchdog(world, world.link, world.owners).run_forever(),
     "store": lambda world: StoreHealthCheck(world.fail).run_forever(),
 }
 
@@ -128,7 +130,7 @@ async def test_owned_tasks_are_checked_again_soon_after_a_failed_check(
         handoffs_at_work=at_work,
         drop_stale_claims=list,
     )
-    world.owners = {}
+    world.owners = OwnerTable()
     watching = world.scanner()
     monkeypatch.setattr(scanner, "SWEEP_RETRY_S", 0.0)
     watching._own_at -= 3601
@@ -158,7 +160,7 @@ async def test_a_reclaim_is_retried_until_it_is_settled(monkeypatch: pytest.Monk
         return []
 
     world: Any = World()
-    world.own, world.owners, world.alive = own, {}, lambda _: []
+    world.own, world.owners, world.alive = own, OwnerTable(), lambda _: []
     world.store = SimpleNamespace(
         sessions=SimpleNamespace(list=nothing),
         inbox_waiting=nothing,
@@ -194,7 +196,7 @@ async def test_without_an_agent_orphans_are_left_to_others_unless_this_session_k
 
     monkeypatch.setattr(RecoveryScanner, "_recover", recover)
     world: Any = World()
-    world.link.ready, world.owners = False, {}
+    world.link.ready, world.owners = False, OwnerTable()
     world.alive = lambda _: [SimpleNamespace(session="b", name="b", ready=True, draining=False, group="")]
     world.store = SimpleNamespace(
         sessions=SimpleNamespace(list=nothing),

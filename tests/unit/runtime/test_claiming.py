@@ -65,7 +65,7 @@ async def taken_over(*meanwhile: Draft) -> tuple[list[list[Kind]], list[bool], i
     """The appends, whether a first and a second run find their binding, and the runs that are counted."""
     parts, _, owner = await claimed(*meanwhile)
     recorded = [
-        RequestBuilder(parts.env, parts.agent, ShownOutput()).is_bound_already(owner.journal, RequestKind.RESUME)
+        RequestBuilder(parts.env, parts.agent, owner.journal, ShownOutput()).is_bound_already(RequestKind.RESUME)
         for _ in range(2)
     ]
     return parts.store.voter.appended, recorded, owner.journal.handoff.attempts

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from types import SimpleNamespace
-from typing import Any, NoReturn
+from typing import NoReturn
 from unittest.mock import AsyncMock
 
 import pytest
@@ -17,7 +17,8 @@ from bridge.jsontext import write
 from sidecar.config import load
 from sidecar.errors import RpcError
 from sidecar.records import Caller, HandoffRow, KeyRow, SendCall, TaskView
-from sidecar.runtime.execution.lookups import redirect_first_message
+from sidecar.runtime.lookups import redirect_first_message
+from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.requests.access import AccessControl
 from sidecar.runtime.requests.intake import Intake
 from sidecar.runtime.requests.push_configs import TaskPushConfigs
@@ -47,7 +48,7 @@ class Elsewhere:
     requirement = AsyncMock(closed_groups=[])
 
     def __init__(self, ends_at: int) -> None:
-        self.owners: dict[str, Any] = {}
+        self.owners = OwnerTable()
         self._looks_left = ends_at
 
     def _journal(self) -> list[Entry]:

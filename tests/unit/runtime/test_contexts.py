@@ -10,7 +10,7 @@ from bridge.lifecycle.handoff import Handoff
 from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, TaskView
 from sidecar.runtime.bindings import CACHE_SIZE, Binding, BindingCache
-from sidecar.runtime.execution.lookups import ContextLookup
+from sidecar.runtime.lookups import ContextLookup
 
 HERE, ME = "http://agent:1", Caller()
 

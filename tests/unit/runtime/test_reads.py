@@ -13,6 +13,7 @@ from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, ListQuery, TaskView
+from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.requests import reads
 from sidecar.runtime.requests.reads import TaskQueries
 from sidecar.store.sqlite.store import SqliteStore
@@ -39,7 +40,7 @@ class World:
     session = "another"
 
     def __init__(self, **finished: bytes) -> None:
-        self.finished, self.store, self.owners = finished, self, dict[str, Any]()
+        self.finished, self.store, self.owners = finished, self, OwnerTable()
         self.most = 0
         self.reads: list[str] = []
 

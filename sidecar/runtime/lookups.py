@@ -158,12 +158,12 @@ def _reply_key(caller: Caller, context: str) -> str:
     )  # no caller's principal
 
 
-class RedirectStore(EntryReader, Inbox, Protocol):
-    """The store operations that ``redirect_first_message`` uses."""
+class InboxStore(EntryReader, Inbox, Protocol):
+    """The store operations that read journals and use their inboxes."""
 
 
 async def redirect_first_message(
-    store: RedirectStore, sweep_requested: asyncio.Event, handoff: Handoff, caller: Caller, task: str
+    store: InboxStore, sweep_requested: asyncio.Event, handoff: Handoff, caller: Caller, task: str
 ) -> Json:
     """Moves a handoff's first message to another task, whose run at the agent has already received it.
 
