@@ -21,6 +21,9 @@ import orjson
 
 from bridge.errors import MalformedJson
 
+Json = dict[str, Any]
+"""A JSON object."""
+
 DEPTH_MAX = 200
 # Input is wrapped before it is stored (a message in an intent in a body), and input accepted at the limit must
 # stay readable. orjson writes at most 254 levels.

@@ -8,15 +8,13 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, NamedTuple, TypeGuard
+from typing import Final, NamedTuple, TypeGuard
 
 from bridge.calls.apis import MODELS, Api
 from bridge.calls.children import Progress, result_of
 from bridge.calls.streams import BROKEN, DONE, ArrayItems, AwsFrames, Lines, decoded
 from bridge.errors import MalformedJson
-from bridge.jsontext import object_at, write
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, object_at, write
 
 
 class Usage(NamedTuple):

@@ -13,9 +13,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from bridge.errors import MalformedJson
-from bridge.jsontext import object_at, objects_in, parse, write
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, object_at, objects_in, parse, write
 
 PARENT_HEADER: Final = "dhp-parent"
 GROUP_HEADER: Final = "dhp-group"

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from fnmatch import fnmatchcase
 from hashlib import sha256
-from typing import Any, Final
+from typing import Final
 from urllib.parse import parse_qsl, unquote
 
 from bridge.calls import headers as known_headers
@@ -25,9 +25,7 @@ from bridge.calls.credentials import cookies_of, identity_of, is_credential, is_
 from bridge.calls.fresh import FRESH_HEADER, Fresh, masked
 from bridge.canonical import canonical, canonical_items
 from bridge.errors import MalformedJson
-from bridge.jsontext import object_at, parse
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, object_at, parse
 
 MASKS: Final = {
     "uuid": r"[0-9a-fA-F]{8}(?:-?[0-9a-fA-F]{4}){3}-?[0-9a-fA-F]{12}",

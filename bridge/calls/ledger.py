@@ -32,8 +32,7 @@ from typing import Any, Final
 
 from bridge.calls.children import Progress
 from bridge.errors import FormatNewer
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 UNKNOWN_EFFECT: Final = "unknown_effect"
 DIVERGED: Final = "diverged"

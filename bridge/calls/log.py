@@ -14,9 +14,7 @@ from bridge.calls.requests import StoredRequest, StoredRequests, diff
 from bridge.calls.spend import Cost, PriceList, Spend, cost_of
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, parse_stored
 
 _UNREADABLE: Final = (BridgeError, AttributeError, TypeError, LookupError, ValueError)
 

@@ -21,9 +21,8 @@ from bridge.calls.keys import Call, Effect, key_without_fresh
 from bridge.calls.ledger import DIVERGED, SESSION_LOST, CallPhase, step_of
 from bridge.calls.local_output import LocalOutput
 from bridge.journal import Kind
+from bridge.jsontext import Json
 from bridge.review import DONE
-
-Json = dict[str, Any]
 
 NEAREST_OF: Final = 8
 """How many recordings a miss is compared with."""

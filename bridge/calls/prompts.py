@@ -12,9 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.streams import decoded
-from bridge.jsontext import object_at
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, object_at
 
 _INSTRUCTIONS: Final = ("system", "instructions", "systemInstruction", "system_instruction")
 _MESSAGES: Final = ("messages", "contents", "input", "prompt")

@@ -20,9 +20,7 @@ from bridge.calls.deltas import Delta, DeltaWriter, text_at
 from bridge.calls.keys import FUNCTIONS, Call, multipart_fields
 from bridge.calls.storage import asks_for_secret
 from bridge.errors import MalformedJson
-from bridge.jsontext import parse, write
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, parse, write
 
 _SECRETS_KEPT: Final = 64
 _RESUMED: Final = 4

@@ -17,9 +17,7 @@ from bridge.calls.apis import MODELS
 from bridge.calls.keys import Call
 from bridge.calls.ledger import CallPhase
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, parse_stored
 
 _NAME_MAX: Final = 120
 _IN_PATH = re.compile(r"/(?:models?|deployments)/([^/]+?)(?::[a-zA-Z]+\Z|/|\Z)")

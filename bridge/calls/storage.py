@@ -12,8 +12,8 @@ from bridge.calls.credentials import holds_secret, is_secret_header, secrets_of
 from bridge.calls.headers import IDEMPOTENCY_KEYS, REQUEST_IDS, SESSION_HEADER
 from bridge.calls.keys import Call, caller_keys_after
 from bridge.calls.ledger import content_members
+from bridge.jsontext import Json
 
-Json = dict[str, Any]
 Headers = Sequence[tuple[str, str]]
 
 PRIVATE: Final = ("session", "own_key", "message_ids", "ids", "varying")

@@ -7,13 +7,11 @@ import re
 import struct
 from base64 import b64decode
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 from bridge.errors import MalformedJson
-from bridge.jsontext import parse
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, parse
 
 DONE: Final[Json] = {"done": True}
 """Stands for OpenAI's ``data: [DONE]``, which is not JSON. Ollama's last line has the same member."""

@@ -18,9 +18,7 @@ from bridge.calls.fresh import Fresh
 from bridge.calls.keys import MASKS
 from bridge.calls.requests import StoredRequest
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored, write
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, parse_stored, write
 
 _LONGER_BY: Final = 12
 """How much longer another rendering of the time may be, such as one with the name of another month and day."""

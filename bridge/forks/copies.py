@@ -18,11 +18,9 @@ from bridge.calls.ledger import CallPhase, step_of
 from bridge.calls.playback import Outcome, Playback, Recording
 from bridge.calls.requests import RequestWriter, StoredRequests
 from bridge.journal import Draft, Entry, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.envelope import MessageKey, task_id
 from bridge.review import DONE
-
-Json = dict[str, Any]
 
 FORK: Final = "fork"
 """The member of a fork's ``dispatched`` entry, and the reason with which its first owner gives it up."""

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from bridge.jsontext import Json
 from bridge.run.inputs import Input
-from bridge.run.state import Json, Request
+from bridge.run.state import Request
 
 
 class Action:

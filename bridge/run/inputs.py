@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from bridge.jsontext import Json
 from bridge.lifecycle.recovery import Decision
-from bridge.run.state import Json, Request, StreamEnd
+from bridge.run.state import Request, StreamEnd
 
 
 class Input:

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
+from bridge.jsontext import Json
 from bridge.lifecycle.states import State
-
-Json = dict[str, Any]
 
 
 class RunPhase(StrEnum):

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, CANCELED, FAILED, INPUT_REQUIRED
 from bridge.a2a.protocol.faults import ERRORS, error_object
+from bridge.jsontext import Json
 from bridge.lifecycle import recovery
 from bridge.lifecycle.states import FINAL, State
 from bridge.run import actions as do
@@ -19,7 +20,6 @@ from bridge.run.state import (
     Close,
     Exit,
     Facts,
-    Json,
     Request,
     RequestKind,
     Run,

@@ -11,11 +11,10 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from bridge.errors import BridgeError, RecordRefused
+from bridge.jsontext import Json
 from bridge.lifecycle.budget import CAPS, NUMBER_MAX, Budget, read_budget
 from bridge.lifecycle.envelope import compact_hash, handoff_id, intent_of_origin
 from bridge.lifecycle.work import Work, dispatched_work
-
-Json = dict[str, Any]
 
 VERSION: Final = "dhp/0.2"
 _HASHED: Final = ("version", "task", "contract", "provenance")

@@ -11,10 +11,8 @@ from typing import Any, Final, NamedTuple
 
 from bridge.errors import BridgeError, RecordRefused
 from bridge.journal import Entry, from_line, to_line
-from bridge.jsontext import parse
+from bridge.jsontext import Json, parse
 from bridge.transport.envelope import Identity, identify
-
-Json = dict[str, Any]
 
 SEQ_MAX: Final = 2**31 - 1
 LINE_MAX: Final = 2_000_000

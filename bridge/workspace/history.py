@@ -26,10 +26,8 @@ from typing import Any, Final, NamedTuple
 from bridge.calls.ledger import WORKSPACE, CallPhase
 from bridge.errors import MalformedJson
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import Json, parse_stored, write
 from bridge.workspace.tree import Changes, Node, Tree, changed, from_row, to_row
-
-Json = dict[str, Any]
 
 ROWS, ROWS_MAX = 128, 5_000
 PACK_BYTES, PACK_BYTES_MAX = 64 << 10, 1 << 20

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from bridge.calls.ledger import step_of
+from bridge.jsontext import Json
 from bridge.workspace.history import History, Snapshot
 from bridge.workspace.tree import differing, escaped, is_directory, is_git_data
-
-Json = dict[str, Any]
 
 SIGNS = {"added": "+", "changed": "~", "removed": "-"}
 

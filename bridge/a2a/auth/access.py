@@ -19,12 +19,10 @@ from bridge.a2a.auth.credentials import Credentials
 from bridge.a2a.protocol.faults import ERRORS, REFUSALS
 from bridge.a2a.task.journal_fold import message_of
 from bridge.journal import Kind
-from bridge.jsontext import objects_in
+from bridge.jsontext import Json, objects_in
 from bridge.lifecycle import answered
 from bridge.lifecycle.envelope import is_random_uuid
 from bridge.lifecycle.states import State
-
-Json = dict[str, Any]
 
 # -----------------------------------------------------------------------------------------------------------------
 # The part of a journal that decides access.

@@ -12,8 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from bridge.a2a.protocol.interfaces import interfaces
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 _LOOPBACK = ("localhost", "127.0.0.1", "[::1]")
 _THIS_HOST = (*_LOOPBACK, "0.0.0.0", "[::]")  # noqa: S104 - compared, not bound

@@ -22,8 +22,7 @@ from bridge.a2a.protocol import extension, legacy
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.interfaces import Interface, addresses, interfaces, minor
 from bridge.a2a.protocol.routes import ANY_PATH
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 WELL_KNOWN = "/.well-known/agent-card.json"
 

@@ -13,9 +13,7 @@ from urllib.parse import urljoin
 
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.interfaces import Interface, interfaces, minor
-from bridge.jsontext import objects_in
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, objects_in
 
 JSONRPC, HTTP_JSON, GRPC = "JSONRPC", "HTTP+JSON", "GRPC"
 

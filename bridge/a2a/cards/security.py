@@ -8,9 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from bridge.jsontext import objects_in
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, objects_in
 
 _REQUIREMENTS = ("securityRequirements", "security")  # in 1.0 and in 0.3
 

@@ -12,8 +12,7 @@ from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 from bridge.a2a.protocol.interfaces import interfaces
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 MEMBER = "x-dhp-source"
 WELL_KNOWN = "/.well-known/agent-card.json"

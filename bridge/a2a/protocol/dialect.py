@@ -12,10 +12,11 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 from datetime import UTC, datetime, timedelta, timezone
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from bridge.a2a.protocol.faults import ERRORS, A2AErrorRow, A2AFault, error_details, error_object
 from bridge.journal import Kind
+from bridge.jsontext import Json
 
 __all__ = [
     "AUTH_REQUIRED",
@@ -59,7 +60,6 @@ __all__ = [
     "task_id_of",
 ]
 
-Json = dict[str, Any]
 
 VERSION_HEADER = "A2A-Version"
 EXTENSIONS_HEADER = "A2A-Extensions"

@@ -27,7 +27,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 URI = "urn:dhp:a2a:durable-handoff:v1"
 CHECKPOINT = URI + "/checkpoint"

@@ -9,8 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from bridge.a2a.protocol.dialect import TASK_STATES
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 SENDS = frozenset({"message/send", "message/stream"})
 #: Methods whose parameters are the same as in 0.3, so a request does not show its dialect.

@@ -9,7 +9,7 @@ import re
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 URL_LENGTH_MAX = 4096
 _VERSION = re.compile(r"(?<![A-UW-Za-uw-z])(\d{1,9})(?:\.(\d{1,9}))?", re.ASCII)

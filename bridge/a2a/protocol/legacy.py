@@ -12,8 +12,7 @@ from typing import Any
 from bridge.a2a.protocol.dialect import OPERATIONS, V03, Operation
 from bridge.a2a.protocol.faults import ERRORS, URI_ERROR_INFO, error_of_body
 from bridge.a2a.protocol.interfaces import addresses, minor
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 EXTENSIONS_HEADER = "X-A2A-Extensions"
 

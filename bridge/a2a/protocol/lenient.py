@@ -32,9 +32,7 @@ from bridge.a2a.protocol.dialect import (
     WORKING,
     parse_timestamp,
 )
-from bridge.jsontext import write
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, write
 
 FINAL = "final"
 """The key kept on a status update that the agent flags as final although its state does not end the turn."""

@@ -12,8 +12,7 @@ from typing import Any
 
 from bridge.a2a.protocol.dialect import ROLES, TASK_STATES, UNSPECIFIED, parse_timestamp
 from bridge.a2a.protocol.faults import A2AFault
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 PAGE_SIZE_MAX = 100
 PAGE_SIZE = 50

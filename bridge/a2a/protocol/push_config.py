@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any
 
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.params import invalid, required, section
+from bridge.jsontext import Json
 from bridge.lifecycle.destination import destination
-
-Json = dict[str, Any]
 
 ID_LENGTH_MAX = 256
 SECRET_LENGTH_MAX = 8192

@@ -6,12 +6,11 @@ Query values are strings. The request shapes give their types, so that ``include
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
 from bridge.a2a.protocol.params import invalid
 from bridge.a2a.protocol.shapes import INTEGER, REQUESTS, Names
+from bridge.jsontext import Json
 
-Json = dict[str, Any]
 _FLAGS = {"true": True, "false": False}
 
 

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 from bridge.a2a.protocol.dialect import ROLES, STREAM_KINDS, TASK_STATES
 from bridge.a2a.protocol.faults import A2AFault
+from bridge.jsontext import Json
 
-Json = dict[str, Any]
 Shape = dict[str, Any]
 
 

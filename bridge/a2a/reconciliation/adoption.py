@@ -7,7 +7,7 @@ same Task as the agent's. A re-run then finds the client's earlier answers and d
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from bridge.a2a.protocol import extension
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, SUBMITTED, WORKING
@@ -19,11 +19,9 @@ from bridge.a2a.task.ids import IdMap
 from bridge.a2a.task.statuses import is_bare
 from bridge.errors import IdConflict
 from bridge.journal import Draft, Kind
-from bridge.jsontext import write
+from bridge.jsontext import Json, write
 from bridge.lifecycle.envelope import ADOPTED_KIND, digest_of_message
 from bridge.lifecycle.handoff import Handoff
-
-Json = dict[str, Any]
 
 USER, AGENT = "ROLE_USER", "ROLE_AGENT"
 

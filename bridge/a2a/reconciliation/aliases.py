@@ -10,12 +10,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
 
 from bridge.a2a.protocol.dialect import status_of
 from bridge.canonical import canonical
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 
 class PartIds:

@@ -11,12 +11,11 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Mapping
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from bridge.a2a.reconciliation.shown import ShownArtifact
 from bridge.a2a.task.content import ContentMatcher, weight
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 REPEAT_MIN = 16
 """The number of characters that must match to pair artifacts by content; shorter prefixes match by chance."""

@@ -7,8 +7,6 @@ artifact is shown under two ids, no text is shown twice, and differing text from
 
 from __future__ import annotations
 
-from typing import Any
-
 from bridge.a2a.protocol.extension import ORDER, WITHDRAWN
 from bridge.a2a.reconciliation.artifact_matcher import ArtifactMatcher
 from bridge.a2a.reconciliation.outcomes import Outcome, Rewind, Show
@@ -17,8 +15,7 @@ from bridge.a2a.reconciliation.shown import ShownArtifact, ShownOutput
 from bridge.a2a.task.artifact import changed_metadata, extended_head, head_of, same_head
 from bridge.a2a.task.content import Content, rest_of, text_of
 from bridge.a2a.task.listing import is_withdrawn
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 
 class ArtifactReconciler:

@@ -24,8 +24,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from bridge.a2a.task.content import Content, ContentPosition
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 
 @dataclass(frozen=True, slots=True)

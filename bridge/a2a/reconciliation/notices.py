@@ -7,14 +7,12 @@ Task, a status update or a reply. The sidecar adds no event and no text to the a
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, INPUT_REQUIRED, kind_of, state_of
 from bridge.a2a.protocol.extension import ASKED_AGAIN, BOUND_NOTICES, UNREAD, UNSAVED_FILES
 from bridge.a2a.reconciliation.outcomes import Finish, Outcome, Reply, Show
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 OTHER_AGENT, AGENT_RESTARTED = "other_agent", "agent_restarted"
 FORGOTTEN_TEXT = "This turn ran at an agent process that has not seen all earlier turns of its context."

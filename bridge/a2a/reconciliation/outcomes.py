@@ -13,9 +13,7 @@ from dataclasses import dataclass
 from typing import Any, assert_never
 
 from bridge.journal import Draft, Kind
-from bridge.jsontext import write
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, write
 
 
 @dataclass(frozen=True, slots=True)

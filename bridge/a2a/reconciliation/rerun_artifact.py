@@ -7,14 +7,11 @@ single event. ``artifact_reconciler`` pairs the artifacts and decides which even
 
 from __future__ import annotations
 
-from typing import Any
-
 from bridge.a2a.reconciliation.cut import CutArtifact
 from bridge.a2a.reconciliation.shown import ShownArtifact
 from bridge.a2a.task.artifact import Artifact, same_head
 from bridge.a2a.task.content import ContentMatcher
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 
 class RerunArtifact(Artifact):

@@ -12,8 +12,6 @@ needs no comparison: its events pass through.
 
 from __future__ import annotations
 
-from typing import Any
-
 from bridge.a2a.protocol.dialect import (
     COMPLETED,
     ENDS_STREAM,
@@ -43,13 +41,12 @@ from bridge.a2a.reconciliation.status_reconciler import StatusReconciler
 from bridge.a2a.reconciliation.stored_task import unstreamed
 from bridge.a2a.task.statuses import is_bare, same_message, same_status
 from bridge.a2a.turns.turn_end import INTERIM
+from bridge.jsontext import Json
 
 __all__ = [
     "Finish", "Outcome", "Receipts", "Replay", "Reply", "Rewind", "RunReconciler", "Show", "Step", "Suspend",
     "drafts",
 ]  # fmt: skip
-
-Json = dict[str, Any]
 
 
 class RunReconciler:

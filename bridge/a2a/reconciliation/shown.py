@@ -17,11 +17,9 @@ from bridge.a2a.task.artifact import Artifact
 from bridge.a2a.task.listing import is_withdrawn
 from bridge.a2a.task.statuses import is_bare, same_status
 from bridge.journal import TERMINAL, Entry, Kind
-from bridge.jsontext import parse_stored
+from bridge.jsontext import Json, parse_stored
 from bridge.lifecycle import answered
 from bridge.review import resolved_receipts
-
-Json = dict[str, Any]
 
 _UNLOADED: Json = {}
 

@@ -8,14 +8,13 @@ usual. A Task may be older than the stream, so content that it lacks is ignored.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from bridge.a2a.protocol.extension import CONTINUES
 from bridge.a2a.reconciliation.cut import CutArtifact
 from bridge.a2a.task.artifact import Artifact, changed_metadata, extended_head, head_of, same_head
 from bridge.a2a.task.content import ContentMatcher
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 
 class ArtifactState(NamedTuple):

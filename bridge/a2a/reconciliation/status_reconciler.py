@@ -7,14 +7,12 @@ no status twice. A recorded answer is replayed only for an identical question, a
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, WORKING
 from bridge.a2a.reconciliation.outcomes import Outcome, Rewind, Show
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.a2a.task.statuses import same_message, same_status
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 
 class StatusReconciler:

@@ -9,15 +9,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Sequence
-from typing import Any
 
 from bridge.a2a.protocol.dialect import COMPLETED, TERMINAL_STATES, status_of
 from bridge.a2a.task.artifact import Artifact
 from bridge.a2a.task.content import Content, same_json
 from bridge.a2a.task.statuses import same_message
 from bridge.canonical import canonical
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 _FOLDED_MEMBERS = frozenset({"id", "contextId", "status", "artifacts", "history", "metadata"})
 

@@ -11,8 +11,7 @@ from typing import Any
 
 from bridge.a2a.protocol.extension import URI
 from bridge.a2a.task.content import Content, same_json
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 _CHUNK_MEMBERS = frozenset({"artifactId", "parts", "metadata", "name", "description", "extensions"})
 _EMPTY: tuple[Any, ...] = (None, "", {}, [])

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 _NO_MEMBERS: Json = {}
 

@@ -13,13 +13,9 @@ therefore be journalled before or after it is applied, provided that the caller 
 
 from __future__ import annotations
 
-from typing import Any
-
 from bridge.a2a.protocol.dialect import SUBMITTED, UNSPECIFIED
 from bridge.a2a.task.listing import visible_artifacts
-from bridge.jsontext import write
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, write
 
 _TASK_MEMBERS = frozenset({"id", "contextId", "status", "artifacts", "history", "metadata"})
 _CHUNK_MEMBERS = frozenset({"artifactId", "parts", "metadata", "name", "description", "extensions"})

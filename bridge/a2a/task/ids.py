@@ -9,13 +9,10 @@ look-ups, whatever its size. Ids inside message text, data parts or metadata are
 
 from __future__ import annotations
 
-from typing import Any
-
 from bridge.errors import IdConflict
+from bridge.jsontext import Json
 
 __all__ = ["IdConflict", "IdMap"]
-
-Json = dict[str, Any]
 
 
 class IdMap:

@@ -6,11 +6,8 @@ artifact as withdrawn, and names the final order on the terminal status. The Tas
 
 from __future__ import annotations
 
-from typing import Any
-
 from bridge.a2a.protocol.extension import ORDER, WITHDRAWN
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 
 def is_withdrawn(artifact: Json) -> bool:

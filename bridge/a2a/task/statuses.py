@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from bridge.a2a.protocol.dialect import SUBMITTED
 from bridge.a2a.task.content import Content
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 
 def is_bare(status: Json) -> bool:

@@ -10,17 +10,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, INPUT_REQUIRED, status_of
 from bridge.a2a.task.content import text_of
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import FOLDED, advance
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle import answered
-
-Json = dict[str, Any]
 
 OPENING = "[Earlier turns of this conversation. They are done; answer only the message that follows them.]\n"
 OMITTED = "[Older turns are left out.]\n"

@@ -11,9 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from bridge.jsontext import write
-
-Json = dict[str, Any]
+from bridge.jsontext import Json, write
 
 WINDOW = 16 << 10
 """The characters of a chunk that are compared. The filter keeps no more of an artifact's beginning and old end."""

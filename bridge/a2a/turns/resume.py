@@ -15,8 +15,7 @@ from typing import Any
 
 from bridge.a2a.protocol.extension import RUN, clean, run_metadata
 from bridge.a2a.task.ids import IdMap
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 _SECTIONS = frozenset({"configuration", "metadata"})  # empty and absent are the same
 _OF_THE_ENTRY = frozenset({"id", "digest", "headers"})

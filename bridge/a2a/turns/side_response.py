@@ -7,12 +7,9 @@ the agent's tasks has ended, so an earlier terminal status or question is shown 
 
 from __future__ import annotations
 
-from typing import Any
-
 from bridge.a2a.protocol.dialect import ENDS_STREAM, WORKING, state_of, status_of, task_id_of
 from bridge.a2a.task.ids import IdMap
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 
 class SideResponse:

@@ -8,7 +8,6 @@ entry, so such an event is held back until the stream closes or falls silent, an
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from bridge.a2a.protocol.dialect import (
     ENDS_STREAM,
@@ -22,8 +21,7 @@ from bridge.a2a.protocol.dialect import (
 )
 from bridge.a2a.protocol.lenient import FINAL
 from bridge.a2a.task.statuses import same_message
-
-Json = dict[str, Any]
+from bridge.jsontext import Json
 
 INTERIM = "interim"
 """Marks a Message event that does not end the turn."""
