@@ -112,7 +112,8 @@ class Entry(NamedTuple):
     body: bytes | None
 
 
-BULK_BEGINS = (b'{"phase":"content"', b'{"phase":"files","call":0,"more":true')
+CONTENT_BEGINS = b'{"phase":"content"'
+BULK_BEGINS = (CONTENT_BEGINS, b'{"phase":"files","call":0,"more":true')
 """The beginnings of the ``call`` entries that hold the bulk of a task's files (``bridge.workspace.history``)."""
 
 

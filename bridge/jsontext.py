@@ -153,6 +153,11 @@ def objects_in(value: object) -> list[dict[str, Any]]:
     return [each for each in value if isinstance(each, dict)] if isinstance(value, list) else []
 
 
+def without_members(value: Json, *names: str) -> Json:
+    """Returns a shallow copy of an object that lacks these members."""
+    return {name: each for name, each in value.items() if name not in names}
+
+
 def _as_it_came(value: Any) -> orjson.Fragment:
     if type(value) is not LongDecimal:
         raise TypeError

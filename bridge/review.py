@@ -31,7 +31,8 @@ def open_question(attempt: int, marks: Iterable[Mark]) -> dict[str, Any] | None:
         attempt: number of the run that reported the marks.
         marks: the marks of one event.
     """
-    unsure = [{name: mark[name] for name in ("step", "key") if name in mark} for mark in marks if _unsure(mark)]
+    unknown = (mark for mark in marks if mark.get("phase") == UNKNOWN)
+    unsure = [{name: mark[name] for name in ("step", "key") if name in mark} for mark in unknown]
     if not unsure:
         return None
     detail = "An earlier run began this and left no receipt, and its agent cannot find out whether it happened."
@@ -98,7 +99,3 @@ def marks_problem(marks: object, results: Mapping[str, Any]) -> str:
 def _well_formed(mark: object) -> bool:
     phases = (INTENDED, DONE, UNKNOWN, NOT_DONE)
     return isinstance(mark, dict) and isinstance(mark.get("step"), str) and mark.get("phase") in phases
-
-
-def _unsure(mark: Mark) -> bool:
-    return mark.get("phase") == UNKNOWN

@@ -116,10 +116,8 @@ class ChildMessage(NamedTuple):
     def of(cls, path: str, headers: Mapping[str, str], body: object) -> ChildMessage | None:
         """Returns the message that a ``POST`` sends, or None if it is another request."""
         outer, bare = object_at(body), path.partition("?")[0]
-        is_rpc, rest = (
-            outer.get("jsonrpc") == "2.0" and outer.get("method") in _SEND_METHODS,
-            _SEND_PATH.search(bare),
-        )
+        is_rpc = outer.get("jsonrpc") == "2.0" and outer.get("method") in _SEND_METHODS
+        rest = _SEND_PATH.search(bare)
         params = object_at(outer, "params") if is_rpc else outer
         message, options = object_at(params, "message"), object_at(params, "configuration")
         if not (is_rpc or rest) or not isinstance(message_id := _member(message, "messageId", "message_id"), str):

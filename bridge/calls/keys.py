@@ -230,10 +230,8 @@ def describe(  # noqa: PLR0913
     is_effect = is_effect and tool not in context.read_only
     effect = _declared((target, target + bare, target + suffix), rules) if is_effect else Effect.NONE
     if target == FUNCTIONS:  # only its decorator declares a function, which gets no idempotency key
-        suffix, effect = (
-            f"#{headers[FUNCTION_HEADER]}",
-            Effect.REPEATABLE if bare == REPEATABLE_PATH else Effect.ONCE,
-        )
+        suffix = f"#{headers[FUNCTION_HEADER]}"
+        effect = Effect.REPEATABLE if bare == REPEATABLE_PATH else Effect.ONCE
     counted = _counted_headers(headers, of_model=of_model)
     credentials = [] if of_model else _credentials(headers, pairs, body)
     call = Call(

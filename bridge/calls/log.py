@@ -146,10 +146,8 @@ class CallLog:
     def _metered(self, row: CallRow, entry: Entry, body: Mapping[str, Any]) -> CallRow:
         used_in, used_out = body.get("usage") or (0, 0)
         row.tokens = (used_in, used_out) if used_in or used_out else None
-        row.cost, row.model = (
-            cost_of(body, entry.at, self._prices),
-            body.get("meter", {}).get("model") or row.model,
-        )
+        row.cost = cost_of(body, entry.at, self._prices)
+        row.model = body.get("meter", {}).get("model") or row.model
         return row
 
 

@@ -106,9 +106,8 @@ def echoed_content(call: Call, answer: Mapping[str, Any], sent: Mapping[str, str
     content_type = dict(answer["headers"]).get("content-type", "").lower()
     if "request_ids" in answer or call.api is Api.MCP_CALL:
         content = with_ids(call.api, answer.get("request_ids", ()), request_ids(call.body), content_type, content)
-    is_text = any(
-        each in content_type for each in ("json", "text/", "xml")
-    )  # other formats have lengths or checksums
+    # Other formats have lengths or checksums.
+    is_text = any(each in content_type for each in ("json", "text/", "xml"))
     for name, old in answer.get("echoed", {}).items():
         if is_text and _is_in_body(name, old, content):
             content = content.replace(old.encode("latin-1"), sent.get(name, old).encode("latin-1"))

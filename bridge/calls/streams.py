@@ -11,7 +11,7 @@ from typing import Final
 from zlib import crc32
 
 from bridge.errors import MalformedJson
-from bridge.jsontext import Json, parse
+from bridge.jsontext import Json, object_at, parse
 
 DONE: Final[Json] = {"done": True}
 """Stands for OpenAI's ``data: [DONE]``, which is not JSON. Ollama's last line has the same member."""
@@ -30,8 +30,7 @@ def decoded(text: bytes) -> object:
 
 
 def _event(text: bytes) -> Json:
-    value = decoded(text)
-    return value if isinstance(value, dict) else {}
+    return object_at(decoded(text))
 
 
 class Lines:

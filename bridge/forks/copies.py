@@ -17,7 +17,7 @@ from bridge.calls.keys import Effect
 from bridge.calls.ledger import CallPhase, step_of
 from bridge.calls.playback import Outcome, Playback, Recording
 from bridge.calls.requests import RequestWriter, StoredRequests
-from bridge.journal import Draft, Entry, Kind
+from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.envelope import MessageKey, task_id
 from bridge.review import DONE
@@ -27,7 +27,6 @@ FORK: Final = "fork"
 GAP_MAX: Final = 8
 """The search for a task's forks ends after this many unused ids, which retention may have left between them."""
 
-_CONTENT: Final = b'{"phase":"content"'
 _BEGINS: Final = (CallPhase.INTENT, CallPhase.HELD)
 _OUTCOMES: Final = (CallPhase.ANSWER, CallPhase.FAILED)
 _PAID: Final = ("usage", "meter")
@@ -66,7 +65,11 @@ class Original:
         self.shown = ShownOutput.fold(each for each in entries if each.kind is not Kind.CALL)
         playback = Playback(0)
         for entry in entries:
-            if entry.kind in (Kind.CALL, Kind.RESOLVED) and entry.body and not entry.body.startswith(_CONTENT):
+            if (
+                entry.kind in (Kind.CALL, Kind.RESOLVED)
+                and entry.body
+                and not entry.body.startswith(CONTENT_BEGINS)
+            ):
                 playback.apply(entry.seq, entry.kind, body := parse_stored(entry.body))
                 if entry.kind is Kind.CALL:
                     self.requests.apply(entry.seq, self.calls.setdefault(entry.seq, body))

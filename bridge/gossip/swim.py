@@ -15,8 +15,7 @@ Gossip serves routing and early failure detection. Only voters decide ownership.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
 
 from bridge.gossip.anti_entropy import AntiEntropy
 from bridge.gossip.effect import Effect
@@ -156,7 +155,7 @@ class Gossip:
         ]
         if sender != self.me.name and (message.kind is Kind.PING or not self.me.left):
             self.members.record_contact(sender, now_ms)
-            self._HANDLERS[message.kind](self, message, now_ms, rng)
+            self._handle(message, now_ms, rng)
             back = before is State.DEAD and self.members.state(sender) is State.ALIVE
             if back or (message.more and any(new_flags)):
                 # Compare tables at once after a partition heals, or if the peer's answer was truncated.
@@ -254,54 +253,37 @@ class Gossip:
 
     # Message handlers.
 
-    def _on_ping(self, message: Message, _now_ms: int, _rng: SplitMix64) -> None:
-        # A sender that still carries an accusation against this member has missed its newest status.
-        accused = any(name == self.me.name for name, _ in message.updates.accused)
-        self._outbox.send(
-            Kind.ACK, message.sender, Updates((self.me,)) if accused else NO_UPDATES, seq=message.seq
-        )
+    def _handle(self, message: Message, now_ms: int, rng: SplitMix64) -> None:
+        sender, seq = message.sender, message.seq
+        match message.kind:
+            case Kind.PING:
+                # A sender that still carries an accusation against this member has missed its newest status.
+                accused = any(name == self.me.name for name, _ in message.updates.accused)
+                self._outbox.send(Kind.ACK, sender, Updates((self.me,)) if accused else NO_UPDATES, seq=seq)
+            case Kind.ACK:
+                self._on_ack(sender, seq)
+            case Kind.ASK:
+                due_ms = now_ms + message.wait_ms * NACK_AT_PERCENT // 100
+                if self._relays.register(self._outbox.next_seq, Relay(sender, seq, message.target, due_ms)):
+                    self._outbox.ping(message.target)
+            case Kind.NACK:
+                if self._prober.on_nack(sender, seq):
+                    self._probe_moved(now_ms, rng)
+            case Kind.SYNC:
+                if (digests := self._anti_entropy.digests(message)) is not None:
+                    self._outbox.enqueue(digests)
+            case Kind.DIGESTS:
+                self._outbox.enqueue(self._anti_entropy.offer(message, rng))
+            case Kind.OFFER:
+                self._outbox.enqueue(self._anti_entropy.answer(message))
+            case _:
+                pass  # TELL and ANSWER carry only updates, which ``receive`` has already merged
 
-    def _on_ack(self, message: Message, _now_ms: int, _rng: SplitMix64) -> None:
-        if self._prober.on_ack(message.sender, message.seq):
+    def _on_ack(self, sender: str, seq: int) -> None:
+        if self._prober.on_ack(sender, seq):
             self._state.health.change(-1)
-        if (relay := self._relays.on_ack(message.sender, message.seq)) is not None:
+        if (relay := self._relays.on_ack(sender, seq)) is not None:
             self._outbox.send(Kind.ACK, relay.requester, seq=relay.seq)
-
-    def _on_ping_request(self, message: Message, now_ms: int, _rng: SplitMix64) -> None:
-        due_ms = now_ms + message.wait_ms * NACK_AT_PERCENT // 100
-        if self._relays.register(
-            self._outbox.next_seq, Relay(message.sender, message.seq, message.target, due_ms)
-        ):
-            self._outbox.ping(message.target)
-
-    def _on_nack(self, message: Message, now_ms: int, rng: SplitMix64) -> None:
-        if self._prober.on_nack(message.sender, message.seq):
-            self._probe_moved(now_ms, rng)
-
-    def _on_updates(self, message: Message, _now_ms: int, _rng: SplitMix64) -> None:
-        """Does nothing: the message carried only updates, which ``receive`` has already merged."""
-
-    def _on_sync(self, message: Message, _now_ms: int, _rng: SplitMix64) -> None:
-        if (digests := self._anti_entropy.digests(message)) is not None:
-            self._outbox.enqueue(digests)
-
-    def _on_digests(self, message: Message, _now_ms: int, rng: SplitMix64) -> None:
-        self._outbox.enqueue(self._anti_entropy.offer(message, rng))
-
-    def _on_offer(self, message: Message, _now_ms: int, _rng: SplitMix64) -> None:
-        self._outbox.enqueue(self._anti_entropy.answer(message))
-
-    _HANDLERS: Final[Mapping[Kind, Callable[[Gossip, Message, int, SplitMix64], None]]] = {
-        Kind.PING: _on_ping,
-        Kind.ACK: _on_ack,
-        Kind.ASK: _on_ping_request,
-        Kind.NACK: _on_nack,
-        Kind.TELL: _on_updates,
-        Kind.SYNC: _on_sync,
-        Kind.DIGESTS: _on_digests,
-        Kind.OFFER: _on_offer,
-        Kind.ANSWER: _on_updates,
-    }
 
     def _done(self) -> list[Effect]:
         out, self._state.effects = self._state.effects, []

@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from bridge.calls.ledger import WORKSPACE, CallPhase
 from bridge.errors import MalformedJson
-from bridge.journal import Entry, Kind
+from bridge.journal import CONTENT_BEGINS, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.workspace.tree import Changes, Node, Tree, changed, from_row, to_row
 
@@ -36,7 +36,6 @@ with nearly the same files have nearly the same entries, which a store keeps onc
 MODEL, TOOL, READ = "model", "tool", "read"
 """The roles of calls. Only a tool, which is an effect that is no model call, is expected to change files."""
 
-_CONTENT_BEGINS: Final = b'{"phase":"content"'
 _DATA_BEGINS: Final = b',"data":"'
 _SAMPLE_BYTES: Final = 2048
 _TREES_KEPT: Final = 4
@@ -197,7 +196,7 @@ class History:
         """
         if text is None or kind not in (Kind.CALL, Kind.RESOLVED, Kind.BOUND, Kind.INPUT):
             return
-        is_content = text.startswith(_CONTENT_BEGINS)
+        is_content = text.startswith(CONTENT_BEGINS)
         body = parse_stored(text[: text.index(_DATA_BEGINS)] + b"}" if is_content else text)
         phase = body.get("phase")
         if kind is Kind.CALL and "reset" in body:

@@ -22,7 +22,7 @@ from bridge.a2a.protocol import extension, legacy
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.interfaces import Interface, addresses, interfaces, minor
 from bridge.a2a.protocol.routes import ANY_PATH
-from bridge.jsontext import Json
+from bridge.jsontext import Json, object_at, without_members
 
 WELL_KNOWN = "/.well-known/agent-card.json"
 
@@ -79,8 +79,8 @@ def rewrite(
     base = public_url.rstrip("/")
     every = interfaces(card)
     supported = SERVED_INTERFACES | GRPC if grpc else SERVED_INTERFACES
-    served_interfaces = [each for each in every if (each.binding, each.version) in supported]
-    dropped = tuple(each for each in every if (each.binding, each.version) not in supported)
+    served_interfaces = [each for each in every if each.dialect in supported]
+    dropped = tuple(each for each in every if each.dialect not in supported)
     rpc, rest = (_paths(base, served_interfaces, binding) for binding in ("JSONRPC", "HTTP+JSON"))
     older = frozenset(each.binding for each in served_interfaces if each.version == V03)
     tenants: dict[tuple[str, str], str] = {}
@@ -162,12 +162,10 @@ def _rewrite_interfaces(card: Json, base: str, grpc: str, served_interfaces: lis
         return _format_grpc_address(grpc, url, base) if binding == "GRPC" else public_url_of(base, url)
 
     def interface(each: Interface, version: str) -> Json:
-        tenant = {"tenant": each.tenant} if each.tenant else {}
-        url = led(each.url, each.binding)
-        return {"url": url, "protocolBinding": each.binding, "protocolVersion": version, **tenant}
+        return each._replace(url=led(each.url, each.binding), version=version).to_json()
 
-    served = {name: value for name, value in card.items() if name not in _LEGACY}
-    served_pairs = {(each.binding, each.version) for each in served_interfaces}
+    served = without_members(card, *_LEGACY)
+    served_pairs = {each.dialect for each in served_interfaces}
     served |= legacy.members_of(card, led, served_pairs)
     served["supportedInterfaces"] = [
         {**each, "url": led(each["url"], each.get("protocolBinding"))}
@@ -183,7 +181,7 @@ def _rewrite_interfaces(card: Json, base: str, grpc: str, served_interfaces: lis
 
 
 def _has_capabilities(capabilities: Any) -> bool:
-    declared = capabilities if isinstance(capabilities, dict) else {}
+    declared = object_at(capabilities)
     listed = declared.get("extensions")
     has_extension = _all_objects(listed) and any(each.get("uri") == extension.URI for each in listed)
     return declared.get("streaming") is True and has_extension
@@ -191,7 +189,7 @@ def _has_capabilities(capabilities: Any) -> bool:
 
 def _add_capabilities(capabilities: Any) -> Json:
     """Adds the durability extension and streaming to the capabilities. Agents that cannot stream are polled."""
-    declared = dict(capabilities) if isinstance(capabilities, dict) else {}
+    declared = dict(object_at(capabilities))
     declared["streaming"] = True
     present = declared.get("extensions")
     others = [each for each in present if each.get("uri") != extension.URI] if _all_objects(present) else []

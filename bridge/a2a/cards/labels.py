@@ -13,7 +13,7 @@ from urllib.parse import urljoin
 
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.interfaces import Interface, interfaces, minor
-from bridge.jsontext import Json, objects_in
+from bridge.jsontext import Json, object_at, objects_in, without_members
 
 JSONRPC, HTTP_JSON, GRPC = "JSONRPC", "HTTP+JSON", "GRPC"
 
@@ -56,7 +56,7 @@ def normalise(card: Json, base: str) -> Json:
             [found.get("preferredTransport")], found["url"], guess=True
         )
         found["protocolVersion"] = _supported_version(found.get("protocolVersion"), V10 if listed else V03)
-    return card if found == card else _without_signatures(found)
+    return card if found == card else without_members(found, "signatures")  # they no longer match
 
 
 def needs_probe(card: Json, normalised: Json) -> bool:
@@ -79,13 +79,13 @@ def add_interface(card: Json, working: Interface, *, preferred: bool) -> Json:
         return card
     listed = objects_in(card.get("supportedInterfaces"))
     present = interfaces({"supportedInterfaces": listed})
-    added = [_entry(each) for each in (*declared, working) if each not in present]
+    added = [each.to_json() for each in (*declared, working) if each not in present]
     found = {**card, "supportedInterfaces": [*listed, *added]}
     transport = card.get("preferredTransport") or JSONRPC
     if preferred and card.get("url") == working.url and transport != working.binding:
         others = [*objects_in(card.get("additionalInterfaces")), {"url": working.url, "transport": transport}]
         found |= {"preferredTransport": working.binding, "additionalInterfaces": others}
-    return _without_signatures(found)
+    return without_members(found, "signatures")
 
 
 def _relabel(card: Json, base: str, *, guess: bool) -> Json:
@@ -159,10 +159,7 @@ def _absolute(url: str, base: str) -> str:
 
 def _endpoint_hint(holder: Json) -> str:
     """Returns the address from one of the non-standard members that cards without ``url`` use, or ""."""
-    endpoints = holder.get("endpoints")
-    endpoint_urls = (
-        [endpoints.get(name) for name in ("a2a", "jsonrpc", "rpc")] if isinstance(endpoints, dict) else []
-    )
+    endpoint_urls = [object_at(holder, "endpoints").get(name) for name in ("a2a", "jsonrpc", "rpc")]
     hints = (*endpoint_urls, holder.get("endpoint"), holder.get("serviceEndpoint"))
     return next((each for each in hints if isinstance(each, str)), "")
 
@@ -190,13 +187,3 @@ def _supported_version(version: Any, default: str) -> Any:
     if intended in (V10, V03):
         return version
     return V10 if intended.startswith("1.") else default
-
-
-def _entry(interface: Interface) -> Json:
-    entry = {"url": interface.url, "protocolBinding": interface.binding, "protocolVersion": interface.version}
-    return {**entry, "tenant": interface.tenant} if interface.tenant else entry
-
-
-def _without_signatures(card: Json) -> Json:
-    """Removes the signatures, which no longer match a changed card."""
-    return {name: value for name, value in card.items() if name != "signatures"}

@@ -6,9 +6,8 @@ A card that serves 0.3 clients carries both versions' members side by side, as t
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
 
-from bridge.jsontext import Json, objects_in
+from bridge.jsontext import Json, object_at, objects_in, without_members
 
 _REQUIREMENTS = ("securityRequirements", "security")  # in 1.0 and in 0.3
 
@@ -46,11 +45,11 @@ class CardSecurity:
         declaration = self.scheme.current | (self.scheme.legacy if legacy else {})
         # Each requirement is an alternative, and a client must satisfy all the schemes in one of them.
         older = objects_in(card.get("security"))
-        newer = [_object(each.get("schemes")) for each in objects_in(card.get("securityRequirements"))]
+        newer = [object_at(each, "schemes") for each in objects_in(card.get("securityRequirements"))]
         newer = newer or [{key: {"list": scopes} for key, scopes in each.items()} for each in older]
         return {
             **card,
-            "securitySchemes": _object(card.get("securitySchemes")) | {name: declaration},
+            "securitySchemes": object_at(card, "securitySchemes") | {name: declaration},
             "securityRequirements": [{"schemes": each | {name: {}}} for each in newer or [{}]],
             **({"security": [each | {name: []} for each in older or [{}]]} if legacy else {}),
         }
@@ -76,14 +75,6 @@ def proxy_header(header: str) -> Scheme:
 
 
 def _without_security(card: Json) -> Json:
-    bare = _without(card, ("securitySchemes", *_REQUIREMENTS))
+    bare = without_members(card, "securitySchemes", *_REQUIREMENTS)
     skills = objects_in(card.get("skills"))
-    return bare | {"skills": [_without(each, _REQUIREMENTS) for each in skills]} if skills else bare
-
-
-def _without(value: Json, names: tuple[str, ...]) -> Json:
-    return {name: each for name, each in value.items() if name not in names}
-
-
-def _object(value: Any) -> Json:
-    return value if isinstance(value, dict) else {}
+    return bare | {"skills": [without_members(each, *_REQUIREMENTS) for each in skills]} if skills else bare

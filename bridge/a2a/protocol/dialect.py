@@ -14,52 +14,9 @@ from collections.abc import Collection
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Literal, NamedTuple
 
-from bridge.a2a.protocol.faults import ERRORS, A2AErrorRow, A2AFault, error_details, error_object
+from bridge.a2a.protocol.faults import ERRORS, A2AErrorRow, A2AFault, error_details, error_object  # noqa: F401
 from bridge.journal import Kind
 from bridge.jsontext import Json
-
-__all__ = [
-    "AUTH_REQUIRED",
-    "CANCELED",
-    "COMPLETED",
-    "ENDS_STREAM",
-    "ERRORS",
-    "EXTENSIONS_HEADER",
-    "FAILED",
-    "INPUT_REQUIRED",
-    "INTERRUPTED",
-    "OPERATIONS",
-    "REJECTED",
-    "ROLES",
-    "STREAM_KINDS",
-    "SUBMITTED",
-    "TASK_STATES",
-    "TERMINAL_KIND",
-    "TERMINAL_STATES",
-    "UNSPECIFIED",
-    "V03",
-    "V10",
-    "VERSION_HEADER",
-    "WORKING",
-    "A2AErrorRow",
-    "A2AFault",
-    "Json",
-    "Operation",
-    "OperationKind",
-    "body_of",
-    "context_id_of",
-    "effective_version",
-    "ends_stream",
-    "error_details",
-    "error_object",
-    "kind_of",
-    "message_of",
-    "parse_timestamp",
-    "state_of",
-    "status_of",
-    "task_id_of",
-]
-
 
 VERSION_HEADER = "A2A-Version"
 EXTENSIONS_HEADER = "A2A-Extensions"
@@ -146,6 +103,8 @@ ENDS_STREAM: frozenset[str] = TERMINAL_STATES | {INPUT_REQUIRED}
 
 #: The members of StreamResponse; an object has exactly one of them.
 STREAM_KINDS: tuple[str, ...] = ("artifactUpdate", "statusUpdate", "task", "message")
+#: The members of Part that hold its content; a part has at most one of them.
+PART_KINDS: tuple[str, ...] = ("text", "raw", "url", "data")
 
 
 _VERSION = re.compile(r"(\d{1,4})\.(\d{1,4})(?:\.\d+)?\Z", re.ASCII)
@@ -214,6 +173,11 @@ def state_of(event: Json) -> str | None:
     """Returns an event's task state; None for artifacts and messages, UNSPECIFIED if the status has none."""
     status = status_of(event)
     return None if status is None else status.get("state") or UNSPECIFIED
+
+
+def status_event(task: str, context: str, status: Json) -> Json:
+    """Returns the StreamResponse that announces a task's status."""
+    return {"statusUpdate": {"taskId": task, "contextId": context, "status": status}}
 
 
 def ends_stream(event: Json) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from bridge.errors import BridgeError
+from bridge.jsontext import object_at, objects_in
 
 URI_ERROR_INFO = "type.googleapis.com/google.rpc.ErrorInfo"
 URI_BAD_REQUEST = "type.googleapis.com/google.rpc.BadRequest"
@@ -115,19 +116,16 @@ def error_details(name: str, metadata: dict[str, Any] | None = None) -> list[dic
         name: key into ``ERRORS``.
         metadata: for ErrorInfo; ``errors: [{field, message}]`` of InvalidParams also becomes a BadRequest.
     """
-    details: list[dict[str, Any]] = [
-        {
-            "@type": URI_ERROR_INFO,
-            "reason": ERRORS[name].reason,
-            "domain": ERROR_DOMAIN,
-            "metadata": metadata or {},
-        }
-    ]
+    details = [_error_info(ERRORS[name].reason, metadata or {})]
     fields = metadata.get("errors") if metadata and name == "InvalidParams" else None
     if fields:
         violations = [{"field": each["field"], "description": each["message"]} for each in fields]
         details.append({"@type": URI_BAD_REQUEST, "fieldViolations": violations})
     return details
+
+
+def _error_info(reason: str, metadata: dict[str, Any]) -> dict[str, Any]:
+    return {"@type": URI_ERROR_INFO, "reason": reason, "domain": ERROR_DOMAIN, "metadata": metadata}
 
 
 def error_object(name: str, message: str | None = None, metadata: dict[str, Any] | None = None) -> dict[str, Any]:
@@ -153,8 +151,7 @@ def refusal_object(status: int, message: str, challenge: str = "") -> dict[str, 
         message: human-readable text.
         challenge: the value of ``WWW-Authenticate``.
     """
-    metadata = {"challenge": challenge} if challenge else {}
-    info = {"@type": URI_ERROR_INFO, "reason": REFUSALS[status], "domain": ERROR_DOMAIN, "metadata": metadata}
+    info = _error_info(REFUSALS[status], {"challenge": challenge} if challenge else {})
     return {"code": ERRORS["Internal"].jsonrpc, "message": message, "data": [info]}
 
 
@@ -193,7 +190,7 @@ def status_object(error: dict[str, Any]) -> dict[str, Any]:
     """
     name = name_of(error["code"])
     row, data = ERRORS[name], error.get("data")
-    details = [each for each in data if isinstance(each, dict)] if isinstance(data, list) else []
+    details = objects_in(data)
     if not any(each.get("@type") == URI_ERROR_INFO for each in details):
         (info,) = error_details(name)
         details = [info | {"metadata": data} if isinstance(data, dict) else info, *details]
@@ -227,12 +224,8 @@ def error_of_status(status: str, message: str, details: list[dict[str, Any]]) ->
 
 def error_of_body(value: Any) -> dict[str, Any] | None:
     """Inverts ``status_object``. Returns None if the body is not a Status or matches no A2A error."""
-    error = value.get("error") if isinstance(value, dict) else None
-    if not isinstance(error, dict):
-        return None
-    found = error.get("details")
-    listed = found if isinstance(found, list) else []
-    details = [each for each in listed if isinstance(each, dict) and isinstance(each.get("reason", ""), str)]
+    error = object_at(value, "error")
+    details = [each for each in objects_in(error.get("details")) if isinstance(each.get("reason", ""), str)]
     return error_of_status(str(error.get("status")), str(error.get("message") or ""), details)
 
 

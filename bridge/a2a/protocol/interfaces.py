@@ -9,7 +9,7 @@ import re
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from bridge.jsontext import Json
+from bridge.jsontext import Json, objects_in
 
 URL_LENGTH_MAX = 4096
 _VERSION = re.compile(r"(?<![A-UW-Za-uw-z])(\d{1,9})(?:\.(\d{1,9}))?", re.ASCII)
@@ -29,6 +29,16 @@ class Interface(NamedTuple):
     binding: str
     version: str
     tenant: str = ""
+
+    @property
+    def dialect(self) -> tuple[str, str]:
+        """The binding and the version."""
+        return self.binding, self.version
+
+    def to_json(self) -> Json:
+        """Returns the entry for a card's ``supportedInterfaces``."""
+        entry = {"url": self.url, "protocolBinding": self.binding, "protocolVersion": self.version}
+        return {**entry, "tenant": self.tenant} if self.tenant else entry
 
 
 def interfaces(card: Json) -> list[Interface]:
@@ -58,9 +68,7 @@ def interfaces(card: Json) -> list[Interface]:
 
 def addresses(value: Any, binding: str) -> list[Json]:
     """Returns the valid addresses in a list. ``binding`` is the name of the member that holds the binding."""
-    if not isinstance(value, list):
-        return []
-    return [each for each in value if isinstance(each, dict) and _is_address(each, binding)]
+    return [each for each in objects_in(value) if _is_address(each, binding)]
 
 
 def _is_address(value: Json, binding: str) -> bool:

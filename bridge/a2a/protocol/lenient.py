@@ -25,6 +25,7 @@ from bridge.a2a.protocol.dialect import (
     COMPLETED,
     ENDS_STREAM,
     FAILED,
+    PART_KINDS,
     ROLES,
     SUBMITTED,
     TASK_STATES,
@@ -75,7 +76,6 @@ _STATES = {
     **dict.fromkeys(("pending", "queued"), SUBMITTED),
     "cancelled": CANCELED,
 }
-_CONTENTS = ("text", "raw", "url", "data")
 _FILE_MEMBERS = {
     **dict.fromkeys(("bytes", "filewithbytes", "data", "raw"), "raw"),
     **dict.fromkeys(("uri", "filewithuri", "url"), "url"),
@@ -350,7 +350,7 @@ def _parts(part: Any, layout: Layout) -> list[Json]:
         return _parts(part["root"], layout)
     original = {**part}
     _flatten(part, layout)
-    contents = {name: part.pop(name) for name in _CONTENTS if name in part}
+    contents = {name: part.pop(name) for name in PART_KINDS if name in part}
     non_empty = {name: each for name, each in contents.items() if each not in (None, "", {})}
     non_empty = non_empty or next(
         ({name: each} for name, each in contents.items() if each is not None or name == "data"), {}

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from bridge.a2a.protocol.dialect import ROLES, TASK_STATES, UNSPECIFIED, parse_timestamp
+from bridge.a2a.protocol.dialect import PART_KINDS, ROLES, TASK_STATES, UNSPECIFIED, parse_timestamp
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.jsontext import Json
 
@@ -18,7 +18,7 @@ PAGE_SIZE_MAX = 100
 PAGE_SIZE = 50
 _INT32_MAX = 2**31 - 1
 _REQUIRED = "Field is required."
-_PART_KINDS = ("text", "raw", "url", "data")
+_TYPE_NAMES = {bool: "a boolean", int: "a number", float: "a number", str: "a string", list: "a list"}
 
 
 def invalid(field: str, message: str) -> A2AFault:
@@ -186,23 +186,13 @@ def _missing_in_message(message: Json) -> list[tuple[str, str]]:
         missing.append(("message.parts", f"{_REQUIRED} (a list with at least one part)"))
     else:
         missing += [
-            (f"message.parts[{at}]", "must be an object with one of " + ", ".join(_PART_KINDS))
+            (f"message.parts[{at}]", "must be an object with one of " + ", ".join(PART_KINDS))
             for at, part in enumerate(parts)
-            if not isinstance(part, dict) or sum(part.get(kind) is not None for kind in _PART_KINDS) > 1
+            if not isinstance(part, dict) or sum(part.get(kind) is not None for kind in PART_KINDS) > 1
         ]
     return missing
 
 
 def _name(value: Any) -> str:
     """Returns the name of a JSON value's type for error messages. Never called with null."""
-    match value:
-        case bool():
-            return "a boolean"
-        case int() | float():
-            return "a number"
-        case str():
-            return "a string"
-        case list():
-            return "a list"
-        case _:
-            return "an object"
+    return next((name for kind, name in _TYPE_NAMES.items() if isinstance(value, kind)), "an object")

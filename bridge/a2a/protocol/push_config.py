@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.params import invalid, required, section
-from bridge.jsontext import Json
+from bridge.jsontext import Json, object_at, objects_in, without_members
 from bridge.lifecycle.destination import destination
 
 ID_LENGTH_MAX = 256
@@ -27,8 +27,7 @@ _OLDER = ("pushNotificationConfig", "push_notification_config", "pushNotificatio
 
 def supports_push(card: Json | None) -> bool:
     """Whether an agent's card declares push notifications."""
-    capabilities = (card or {}).get("capabilities")
-    return isinstance(capabilities, dict) and capabilities.get("pushNotifications") is True
+    return object_at(card, "capabilities").get("pushNotifications") is True
 
 
 def not_offered() -> A2AFault:
@@ -47,7 +46,7 @@ def split_push_config(configuration: Json) -> tuple[Json | None, Json]:
     A webhook under a 0.3 name is dropped. It has no meaning in 1.0, but as an unknown member it would be
     journalled with its secrets.
     """
-    rest = {name: value for name, value in configuration.items() if name != _INLINE and name not in _OLDER}
+    rest = without_members(configuration, _INLINE, *_OLDER)
     return configuration.get(_INLINE), rest
 
 
@@ -97,9 +96,9 @@ def of_agent(listed: Json, task: str) -> dict[str, Json]:
         listed: one page, with ``configs``. Invalid entries are skipped.
         task: the default id for a configuration that has none.
     """
-    found, configs = {}, listed.get("configs")
-    for each in configs if isinstance(configs, list) else ():
-        config = each.get("pushNotificationConfig", each) if isinstance(each, dict) else None
+    found = {}
+    for each in objects_in(listed.get("configs")):
+        config = each.get("pushNotificationConfig", each)
         if isinstance(config, dict) and isinstance(config.get("url"), str):
             shown = found[str(config.get("id") or task)] = {"url": config["url"]}
             match config.get("authentication"):
@@ -133,10 +132,7 @@ def answer(config: Json, id_: str, task: str) -> Json:
         id_: its id.
         task: the public task id.
     """
-    shown = {name: value for name, value in config.items() if name not in _INTERNAL_FIELDS} | {
-        "id": id_,
-        "taskId": task,
-    }
+    shown = without_members(config, *_INTERNAL_FIELDS) | {"id": id_, "taskId": task}
     if "authentication" in shown:
         shown["authentication"] = {"scheme": shown["authentication"]["scheme"]}
     return shown

@@ -29,16 +29,11 @@ def params_of_query(operation: str, pairs: Iterable[tuple[str, str]]) -> Json:
     for name, text in pairs:
         kind = shape.get(name)
         if kind is bool:
-            params[name] = _flag(name, text)
+            if text.lower() not in _FLAGS:
+                raise invalid(name, "must be true or false")
+            params[name] = _FLAGS[text.lower()]
         elif type(kind) is Names and text.isascii() and text.isdecimal() and len(text) < 10:
             params[name] = int(text)
         elif kind is str or kind is INTEGER or type(kind) is Names:
             params[name] = text
     return params
-
-
-def _flag(name: str, text: str) -> bool:
-    flag = _FLAGS.get(text.lower())
-    if flag is None:
-        raise invalid(name, "must be true or false")
-    return flag

@@ -14,8 +14,9 @@ from __future__ import annotations
 import re
 from typing import Any, NamedTuple
 
-from bridge.a2a.protocol.dialect import ROLES, STREAM_KINDS, TASK_STATES
+from bridge.a2a.protocol.dialect import PART_KINDS, ROLES, STREAM_KINDS, TASK_STATES
 from bridge.a2a.protocol.faults import A2AFault
+from bridge.a2a.protocol.params import invalid
 from bridge.jsontext import Json
 
 Shape = dict[str, Any]
@@ -142,7 +143,6 @@ REQUESTS: dict[str, Shape] = {
     "GetExtendedAgentCard": {"tenant": str},
 }
 
-_CONTENTS = ("text", "raw", "url", "data")
 _INT32 = range(-(2**31), 2**31)
 _TYPE_NAMES: dict[Any, str] = {
     str: "a string",
@@ -179,10 +179,7 @@ def normalise_request(operation: str, params: Json) -> Json:
     try:
         _normalise(params, REQUESTS[operation])
     except _WrongType as error:
-        detail = f"{error.where}: {error.reason}"
-        raise A2AFault(
-            "InvalidParams", detail, {"errors": [{"field": error.where, "message": error.reason}]}
-        ) from None
+        raise invalid(error.where, error.reason) from None
     return params
 
 
@@ -231,8 +228,8 @@ def _normalise(value: Json, shape: Shape) -> None:
     if odd is not None:
         for name in odd:
             _settle_odd(value, name, shape)
-    if shape is PART and len(value) > 1 and sum(name in value for name in _CONTENTS) > 1:
-        raise _WrongType("", f"has more than one of {', '.join(_CONTENTS)}")
+    if shape is PART and len(value) > 1 and sum(name in value for name in PART_KINDS) > 1:
+        raise _WrongType("", f"has more than one of {', '.join(PART_KINDS)}")
 
 
 def _settle_each(name: str, members: list[Any], shape: Shape) -> None:

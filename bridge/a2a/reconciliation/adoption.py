@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from bridge.a2a.protocol import extension
-from bridge.a2a.protocol.dialect import INPUT_REQUIRED, SUBMITTED, WORKING
+from bridge.a2a.protocol.dialect import INPUT_REQUIRED, SUBMITTED, WORKING, status_event
 from bridge.a2a.protocol.shapes import normalise_task
 from bridge.a2a.reconciliation.outcomes import drafts
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
@@ -72,9 +72,9 @@ def adopt_task(task_id: str, task: Json, endpoint: str) -> AdoptedTask:
             run.shown.apply(Kind.INPUT, body)
             entries += [Draft(Kind.INPUT, write(body)), later_bound]
         else:
-            entries += drafts(run.receive(_update(task_id, context, {"state": state, "message": message})))
+            entries += drafts(run.receive(status_event(task_id, context, {"state": state, "message": message})))
     if later or not is_bare(status):
-        entries += drafts(run.receive(_update(task_id, context, status)))
+        entries += drafts(run.receive(status_event(task_id, context, status)))
     return AdoptedTask(first, context, entries)
 
 
@@ -87,21 +87,12 @@ def adopted_from(handoff: Handoff) -> str:
 def _is_complete_history(history: Sequence[Json]) -> bool:
     """Whether a history starts with a client message, and every message has a known role and a unique id."""
     ids = {each.get("messageId") for each in history}
+    has_unique_ids = None not in ids and len(ids) == len(history)
     roles_known = all(each.get("role") in (USER, AGENT) for each in history)
-    return (
-        bool(history)
-        and history[0].get("role") == USER
-        and roles_known
-        and None not in ids
-        and len(ids) == len(history)
-    )
+    return bool(history) and history[0].get("role") == USER and roles_known and has_unique_ids
 
 
 def _turns(messages: Sequence[Json]) -> list[tuple[Json, str]]:
     """Pairs each message with a task state. A message that precedes a client message counts as a question."""
     answered = {at - 1 for at, each in enumerate(messages) if each["role"] == USER}
     return [(each, INPUT_REQUIRED if at in answered else WORKING) for at, each in enumerate(messages)]
-
-
-def _update(task: str, context: str, status: Json) -> Json:
-    return {"statusUpdate": {"taskId": task, "contextId": context, "status": status}}

@@ -19,7 +19,7 @@ Questions are numbered in the order in which they were asked.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -78,12 +78,9 @@ class Cut:
 class _Shown(Protocol):
     """The part of ``ShownOutput`` that a position refers to."""
 
-    @property
-    def artifacts(self) -> Mapping[str, Any]: ...
-    @property
-    def questions(self) -> Sequence[object]: ...
-    @property
-    def statuses(self) -> Sequence[object]: ...
+    artifacts: dict[str, Any]
+    questions: list[Any]
+    statuses: list[Json]
 
 
 def read_cut(shown: _Shown, state: Any, receipts: Sequence[Any], position: Json) -> Cut:

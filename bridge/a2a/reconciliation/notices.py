@@ -85,7 +85,8 @@ class Notices:
         An old answer is replayed only for an identical question. Each answer that the re-run has not used accounts
         for one reworded question; further questions count as new.
         """
-        if run.fresh or not any(isinstance(each, Show) and _is_question(each.event) for each in outcomes):
+        states = (state_of(each.event) for each in outcomes if isinstance(each, Show))
+        if run.fresh or INPUT_REQUIRED not in states:
             return False
         questions = run.shown.questions
         numbers = [int(number) for number in self._all.get(ASKED_AGAIN, {}).get("questions", ())]
@@ -117,7 +118,3 @@ def describe_restored(notice: Json) -> str:
     if notice.get("truncated"):
         text += "; older turns were left out"
     return f"{text}; replay fell back to transcript: {notice['fallback']}" if "fallback" in notice else text
-
-
-def _is_question(event: Json) -> bool:
-    return state_of(event) == INPUT_REQUIRED

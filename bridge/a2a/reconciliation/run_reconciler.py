@@ -20,6 +20,7 @@ from bridge.a2a.protocol.dialect import (
     TERMINAL_KIND,
     WORKING,
     state_of,
+    status_event,
 )
 from bridge.a2a.protocol.extension import NO_MARKS, Marks
 from bridge.a2a.reconciliation.artifact_reconciler import ArtifactReconciler
@@ -368,8 +369,7 @@ class RunReconciler:
         )
 
     def _status_event(self, status: Json) -> Json:
-        ids = {"taskId": self.shown.task_id, "contextId": self.shown.context_id}
-        return {"statusUpdate": {**ids, "status": status}}
+        return status_event(self.shown.task_id, self.shown.context_id, status)
 
     def _emit(self, outcome: Show | Step | Receipts | Finish | Reply) -> list[Outcome]:
         self.shown.apply_outcome(outcome)

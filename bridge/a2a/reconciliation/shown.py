@@ -8,6 +8,7 @@ the same state, so a restarted sidecar rebuilds exactly the state of its predece
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from typing import Any
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, INPUT_REQUIRED, TERMINAL_STATES, WORKING
@@ -42,6 +43,7 @@ class ShownArtifact(Artifact):
         self.was_withdrawn = False
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Question:
     """A shown status that asks the client for input.
 
@@ -49,13 +51,11 @@ class Question:
         answer: body of the ``input`` entry that answered it.
     """
 
-    __slots__ = ("answer", "status")
-
-    def __init__(self, status: Json) -> None:
-        self.status = status
-        self.answer: Json | None = None
+    status: Json
+    answer: Json | None = None
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class ShownOutput:
     """The output of one task that clients have been shown.
 
@@ -85,54 +85,28 @@ class ShownOutput:
         unloaded: ``unload`` has dropped content, which only ``reload`` brings back.
     """
 
-    __slots__ = (
-        "artifacts",
-        "base",
-        "begun",
-        "context_id",
-        "cut",
-        "earlier_questions",
-        "finished",
-        "from_turn",
-        "inputs",
-        "message_ids",
-        "open",
-        "own",
-        "questions",
-        "receipts",
-        "replies",
-        "run_showed_status",
-        "status",
-        "statuses",
-        "task_id",
-        "turn_start",
-        "unasked",
-        "unloaded",
-    )
-
-    def __init__(self) -> None:
-        self.begun = False
-        self.task_id = ""
-        self.context_id = ""
-        self.artifacts: dict[str, ShownArtifact] = {}
-        self.statuses: list[Json] = []
-        self.status: Json | None = None
-        self.questions: list[Question] = []
-        self.open = False
-        self.inputs: list[Json] = []
-        self.unasked: list[Json] = []
-        self.message_ids: set[str] = set()
-        self.cut: Cut | None = None
-        self.base: Cut | None = None
-        self.turn_start: Cut | None = None
-        self.from_turn = False
-        self.own: dict[str, str] = {}
-        self.earlier_questions = 0
-        self.run_showed_status = False
-        self.receipts: list[Any] = []
-        self.replies: list[Json] = []
-        self.finished: Kind | None = None
-        self.unloaded = False
+    begun: bool = False
+    task_id: str = ""
+    context_id: str = ""
+    artifacts: dict[str, ShownArtifact] = field(default_factory=dict)
+    statuses: list[Json] = field(default_factory=list)
+    status: Json | None = None
+    questions: list[Question] = field(default_factory=list)
+    open: bool = False
+    inputs: list[Json] = field(default_factory=list)
+    unasked: list[Json] = field(default_factory=list)
+    message_ids: set[str] = field(default_factory=set)
+    cut: Cut | None = None
+    base: Cut | None = None
+    turn_start: Cut | None = None
+    from_turn: bool = False
+    own: dict[str, str] = field(default_factory=dict)
+    earlier_questions: int = 0
+    run_showed_status: bool = False
+    receipts: list[Any] = field(default_factory=list)
+    replies: list[Json] = field(default_factory=list)
+    finished: Kind | None = None
+    unloaded: bool = False
 
     @classmethod
     def fold(cls, entries: Iterable[Entry]) -> ShownOutput:
@@ -249,8 +223,7 @@ class ShownOutput:
 
         Returns:
             The body of the ``input`` entry. None if there is no question, it is unanswered, or the answer is
-            already
-            in the agent's history.
+            already in the agent's history.
         """
         question = self.questions[-1] if self.questions else None
         if question is None or question.answer is None or question.status is not self.status:

@@ -29,18 +29,6 @@ class StatusReconciler:
             lost.
     """
 
-    __slots__ = (
-        "_cursor",
-        "_fresh",
-        "_last",
-        "_message_ids",
-        "_shown",
-        "_used_questions",
-        "_walked",
-        "open_question",
-        "pending",
-    )
-
     def __init__(self, shown: ShownOutput, *, fresh: bool) -> None:
         self._shown = shown
         self._fresh = fresh
@@ -147,8 +135,7 @@ class StatusReconciler:
 
         Returns:
             True if it is the open question that clients see; the run waits at it. False if the earlier run
-            continued
-            without an answer, so it is an ordinary repeat. None if it must be shown.
+            continued without an answer, so it is an ordinary repeat. None if it must be shown.
         """
         if not self._repeats(status):
             return None

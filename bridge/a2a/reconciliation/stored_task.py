@@ -11,13 +11,12 @@ from collections import deque
 from collections.abc import Collection, Sequence
 
 from bridge.a2a.protocol.dialect import COMPLETED, TERMINAL_STATES, status_of
+from bridge.a2a.protocol.shapes import TASK
 from bridge.a2a.task.artifact import Artifact
-from bridge.a2a.task.content import Content, same_json
+from bridge.a2a.task.content import Content, changed_members
 from bridge.a2a.task.statuses import same_message
 from bridge.canonical import canonical
-from bridge.jsontext import Json
-
-_FOLDED_MEMBERS = frozenset({"id", "contextId", "status", "artifacts", "history", "metadata"})
+from bridge.jsontext import Json, without_members
 
 
 def unstreamed(stored: Sequence[Json], streamed: Collection[Artifact]) -> list[Json]:
@@ -77,14 +76,10 @@ def patch_for(shown: Json, stored: Json, inherited: Collection[str] = ()) -> Jso
     patch = {
         "history": _merged_history(shown.get("history") or [], history, inherited),
         "message": None if own or not ended else (stored.get("status") or {}).get("message"),
-        "metadata": _changed_members(shown.get("metadata") or {}, stored.get("metadata") or {}),
-        "members": _changed_members(shown, {name: stored[name] for name in stored if name not in _FOLDED_MEMBERS}),
+        "metadata": changed_members(shown.get("metadata") or {}, stored.get("metadata") or {}),
+        "members": changed_members(shown, without_members(stored, *TASK)),
     }
     return {name: value for name, value in patch.items() if value}
-
-
-def _changed_members(old: Json, new: Json) -> Json:
-    return {name: value for name, value in new.items() if name not in old or not same_json(old[name], value)}
 
 
 def _merged_history(shown: Sequence[Json], stored: Sequence[Json], inherited: Collection[str]) -> list[int | Json]:

@@ -10,10 +10,10 @@ from __future__ import annotations
 from typing import Any
 
 from bridge.a2a.protocol.extension import URI
-from bridge.a2a.task.content import Content, same_json
+from bridge.a2a.protocol.shapes import ARTIFACT
+from bridge.a2a.task.content import Content, changed_members, same_json
 from bridge.jsontext import Json
 
-_CHUNK_MEMBERS = frozenset({"artifactId", "parts", "metadata", "name", "description", "extensions"})
 _EMPTY: tuple[Any, ...] = (None, "", {}, [])
 
 
@@ -55,7 +55,7 @@ class Artifact:
         if last:
             self.closed = True
         for name in chunk:
-            if name == "metadata" or name not in _CHUNK_MEMBERS:
+            if name == "metadata" or name not in ARTIFACT:
                 self.head = extended_head(self.head, chunk)
                 return
 
@@ -67,7 +67,7 @@ def head_of(artifact: Json) -> Json:
 
 def extended_head(head: Json, chunk: Json) -> Json:
     """Returns the head after an appended chunk: metadata is merged, name and description are kept."""
-    extended = {**head, **{name: value for name, value in chunk.items() if name not in _CHUNK_MEMBERS}}
+    extended = {**head, **{name: value for name, value in chunk.items() if name not in ARTIFACT}}
     metadata = chunk.get("metadata")
     if metadata:
         extended["metadata"] = {**(head.get("metadata") or {}), **metadata}
@@ -84,12 +84,7 @@ def same_head(one: Json, other: Json) -> bool:
 
 def changed_metadata(head: Json, known: Json) -> Json:
     """Returns the metadata of ``head`` that is missing from ``known`` or has a different value there."""
-    metadata, known_metadata = _metadata_without_marks(head), _metadata_without_marks(known)
-    return {
-        name: value
-        for name, value in metadata.items()
-        if name not in known_metadata or not same_json(value, known_metadata[name])
-    }
+    return changed_members(_metadata_without_marks(known), _metadata_without_marks(head))
 
 
 def _visible_head(head: Json) -> Json:

@@ -50,6 +50,11 @@ def same_json(one: Any, other: Any) -> bool:
     return bool(one == other)
 
 
+def changed_members(old: Json, new: Json) -> Json:
+    """Returns the members of ``new`` that are missing from ``old`` or have a different value there."""
+    return {name: value for name, value in new.items() if name not in old or not same_json(old[name], value)}
+
+
 def text_of(part: Json) -> str | None:
     """Returns the text of a text part, or None for any other part."""
     text = part.get("text")

@@ -14,11 +14,9 @@ therefore be journalled before or after it is applied, provided that the caller 
 from __future__ import annotations
 
 from bridge.a2a.protocol.dialect import SUBMITTED, UNSPECIFIED
+from bridge.a2a.protocol.shapes import ARTIFACT, TASK
 from bridge.a2a.task.listing import visible_artifacts
 from bridge.jsontext import Json, write
-
-_TASK_MEMBERS = frozenset({"id", "contextId", "status", "artifacts", "history", "metadata"})
-_CHUNK_MEMBERS = frozenset({"artifactId", "parts", "metadata", "name", "description", "extensions"})
 
 
 class TaskFold:
@@ -196,7 +194,7 @@ class TaskFold:
     def _replace_task(self, task: Json) -> None:
         self.exists = True
         self._head = {"id": task.get("id") or "", "contextId": task.get("contextId") or ""}
-        self._other_members = {name: value for name, value in task.items() if name not in _TASK_MEMBERS}
+        self._other_members = {name: value for name, value in task.items() if name not in TASK}
         self._status = task.get("status") or {}
         self._history = [*(task.get("history") or ())]
         self._artifacts = [_copy_artifact(each) for each in task.get("artifacts") or ()]
@@ -251,5 +249,5 @@ def _extend(artifact: Json, chunk: Json) -> None:
         else:
             existing.update(metadata)
     for name in chunk:
-        if name not in _CHUNK_MEMBERS:
+        if name not in ARTIFACT:
             artifact[name] = chunk[name]

@@ -12,8 +12,6 @@ from __future__ import annotations
 from bridge.errors import IdConflict
 from bridge.jsontext import Json
 
-__all__ = ["IdConflict", "IdMap"]
-
 
 class IdMap:
     """The mapping between a task's public ids and the ids of the agent's current run.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from bridge.a2a.protocol.dialect import SUBMITTED
+from bridge.a2a.protocol.dialect import SUBMITTED, TERMINAL_KIND
 from bridge.a2a.protocol.extension import BOUND_NOTICES
 from bridge.a2a.task.fold import TaskFold
 from bridge.journal import Entry, Kind
@@ -19,19 +19,7 @@ from bridge.lifecycle import answered
 OF_CLIENTS = "a2a."
 """The prefix of the intent kinds that A2A clients send to agents (see ``envelope``)."""
 
-FOLDED: frozenset[Kind] = frozenset(
-    {
-        Kind.DISPATCHED,
-        Kind.INPUT,
-        Kind.ANSWERED,
-        Kind.BOUND,
-        Kind.EVENT,
-        Kind.COMPLETED,
-        Kind.FAILED,
-        Kind.CANCELED,
-        Kind.REJECTED,
-    }
-)
+FOLDED = frozenset({Kind.DISPATCHED, Kind.INPUT, Kind.ANSWERED, Kind.BOUND, Kind.EVENT, *TERMINAL_KIND.values()})
 
 
 def message_of(dispatched: dict[str, Any]) -> Any:

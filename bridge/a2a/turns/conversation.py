@@ -70,7 +70,7 @@ class TaskTurns:
     def apply(self, entry: Entry) -> None:
         """Applies the journal's next entry."""
         self.recorded = self.recorded or (entry.kind is Kind.CALL and b'"call":0,' not in (entry.body or b"")[:40])
-        if entry.body is None or (entry.kind not in FOLDED and entry.kind is not Kind.ANSWERED):
+        if entry.body is None or entry.kind not in FOLDED:
             return
         body = parse_stored(entry.body)
         if entry.kind is Kind.DISPATCHED:

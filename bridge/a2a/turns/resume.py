@@ -15,7 +15,7 @@ from typing import Any
 
 from bridge.a2a.protocol.extension import RUN, clean, run_metadata
 from bridge.a2a.task.ids import IdMap
-from bridge.jsontext import Json
+from bridge.jsontext import Json, without_members
 
 _SECTIONS = frozenset({"configuration", "metadata"})  # empty and absent are the same
 _OF_THE_ENTRY = frozenset({"id", "digest", "headers"})
@@ -130,9 +130,9 @@ def delivered(task: Json, statuses: int) -> Json:
 
 
 def _params(source: Json, ids: IdMap, attempt: Attempt, progress: Progress | None) -> Json:
-    wanted = {name: value for name, value in source.items() if name not in _OF_THE_ENTRY}
+    wanted = without_members(source, *_OF_THE_ENTRY)
     fields = clean({name: value for name, value in wanted.items() if value or name not in _SECTIONS})
-    message = {name: value for name, value in fields["message"].items() if name not in {"taskId", "contextId"}}
+    message = without_members(fields["message"], "taskId", "contextId")
     if context := ids.agent_context or ids.public_context:
         message["contextId"] = context
     ids.references_to_agent(message)
@@ -140,10 +140,7 @@ def _params(source: Json, ids: IdMap, attempt: Attempt, progress: Progress | Non
         run = run_metadata(attempt.number, attempt.fence, ids.public_task, _resume(progress))
         message["metadata"] = {**(message.get("metadata") or {}), RUN: run}
     params = {**fields, "message": message}
-    configuration = {
-        name: value for name, value in fields.get("configuration", {}).items() if name not in _NOT_FORWARDED
-    }
-    if configuration:
+    if configuration := without_members(fields.get("configuration", {}), *_NOT_FORWARDED):
         params["configuration"] = configuration
     else:
         params.pop("configuration", None)

@@ -7,7 +7,7 @@ the agent's tasks has ended, so an earlier terminal status or question is shown 
 
 from __future__ import annotations
 
-from bridge.a2a.protocol.dialect import ENDS_STREAM, WORKING, state_of, status_of, task_id_of
+from bridge.a2a.protocol.dialect import ENDS_STREAM, WORKING, state_of, status_event, status_of, task_id_of
 from bridge.a2a.task.ids import IdMap
 from bridge.jsontext import Json
 
@@ -53,7 +53,8 @@ class SideResponse:
         self._ids.to_public(event)
         if "message" in event:
             self._ended = True
-            return {"statusUpdate": {**self._names(), "status": {"state": WORKING, "message": event["message"]}}}
+            status = {"state": WORKING, "message": event["message"]}
+            return status_event(self._run.public_task, self._run.public_context, status)
         self._ended = state_of(event) in ENDS_STREAM
         return mark_working(event)
 
@@ -61,9 +62,6 @@ class SideResponse:
         """Makes this response's task the main run. Called when the main run ends first."""
         self._run.agent_task, self._run.agent_context = self._ids.bound()
         self._is_separate_task = False
-
-    def _names(self) -> Json:
-        return {"taskId": self._run.public_task, "contextId": self._run.public_context}
 
 
 def mark_working(event: Json) -> Json:
