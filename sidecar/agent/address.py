@@ -17,7 +17,7 @@ from bridge.a2a.cards.source import WELL_KNOWN, WELL_KNOWN_OLD, digest
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.extension import URI as DURABILITY
 from bridge.a2a.protocol.interfaces import Interface, interfaces
-from bridge.jsontext import objects_in, write
+from bridge.jsontext import object_at, objects_in, write
 from sidecar.errors import ConfigError
 from sidecar.records import Json
 
@@ -158,6 +158,10 @@ class CardView:
     durable: bool
     extensions: tuple[str, ...]
 
+    def with_tenant(self, params: Json) -> Json:
+        """Adds the interface's tenant to parameters that name none."""
+        return {**params, "tenant": self.tenant} if self.tenant and "tenant" not in params else params
+
 
 def read_card(card: Any, candidates: Sequence[tuple[str, str]] = SUPPORTED_INTERFACES) -> CardView:
     """Chooses the interface to call and reads the agent's capabilities from its card.
@@ -200,8 +204,7 @@ def check_servable(card: Json) -> None:
 def _view(card: Json, interface: Interface) -> CardView:
     if interface.binding.upper() == "GRPC":
         _ = split_address(interface.url).port  # validates the port, which only gRPC takes from the card
-    capabilities = card.get("capabilities")
-    capabilities = capabilities if isinstance(capabilities, dict) else {}
+    capabilities = object_at(card, "capabilities")
     declared = [each.get("uri") for each in objects_in(capabilities.get("extensions"))]
     extensions = tuple(uri for uri in declared if isinstance(uri, str))
     return CardView(

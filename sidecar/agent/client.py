@@ -315,13 +315,10 @@ def gauges(wires: Collection[AgentHttpClient]) -> list[Gauge]:
         return [http.pool for http in wires if http.pool is not None]
 
     busy = "HTTP connections to the agent with a request in flight or a response not yet fully read"
+    idle = "idle HTTP connections to the agent"
     return [
         Gauge("agent_connections_in_use", busy, lambda: sum(pool.in_use for pool in pools())),
-        Gauge(
-            "agent_connections_idle",
-            "idle HTTP connections to the agent",
-            lambda: sum(pool.idle for pool in pools()),
-        ),
+        Gauge("agent_connections_idle", idle, lambda: sum(pool.idle for pool in pools())),
     ]
 
 
@@ -391,11 +388,9 @@ async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunE
 def encoding_problem(response: aiohttp.ClientResponse) -> RunEnd | None:
     """Rejects a compressed answer: it was not requested, and its size cannot be bounded during the read."""
     encoding = response.headers.get("Content-Encoding", "identity").lower()
-    return (
-        None
-        if encoding == "identity"
-        else RunEnd(EndKind.MALFORMED, f"Content-Encoding {excerpt(encoding.encode())}")
-    )
+    if encoding == "identity":
+        return None
+    return RunEnd(EndKind.MALFORMED, f"Content-Encoding {excerpt(encoding.encode())}")
 
 
 def _session(connector: aiohttp.TCPConnector, settings: AgentSettings) -> aiohttp.ClientSession:

@@ -121,17 +121,12 @@ async def undeclared_versions(
         view = read_card(card)
     except UnusableCard:
         return []
-    listed = {(each.binding, each.version) for each in interfaces(card)}
-    missing = [
-        dialect
-        for dialect in SUPPORTED_INTERFACES
-        if dialect[0] == binding and dialect not in listed and view.interface.binding != GRPC
-    ]
-    views = (
-        replace(view, interface=view.interface._replace(binding=dialect[0], version=dialect[1]))
-        for dialect in missing
-    )
-    findings = await asyncio.gather(*(probe(http, each, headers) for each in views))
+    if view.interface.binding == GRPC:
+        return []
+    listed = {each.dialect for each in interfaces(card)}
+    others = (view.interface._replace(binding=name, version=version) for name, version in SUPPORTED_INTERFACES)
+    missing = (each for each in others if each.binding == binding and each.dialect not in listed)
+    findings = await asyncio.gather(*(probe(http, replace(view, interface=each), headers) for each in missing))
     return [each.view.interface for each in findings if each.grade >= ProbeGrade.LIKELY]
 
 
@@ -163,7 +158,7 @@ def candidate_prefixes(path: str, base: str, prefix: str, public_prefix: str) ->
 async def probe(http: AgentHttpClient, view: CardView, headers: Mapping[str, str]) -> ProbeResult:
     """Probes one interface by requesting a task that does not exist."""
     task = str(uuid.uuid4())
-    params = {"id": task, "tenant": view.tenant} if view.tenant else {"id": task}
+    params = view.with_tenant({"id": task})
     binding = HttpBinding(http, view, await wire_format_for(view.interface))
     try:
         async with asyncio.timeout(http.settings.card_timeout_s):
@@ -244,6 +239,7 @@ class Endpoint:
         self._surveying = asyncio.Lock()
         self._supported: tuple[tuple[str, str], ...] = ()
         settings = http.settings
+        self._has_fixed_endpoint = bool(settings.endpoint)
         self._interfaces = [
             dialect
             for dialect in SUPPORTED_INTERFACES
@@ -260,7 +256,7 @@ class Endpoint:
     def needs_probe(self) -> bool:
         """Whether the chosen interface must be probed before the first request."""
         interface, public = self.view.interface, self._http.redirects.public_prefix
-        if interface.binding == GRPC or (len(self._interfaces) == 1 and self._http.settings.endpoint):
+        if interface.binding == GRPC or (len(self._interfaces) == 1 and self._has_fixed_endpoint):
             return False
         behind_balancer = public and is_below(urlsplit(interface.url).path, public)
         return bool(behind_balancer and not is_below(self._base, public)) or needs_probe(
@@ -311,9 +307,7 @@ class Endpoint:
                 self.survey = await survey(self._http, self._candidates(), self._shifts(), headers)
                 self._surveyed_at = time.monotonic() if self.survey.conclusive else 0.0
                 if self.survey.conclusive and not self.proven:
-                    self._supported = tuple(
-                        dict.fromkeys(_binding_and_version(each) for each in self.survey.working)
-                    )
+                    self._supported = tuple(dict.fromkeys(each.interface.dialect for each in self.survey.working))
             result = self.survey
             if result.conclusive and not self.proven:
                 if not self._has_fixed_endpoint:
@@ -352,7 +346,7 @@ class Endpoint:
         if view == self.view:
             self.proven = True
         elif self.survey is not None and view in self.survey.working and not self.proven:
-            self._supported, self.proven = (_binding_and_version(view),), True
+            self._supported, self.proven = (view.interface.dialect,), True
             self._use(view)
 
     async def offer(self, binding: str, headers: Mapping[str, str]) -> None:
@@ -363,18 +357,14 @@ class Endpoint:
         if self.view.interface.binding == GRPC or (self.proven and not binding):
             return
         working = (await self.examine(headers, keep=True)).working
-        listed = {(each.binding, each.version) for each in interfaces(self.card)}
-        for view in working:
-            if view.interface.binding == binding and _binding_and_version(view) not in listed:
-                listed.add(_binding_and_version(view))
-                self._discovered[view.interface] = False
-                if self._supported and _binding_and_version(view) not in self._supported:
-                    self._supported += (_binding_and_version(view),)
+        listed = {each.dialect for each in interfaces(self.card)}
+        for interface in (view.interface for view in working):
+            if interface.binding == binding and interface.dialect not in listed:
+                listed.add(interface.dialect)
+                self._discovered[interface] = False
+                if self._supported and interface.dialect not in self._supported:
+                    self._supported += (interface.dialect,)
                 self._publish()
-
-    @property
-    def _has_fixed_endpoint(self) -> bool:
-        return bool(self._http.settings.endpoint)
 
     def _survey_is_fresh(self) -> bool:
         return self._surveyed_at > 0 and time.monotonic() - self._surveyed_at < SURVEY_VALID_S
@@ -383,9 +373,8 @@ class Endpoint:
         """The interface that the card and the operator's overrides name."""
         settings = self._http.settings
         offered = interfaces(self.declared)
-        if not any((each.binding, each.version) in self._interfaces for each in offered) and len(
-            self._interfaces
-        ) < len(SUPPORTED_INTERFACES):
+        is_restricted = len(self._interfaces) < len(SUPPORTED_INTERFACES)
+        if is_restricted and not any(each.dialect in self._interfaces for each in offered):
             ranked = sorted(offered, key=lambda each: (each.binding != settings.binding, each.binding == GRPC))
             declared = ranked[0] if ranked else Interface(self._http.address.origin, *self._interfaces[0])
             binding, version = max(
@@ -402,9 +391,7 @@ class Endpoint:
     def _candidates(self) -> list[CardView]:
         """Each permitted HTTP binding and version at the card's addresses; the one in use comes first."""
         candidates = [dialect for dialect in self._interfaces if dialect[0] != GRPC]
-        declared = [
-            each for each in interfaces(self.declared) if (each.binding, each.version) in SUPPORTED_INTERFACES
-        ]
+        declared = [each for each in interfaces(self.declared) if each.dialect in SUPPORTED_INTERFACES]
         used = self.view.interface
         places = list({each.url: each for each in (used, *declared) if each.binding != GRPC}.values())
         others = [
@@ -441,7 +428,7 @@ class Endpoint:
         if view != self.view:
             log.warning(
                 "the agent's card says %s %s at %s, but the agent answers %s %s at %s; using that",
-                *_binding_and_version(self.view), without_queries(self.view.path), *_binding_and_version(view),
+                *self.view.interface.dialect, without_queries(self.view.path), *view.interface.dialect,
                 without_queries(view.path),
             )  # fmt: skip
             self.view = view
@@ -462,11 +449,7 @@ class Endpoint:
 
     def _card(self) -> Json:
         card = self._card_with_probed_interfaces()
-        listed = {(each.binding, each.version) for each in interfaces(card) if each.binding != GRPC}
+        listed = {each.dialect for each in interfaces(card) if each.binding != GRPC}
         # Recorded only if the card lists something that the agent does not answer in.
         supported = self._supported if listed - set(self._supported) else ()
         return attach(card, replace(self.found.source, speaks=supported))
-
-
-def _binding_and_version(view: CardView) -> tuple[str, str]:
-    return view.interface.binding, view.interface.version

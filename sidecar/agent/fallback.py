@@ -28,6 +28,7 @@ from sidecar.agent.http_binding import HttpBinding
 from sidecar.ports import AgentRun, EndKind, RunEnd
 from sidecar.records import Json
 
+_StreamRequest = tuple[str, Json, Mapping[str, str], RunEndCallback]
 _UNKNOWN_CODES = (METHOD_NOT_FOUND, VERSION_NOT_SUPPORTED, INVALID_REQUEST)
 _UNKNOWN_STATUSES = frozenset({400, 404, 405, 415, 422, 501})
 #: Agents may lack the other operations, so a rejection of those says nothing about the interface.
@@ -97,12 +98,7 @@ class FallbackBinding(Binding):
 class _FallbackRun:
     """A streamed request that starts again by an alternative if it was rejected before its first event."""
 
-    def __init__(
-        self,
-        fallback: FallbackBinding,
-        first: AgentRun,
-        request: tuple[str, Json, Mapping[str, str], RunEndCallback],
-    ) -> None:
+    def __init__(self, fallback: FallbackBinding, first: AgentRun, request: _StreamRequest) -> None:
         self.end: RunEnd | None = None
         self._fallback, self._run, self._request = fallback, first, request
 

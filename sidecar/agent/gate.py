@@ -43,7 +43,7 @@ class AgentGate:
 
     def supports_binding(self, binding: str) -> bool:
         """Returns whether the agent supports this binding in version 1.0, according to a probe or its card."""
-        offered = self.source.speaks or [(each.binding, each.version) for each in interfaces(self.card or {})]
+        offered = self.source.speaks or [each.dialect for each in interfaces(self.card or {})]
         return (binding, V10) in offered
 
     async def verify(self, binding: str, headers: Mapping[str, str]) -> None:

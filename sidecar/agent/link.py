@@ -25,6 +25,7 @@ from sidecar.agent.address import AgentAddress, CardView
 from sidecar.agent.binding import Binding
 from sidecar.agent.client import AgentHttpClient, AgentSettings, gauges
 from sidecar.agent.dialects import CARD, LIST, RECEIVERS, wire_format_for
+from sidecar.agent.endpoint import TASK_NOT_FOUND
 from sidecar.agent.fallback import FallbackBinding
 from sidecar.agent.health import AgentMonitor
 from sidecar.agent.http_binding import HttpBinding
@@ -177,13 +178,11 @@ def _is_refused(end: RunEnd) -> bool:
 # The agent link.
 
 
-_NOT_FOUND = -32001
 _NOT_CANCELABLE = -32002
-_NO_OPERATION = {-32004, -32601}
 _NO_ROUTE = {405, 501}
 _INVALID_REQUEST = {-32700, -32600, -32602, -32005, -32008, -32009}
 _NOT_IMPLEMENTED = re.compile(r"(?i)not ?implemented")
-_NO_RECEIVERS = {_NOT_FOUND, -32003, *_NO_OPERATION}
+_NO_RECEIVERS = {TASK_NOT_FOUND, -32003, *_UNSUPPORTED_CODES}
 _CARDS_MAX = 8
 _PAGES_MAX = 20
 
@@ -229,15 +228,13 @@ class HttpAgentLink(AgentMonitor):
         """
         view, task_headers = await self._present(), TaskHeaders.wrap(headers)
         if view is None:
-            return self._refused_run()
-        binding, params = await self._binding(view), _with_tenant(view, params)
+            return EndedRun(RunEnd(EndKind.REFUSED, self.reason))
+        binding, params = await self._binding(view), view.with_tenant(params)
         tenant = params.get("tenant") or ""
 
         def send() -> AgentRun:
-            first = binding.call(
-                "SendMessage", _with_tenant(view, unary or _not_waiting(view, params)), task_headers
-            )
-            return self._poll(view, first, task_headers, tenant)
+            request = view.with_tenant(unary or _not_waiting(view, params))
+            return self._poll(view, binding.call("SendMessage", request, task_headers), task_headers, tenant)
 
         if not view.streaming or (
             unary is not None and not self._streams.serves_blocking_calls(durable=view.durable)
@@ -269,8 +266,8 @@ class HttpAgentLink(AgentMonitor):
         """Follows a live run, starting with its current Task."""
         view, task_headers = await self._present(), TaskHeaders.wrap(headers)
         if view is None:
-            return self._refused_run()
-        binding, params = await self._binding(view), _with_tenant(view, _task_params(agent_task, tenant))
+            return EndedRun(RunEnd(EndKind.REFUSED, self.reason))
+        binding, params = await self._binding(view), view.with_tenant(_task_params(agent_task, tenant))
         if view.streaming:
             return binding.stream("SubscribeToTask", params, task_headers, self.on_run_end)
         return self._poll(view, binding.call("GetTask", params, task_headers), task_headers, tenant)
@@ -285,7 +282,7 @@ class HttpAgentLink(AgentMonitor):
             AgentTimeout: no answer within the call timeout.
             AgentError: any other failure.
         """
-        return await self._call("GetTask", _task_params(agent_task, tenant), headers, {_NOT_FOUND})
+        return await self._call("GetTask", _task_params(agent_task, tenant), headers, {TASK_NOT_FOUND})
 
     async def cancel(
         self,
@@ -297,7 +294,7 @@ class HttpAgentLink(AgentMonitor):
     ) -> Json | None:
         """Cancels a task. Returns None if it is unknown or not cancelable. Raises the errors of ``get``."""
         params = _task_params(agent_task, tenant) | ({"metadata": metadata} if metadata else {})
-        return await self._call("CancelTask", params, headers, {_NOT_FOUND, _NOT_CANCELABLE})
+        return await self._call("CancelTask", params, headers, {TASK_NOT_FOUND, _NOT_CANCELABLE})
 
     async def listeners(self, min_age_s: float = 0) -> frozenset[object]:
         """Returns the processes that listen at the agent's port; see ``ports.AgentLink``."""
@@ -335,8 +332,7 @@ class HttpAgentLink(AgentMonitor):
             RpcError: the agent refuses the request.
             AgentError: the agent gives no usable answer.
         """
-        view = await self._present()
-        if view is None:
+        if (view := await self._present()) is None:
             raise AgentUnavailable(self.reason)
         answer = await self._call_with_timeout(view, CARD, {"tenant": tenant} if tenant else {}, headers)
         if not isinstance(answer, RunEnd):
@@ -436,9 +432,6 @@ class HttpAgentLink(AgentMonitor):
 
         return PollRun(first, get_task, interval, self.on_run_end)
 
-    def _refused_run(self) -> AgentRun:
-        return EndedRun(RunEnd(EndKind.REFUSED, self.reason))
-
     async def call(self, method: str, params: Json, headers: Mapping[str, str] | None) -> Json | RunEnd:
         """Calls a unary operation that is safe to retry, and returns its result or its failure.
 
@@ -446,8 +439,7 @@ class HttpAgentLink(AgentMonitor):
             AgentUnavailable: the agent's card has never been read.
             AgentTimeout: no answer within the call timeout.
         """
-        view = await self._present()
-        if view is None:
+        if (view := await self._present()) is None:
             raise AgentUnavailable(self.reason)
         headers = TaskHeaders.wrap(headers)
         answer = await self._call_with_timeout(view, method, params, headers)
@@ -473,7 +465,7 @@ class HttpAgentLink(AgentMonitor):
         status = f" {answer.status}" if answer.status else ""
         kind = AgentRefuses if answer.refuses_caller else AgentBusy if answer.busy else AgentError
         if kind is AgentError and (
-            answer.error.get("code") in _NO_OPERATION if answer.error else answer.status in _NO_ROUTE
+            answer.error.get("code") in _UNSUPPORTED_CODES if answer.error else answer.status in _NO_ROUTE
         ):
             kind = AgentLacksOperation
             if method == "GetTask":
@@ -495,7 +487,7 @@ class HttpAgentLink(AgentMonitor):
         try:
             async with self._deadlines.timeout_for(key):
                 binding = await self._binding(view)
-                return await binding.call(method, _with_tenant(view, params), headers)
+                return await binding.call(method, view.with_tenant(params), headers)
         except TimeoutError:
             raise AgentTimeout(f"the agent did not answer {method} within {limit:g} s") from None
 
@@ -507,11 +499,6 @@ def _is_rejection(end: RunEnd) -> bool:
     return (
         end.error.get("code") in _INVALID_REQUEST if end.error else 400 <= end.status < 500 and end.status != 408
     )
-
-
-def _with_tenant(view: CardView, params: Json) -> Json:
-    """Adds the interface's tenant to parameters that name none."""
-    return {**params, "tenant": view.tenant} if view.tenant and "tenant" not in params else params
 
 
 def _not_waiting(view: CardView, params: Json) -> Json:

@@ -25,6 +25,7 @@ from sidecar.records import Json
 from sidecar.resources import memory
 
 PendingCall = Coroutine[Any, Any, Json | RunEnd]
+_UNUSABLE = "the answer is neither a Task with an id nor a Message"
 _GROWTH = 1.5
 _BACKOFF_MAX_S = 30.0
 """While other work waits for memory, polls pause for a second for each MiB of the Task, up to this long."""
@@ -59,8 +60,8 @@ class PollRun(Run):
                 event = answer if is_event(answer) else {"task": answer}
                 if not last_digest and "task" in event:
                     _complete_if_stateless(event["task"])
-                if problem := _problem(event):
-                    self._ended = RunEnd(EndKind.MALFORMED, problem)
+                if not _is_usable(event):
+                    self._ended = RunEnd(EndKind.MALFORMED, _UNUSABLE)
                     return
                 # The consumer rewrites the event's ids in place, so read everything needed before the yield.
                 ends, text, task = ends_stream(event), write(event), event.get("task", {}).get("id", "")
@@ -106,14 +107,10 @@ def _complete_if_stateless(task: Json) -> None:
         task["status"] = {**status, "state": COMPLETED}
 
 
-def _problem(event: Json) -> str:
-    """Returns why an answer is unusable, or "" if it is usable."""
-    if "message" in event:
-        return ""
+def _is_usable(event: Json) -> bool:
+    """Whether an answer is a Message, or a Task that can be polled or needs no polling."""
     task = event.get("task")
-    if not isinstance(task, dict) or not (task.get("id") or ends_stream(event)):
-        return "the answer is neither a Task with an id nor a Message"
-    return ""
+    return "message" in event or (isinstance(task, dict) and bool(task.get("id") or ends_stream(event)))
 
 
 def _while_polled(end: RunEnd) -> RunEnd:

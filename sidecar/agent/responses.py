@@ -36,7 +36,6 @@ FAULTS = (
 
 CONNECTION_REFUSED = "connection refused by"
 _NEVER_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
-_KINDS = frozenset(STREAM_KINDS)
 _EXCERPT_BYTES = 200
 _INTERNAL = -32603
 
@@ -130,9 +129,6 @@ def rpc_error(frame: Json) -> Json | None:
 
 def is_event(result: Json) -> bool:
     """Returns whether a result is a StreamResponse: exactly one event member is set, and it is an object."""
-    if len(result) == 1:
-        for kind, body in result.items():
-            return kind in _KINDS and type(body) is dict
     known = [result[kind] for kind in STREAM_KINDS if result.get(kind) is not None]
     return len(known) == 1 and type(known[0]) is dict
 

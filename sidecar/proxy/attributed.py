@@ -194,10 +194,8 @@ class AttributedCall:
         is_unreadable = encoding in ("br", "zstd") and encoding not in sent.get("accept-encoding", "")
         if changed != plain or is_unreadable:
             headers, content = without(headers, "content-encoding"), changed
-        if self._request.method != "HEAD" and answer["status"] not in (
-            HTTPStatus.NO_CONTENT,
-            HTTPStatus.NOT_MODIFIED,
-        ):
+        has_body = answer["status"] not in (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
+        if has_body and self._request.method != "HEAD":
             headers.append(("content-length", str(len(content))))
         return Response(answer["status"], [*headers, ("dhp-replayed", "true")], single_chunk(content))
 
@@ -309,10 +307,8 @@ class AttributedCall:
         if config.stores_requests:
             data = request.body
             if call.body is None:
-                data = (
-                    decoded(data, self._headers.get("content-encoding", ""), config.front.request_bytes_max)
-                    or data
-                )
+                encoding = self._headers.get("content-encoding", "")
+                data = decoded(data, encoding, config.front.request_bytes_max) or data
             stored = self._run.requests.redacted(call, request.path, self._headers, data)
             limits = config.record.answer_bytes_max, config.journal.task_bytes_max
             members["request"] = self._journal.request_member(stored, *limits)

@@ -279,10 +279,8 @@ class Attribution:
                     if entry.kind is Kind.BOUND and bound.get("endpoint") == self._agent.endpoint:
                         token, agent_task = token_of_run(row.task, handoff.attempts), bound["task"]
             if agent_task and token not in runs.active and token not in runs.ended:
-                headers, tenant = (
-                    StoredHeaders(self._credentials, handoff).headers(),
-                    handoff.dispatched["key"]["tenant"],
-                )
+                headers = StoredHeaders(self._credentials, handoff).headers()
+                tenant = handoff.dispatched["key"]["tenant"]
                 runs.add_zombie(Zombie(row.task, token, messages_of(handoff), agent_task, headers, tenant))
 
 

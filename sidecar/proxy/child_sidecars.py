@@ -21,6 +21,7 @@ from bridge.calls.streams import decoded as parsed
 from sidecar.proxy.capture import EVENT_STREAM, Chunks
 from sidecar.proxy.messages import Request, Response, Send, UpstreamFailed, with_header
 from sidecar.runtime.runs import Run
+from sidecar.util.background import backoff
 from sidecar.util.caches import BoundedDict
 
 RESUME_HEADER = "last-event-id"
@@ -79,9 +80,9 @@ class ChildSidecars:
 
         All calls to a server share one wait, so that those to a wrong address soon fail at once.
         """
-        server, was_cut, pause_s = urlsplit(probe.url).netloc, False, POLL_FIRST_S
+        server, was_cut = urlsplit(probe.url).netloc, False
         async with AsyncExitStack() as stack:
-            while True:
+            for pause_s in backoff(POLL_FIRST_S, POLL_MAX_S / 4):
                 try:
                     response = await stack.enter_async_context(send(probe))
                 except UpstreamFailed as error:
@@ -96,7 +97,6 @@ class ChildSidecars:
                     yield response
                     return
                 await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, POLL_MAX_S / 4)
 
     def remember(self, url: str, group: str, probed_at: float = float("-inf")) -> None:
         """Notes an address's group. Without the time of a probe, it counts only while the address is silent."""
@@ -134,7 +134,7 @@ class SidecarRequest:
         self._sidecars, self._group, self._send, self._run = sidecars, group, send, run
         self._streams, self._has_failed, self._is_last_try = streams, False, False
         self._head: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
-        self._deadline, self._pause_s = float("inf"), POLL_FIRST_S
+        self._deadline, self._pauses = float("inf"), backoff(POLL_FIRST_S, POLL_MAX_S)
         self._last_id = -1
 
     @asynccontextmanager
@@ -160,12 +160,8 @@ class SidecarRequest:
         while self._run.is_wanted and time.monotonic() < self._deadline:
             if (group := await self._sidecars.group_at(request, self._send, is_fresh=True)) is not None:
                 return group == self._group
-            await self._pause()
+            await asyncio.sleep(next(self._pauses))
         return False
-
-    async def _pause(self) -> None:
-        await asyncio.sleep(self._pause_s)
-        self._pause_s = min(2 * self._pause_s, POLL_MAX_S)
 
     async def _next(self, chunks: Chunks) -> bytes:
         while (piece := await chunks.next(KEEP_ALIVE_S)) is None:
@@ -190,7 +186,7 @@ class SidecarRequest:
                 was_sent = True
             except UpstreamFailed as error:
                 was_sent, self._has_failed = was_sent or error.sent, True
-                await self._pause()
+                await asyncio.sleep(next(self._pauses))
                 if self._is_last_try or not await self.await_sidecar(request):
                     raise UpstreamFailed(str(error), sent=was_sent) from None
             else:
@@ -225,7 +221,7 @@ class SidecarRequest:
             number = int(found[1]) if is_stream and (found := _EVENT_ID.search(piece)) else None
             if piece and (number is None or number > delivered):
                 self._last_id = self._last_id if number is None else number
-                self._deadline, self._pause_s = float("inf"), POLL_FIRST_S
+                self._deadline, self._pauses = float("inf"), backoff(POLL_FIRST_S, POLL_MAX_S)
                 self._is_last_try |= not (is_stream and self._streams) and bool(piece.strip())
                 yield piece
 

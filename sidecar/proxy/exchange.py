@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 
@@ -29,7 +29,7 @@ from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFaile
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.runs import CALL_WAIT_S, POLL_S
-from sidecar.util.background import spawn
+from sidecar.util.background import spawn, wait_for_event
 
 LOOK_AHEAD_S = 0.05
 """How long bytes that may complete an answer wait for its end, so that one commit covers both."""
@@ -152,9 +152,8 @@ class Exchange:
             if status in (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND) and not self._is_resumable:
                 self._note(Outcome.FAILED, {"status": status})
                 raise SessionLost
-            response = replace(
-                response, headers=without(response.headers, SESSION_HEADER)
-            )  # the client would adopt it
+            # The client would adopt this session.
+            response = replace(response, headers=without(response.headers, SESSION_HEADER))
         key_in_use = self._in_doubt or recording.effect is Effect.IDEMPOTENT
         if (outcome := outcome_of(call.api, status, key_may_be_in_use=key_in_use)) is not Outcome.ANSWERED:
             if not (self._is_resumable and self._park()):  # the client may try to resume again
@@ -391,8 +390,7 @@ class Exchange:
                 if parked:
                     deadline = min(deadline, time.monotonic() + CALL_WAIT_S)
                     await self._resume(with_header(resuming, RESUME_HEADER, parked[-1][2]), send)
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._settled.wait(), RESUME_PAUSE_S if parked else POLL_S)
+                await wait_for_event(self._settled, RESUME_PAUSE_S if parked else POLL_S)
         finally:
             self._run.in_flight.discard(self._settled)
             for key in [key for key, each in resumable.items() if each is self]:

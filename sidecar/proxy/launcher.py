@@ -135,10 +135,7 @@ def _fetch_options(local: RecordOptions) -> _ActiveOptions | None:
         connection.request("GET", "/")
         found = json.load(connection.getresponse())["record"]
         directory = local.directory or found["directory"]  # another container may mount it elsewhere
-        listed = {
-            "routes": found["routes"],
-            "hosts": found["hosts"],
-            "except_hosts": found.get("except_hosts", ""),
-        }
-        return _ActiveOptions(replace(local, directory=directory, **listed), found.get("fingerprints"))
+        routes, hosts, excepted = found["routes"], found["hosts"], found.get("except_hosts", "")
+        record = replace(local, directory=directory, routes=routes, hosts=hosts, except_hosts=excepted)
+        return _ActiveOptions(record, found.get("fingerprints"))
     return None

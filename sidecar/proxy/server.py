@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl
 
 import h11
 
+from bridge.calls.headers import SESSION_HEADER
 from bridge.jsontext import write
 from sidecar import hook
 from sidecar.config import Config
@@ -30,7 +31,7 @@ from sidecar.proxy.envelope import TRUST_HEADER, Envelope
 from sidecar.proxy.functions import FunctionCall
 from sidecar.proxy.messages import FUNCTION_TOKEN, Recorder, Request, Response, Send, UpstreamFailed, forward
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, Routes, refuse_web_pages, split_target
-from sidecar.proxy.stdio import SESSION_HEADER, StdioServers
+from sidecar.proxy.stdio import StdioServers
 from sidecar.proxy.tunnels import Tunnels, UnprotectedWarnings
 from sidecar.proxy.uploads import read_body
 from sidecar.proxy.upstream import UpstreamClient
@@ -261,10 +262,8 @@ class _Session:
 
     def _proxied(self, origin: Origin, path: str, envelope: Envelope) -> Destination:
         self._require_secret(HTTPStatus.PROXY_AUTHENTICATION_REQUIRED)
-        destination, host = (
-            self._routes.proxied(origin, path, may_pass=self._admitted),
-            envelope.by_name.get("host"),
-        )
+        destination = self._routes.proxied(origin, path, may_pass=self._admitted)
+        host = envelope.by_name.get("host")
         if self._admitted:
             envelope.trust = envelope.by_name.get(TRUST_HEADER, "")
             if host and not envelope.names(origin) and host != f"127.0.0.1:{self._routes.port}":

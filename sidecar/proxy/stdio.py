@@ -25,6 +25,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
+from bridge.calls.headers import SESSION_HEADER
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder, Request, Response, UpstreamFailed, single_chunk
 from sidecar.records import Json
@@ -33,7 +34,6 @@ from sidecar.util.background import cancel_and_wait, spawn
 
 log = logging.getLogger(__name__)
 
-SESSION_HEADER = "mcp-session-id"
 POLL_S = 0.5
 RECONNECT_S = 2.0
 """After the sidecar's start, the relays of an agent under ``exec`` get this long to connect again."""
@@ -151,11 +151,8 @@ class StdioServers:
             relay.name = json.loads(line)
         elif kind == b"i":
             greeting = json.loads(line)
-            relay.name, relay.identity, relay.tasks = (
-                greeting["name"],
-                greeting["identity"],
-                set(greeting["tasks"]),
-            )
+            relay.name, relay.identity = greeting["name"], greeting["identity"]
+            relay.tasks = set(greeting["tasks"])
             for message in greeting["listings"]:
                 call = _Call(relay, {**message, "id": self._new_id()}, silent=True)
                 relay.listings.append(self._begin(relay, self._answer(call, _encoded(call.message), {})))
