@@ -61,11 +61,6 @@ class HeldClaim:
     lease_s: float
     effects: dict[str, Effect] = field(default_factory=dict)
 
-    @property
-    def live(self) -> bool:
-        """Whether the context can still write, as far as this process knows."""
-        return not self.context.hold.end_reason and self.context.hold.work.handoff.terminal is None
-
 
 class Leases:
     """The claims of one service. Thread-safe; the requests for one handoff run one at a time.
@@ -165,7 +160,7 @@ class Leases:
                         return position
             finally:
                 self._renew(handoff, fence)
-                if (claim := self._claims.get(handoff)) is not None and not claim.live:
+                if (claim := self._claims.get(handoff)) is not None and not claim.context.hold.live:
                     del self._claims[handoff]
         message = f"handoff {handoff[:12]}: other processes keep writing to it"
         raise StoreUnavailable(message, "send the request again")
@@ -177,7 +172,7 @@ class Leases:
         if self._closed.is_set():
             raise StoreUnavailable("the worker service has stopped", "use another sidecar, or try again")
         claim = self._claims.get(handoff)
-        if claim is None or claim.fence != fence or not claim.live:
+        if claim is None or claim.fence != fence or not claim.context.hold.live:
             work = self._store.take_fold(task_of_work(handoff))
             if request in work.requests:
                 return self._earlier_result(work, request)

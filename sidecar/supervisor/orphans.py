@@ -16,7 +16,7 @@ from bridge.lifecycle.work import Work
 from sidecar.records import Json
 from sidecar.worker import Store
 from sidecar.worker.approval import expire, is_reserved_for_requester
-from sidecar.worker.fences import claim_and_append
+from sidecar.worker.fences import claim_and_append, claimed_draft
 from sidecar.worker.journal import DEADLINE, used_up
 from sidecar.worker.validation import has_passed
 
@@ -82,7 +82,9 @@ def settle_orphan(store: Store, task: str, by: str) -> Finding | None:
         draft = Draft(Kind.ORPHANED, write({**details, "by": by}))
     else:
         return _finding(work, ORPHANED, _orphan_reason(store, work))
-    if not _write_entry(store, work, draft, gone or "released", by):
+    # Keep the worker as the recorded owner, not the supervisor that found it dead.
+    claimed = claimed_draft(folded, folded.owner or by, gone or "released")
+    if not claim_and_append(store.voter, folded, [claimed, draft]):
         return None
     finding = _finding(work, DEAD_LETTER if cap else ORPHANED, details)
     return finding._replace(seq=finding.seq + 2)
@@ -106,10 +108,3 @@ def _finding(work: Work, event: str, details: Json) -> Finding:
     deadline = work.intent["contract"]["deadline"]
     seq = folded.tip.seq
     return Finding(event, folded.handoff_id, work.intent["kind"], folded.owner, reason, detail, seq, deadline)
-
-
-def _write_entry(store: Store, work: Work, draft: Draft, reason: str, by: str) -> bool:
-    folded = work.handoff
-    # Keep the worker as the recorded owner, not the supervisor that found it dead.
-    claimed = {"owner": folded.owner or by, "attempt": folded.attempts, "reason": reason}
-    return claim_and_append(store.voter, folded, [Draft(Kind.CLAIMED, write(claimed)), draft])

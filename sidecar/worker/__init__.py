@@ -27,115 +27,66 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from sidecar.errors import (
-        ApprovalDenied,
-        BadInput,
-        BudgetExhausted,
-        CapabilityDenied,
-        Ended,
-        Fenced,
-        Held,
-        NotNow,
-        ResultRejected,
-        SidecarError,
-        StoreError,
-        UnknownHandoff,
-        WorkError,
-    )
-    from sidecar.worker.adapters import Adapter, FileEffect, HttpEffect, SqlEffect
-    from sidecar.worker.agent_approval import Approvals
-    from sidecar.worker.approval import approve, deny
-    from sidecar.worker.card import declare_durable
-    from sidecar.worker.claims import claim, recover
-    from sidecar.worker.context import TaskContext
-    from sidecar.worker.decorator import recorded
-    from sidecar.worker.durable import DurableRun, durable_run
-    from sidecar.worker.errors import (
-        ApprovalRequired,
-        BudgetExceeded,
-        DHPError,
-        FencingError,
-        LeaseLost,
-        OversizePayload,
-        OwnershipError,
-        OwnershipLost,
-        StateError,
-        TamperError,
-        TransportError,
-        ValidationError,
-    )
-    from sidecar.worker.intents import dispatch
-    from sidecar.worker.ledger import NOT_DONE, NoReceipt, RunInfo, UnknownOutcome
-    from sidecar.worker.net import DHPConfig, NetShipper, TransportServer
-    from sidecar.worker.queries import Status, export, last_checkpoint, status
-    from sidecar.worker.runner import Runner3
-    from sidecar.worker.store import Store
-    from sidecar.worker.transfer import receive, resume
-    from sidecar.worker.transport import transport_ingest, transport_ship_checkpoint, transport_ship_envelope
-    from sidecar.worker.voter import StoreBackend, Voter
-
-__all__ = [
-    "NOT_DONE",
-    "Adapter",
-    "ApprovalDenied",
-    "ApprovalRequired",
-    "Approvals",
-    "BadInput",
-    "BudgetExceeded",
-    "BudgetExhausted",
-    "CapabilityDenied",
-    "DHPConfig",
-    "DHPError",
-    "DurableRun",
-    "Ended",
-    "Fenced",
-    "FencingError",
-    "FileEffect",
-    "Held",
-    "HttpEffect",
-    "LeaseLost",
-    "NetShipper",
-    "NoReceipt",
-    "NotNow",
-    "OversizePayload",
-    "OwnershipError",
-    "OwnershipLost",
-    "ResultRejected",
-    "RunInfo",
-    "Runner3",
-    "SidecarError",
-    "SqlEffect",
-    "StateError",
-    "Status",
-    "Store",
-    "StoreBackend",
-    "StoreError",
-    "TamperError",
-    "TaskContext",
-    "TransportError",
-    "TransportServer",
-    "UnknownHandoff",
-    "UnknownOutcome",
-    "ValidationError",
-    "Voter",
-    "WorkError",
-    "approve",
-    "claim",
-    "declare_durable",
-    "deny",
-    "dispatch",
-    "durable_run",
-    "export",
-    "last_checkpoint",
-    "receive",
-    "recorded",
-    "recover",
-    "resume",
-    "status",
-    "transport_ingest",
-    "transport_ship_checkpoint",
-    "transport_ship_envelope",
-]
+    from sidecar.errors import ApprovalDenied as ApprovalDenied
+    from sidecar.errors import BadInput as BadInput
+    from sidecar.errors import BudgetExhausted as BudgetExhausted
+    from sidecar.errors import CapabilityDenied as CapabilityDenied
+    from sidecar.errors import Ended as Ended
+    from sidecar.errors import Fenced as Fenced
+    from sidecar.errors import Held as Held
+    from sidecar.errors import NotNow as NotNow
+    from sidecar.errors import ResultRejected as ResultRejected
+    from sidecar.errors import SidecarError as SidecarError
+    from sidecar.errors import StoreError as StoreError
+    from sidecar.errors import UnknownHandoff as UnknownHandoff
+    from sidecar.errors import WorkError as WorkError
+    from sidecar.worker.adapters import Adapter as Adapter
+    from sidecar.worker.adapters import FileEffect as FileEffect
+    from sidecar.worker.adapters import HttpEffect as HttpEffect
+    from sidecar.worker.adapters import SqlEffect as SqlEffect
+    from sidecar.worker.agent_approval import Approvals as Approvals
+    from sidecar.worker.approval import approve as approve
+    from sidecar.worker.approval import deny as deny
+    from sidecar.worker.card import declare_durable as declare_durable
+    from sidecar.worker.claims import claim as claim
+    from sidecar.worker.claims import recover as recover
+    from sidecar.worker.context import TaskContext as TaskContext
+    from sidecar.worker.decorator import recorded as recorded
+    from sidecar.worker.durable import DurableRun as DurableRun
+    from sidecar.worker.durable import durable_run as durable_run
+    from sidecar.worker.errors import ApprovalRequired as ApprovalRequired
+    from sidecar.worker.errors import BudgetExceeded as BudgetExceeded
+    from sidecar.worker.errors import DHPError as DHPError
+    from sidecar.worker.errors import FencingError as FencingError
+    from sidecar.worker.errors import LeaseLost as LeaseLost
+    from sidecar.worker.errors import OversizePayload as OversizePayload
+    from sidecar.worker.errors import OwnershipError as OwnershipError
+    from sidecar.worker.errors import OwnershipLost as OwnershipLost
+    from sidecar.worker.errors import StateError as StateError
+    from sidecar.worker.errors import TamperError as TamperError
+    from sidecar.worker.errors import TransportError as TransportError
+    from sidecar.worker.errors import ValidationError as ValidationError
+    from sidecar.worker.intents import dispatch as dispatch
+    from sidecar.worker.ledger import NOT_DONE as NOT_DONE
+    from sidecar.worker.ledger import NoReceipt as NoReceipt
+    from sidecar.worker.ledger import RunInfo as RunInfo
+    from sidecar.worker.ledger import UnknownOutcome as UnknownOutcome
+    from sidecar.worker.net import DHPConfig as DHPConfig
+    from sidecar.worker.net import NetShipper as NetShipper
+    from sidecar.worker.net import TransportServer as TransportServer
+    from sidecar.worker.queries import Status as Status
+    from sidecar.worker.queries import export as export
+    from sidecar.worker.queries import last_checkpoint as last_checkpoint
+    from sidecar.worker.queries import status as status
+    from sidecar.worker.runner import Runner3 as Runner3
+    from sidecar.worker.store import Store as Store
+    from sidecar.worker.transfer import receive as receive
+    from sidecar.worker.transfer import resume as resume
+    from sidecar.worker.transport import transport_ingest as transport_ingest
+    from sidecar.worker.transport import transport_ship_checkpoint as transport_ship_checkpoint
+    from sidecar.worker.transport import transport_ship_envelope as transport_ship_envelope
+    from sidecar.worker.voter import StoreBackend as StoreBackend
+    from sidecar.worker.voter import Voter as Voter
 
 _HOMES = {
     "sidecar.errors": (
@@ -164,6 +115,8 @@ _HOMES = {
     "sidecar.worker.transport": ("transport_ingest", "transport_ship_checkpoint", "transport_ship_envelope"),
     "sidecar.worker.intents": ("dispatch",),
 }  # fmt: skip
+if not TYPE_CHECKING:  # a type checker cannot evaluate this, and takes the names from the imports above
+    __all__ = sorted(name for names in _HOMES.values() for name in names)
 
 
 def __getattr__(name: str) -> Any:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from copy import copy
-from typing import Any, Final
+from typing import Final
 
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
 from bridge.consensus.tombstone import Tombstone
@@ -23,13 +23,12 @@ from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import GROUP, Work, task_of_work
 from bridge.review import resolution
 from sidecar.errors import BadInput, OrderRefused
-from sidecar.records import TaskOrder, TaskView
-from sidecar.worker.fences import claim_request, under_next_fence
+from sidecar.records import Json, TaskOrder, TaskView
+from sidecar.worker.fences import claim_request, claimed_draft, under_next_fence
 from sidecar.worker.intents import dispatch_intent
 from sidecar.worker.store import Store
 from sidecar.worker.validation import moment, now_ms
 
-Json = dict[str, Any]
 OPERATOR: Final = "operator"
 _AT_WORK: Final = (State.CLAIMED, State.RUNNING)
 
@@ -185,8 +184,7 @@ def _refusal(code: str, work: Work, reason: str, hint: str) -> OrderRefused:
 def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
     """Claims the handoff from its current owner and appends one entry, atomically."""
     folded = work.handoff
-    claimed = {"owner": folded.owner or OPERATOR, "attempt": folded.attempts, "reason": OPERATOR}
-    drafts = [Draft(Kind.CLAIMED, write(claimed)), Draft(kind, write(body))]
+    drafts = [claimed_draft(folded, folded.owner or OPERATOR, OPERATOR), Draft(kind, write(body))]
     judged, entries = copy(folded), list[Entry]()
 
     def build(fence: Fence) -> tuple[Claim, Append, TaskView | None]:

@@ -101,35 +101,18 @@ class AsyncTaskContext:
 
     Attributes:
         blocking: the wrapped context.
+        handoff, hid, worker_id, kind: as in ``TaskContext``.
     """
 
     def __init__(self, blocking: TaskContext) -> None:
         self.blocking = blocking
-
-    @property
-    def handoff(self) -> str:
-        """The handoff's id, 64 hex digits."""
-        return self.blocking.handoff
-
-    @property
-    def worker_id(self) -> str:
-        """The worker name given to the claim."""
-        return self.blocking.worker_id
+        self.handoff = self.hid = blocking.handoff
+        self.worker_id, self.kind = blocking.worker_id, blocking.kind
 
     @property
     def fence(self) -> int:
         """The fence number of this ownership; the store refuses writes under an earlier fence."""
         return self.blocking.fence
-
-    @property
-    def hid(self) -> str:
-        """The same as ``handoff``."""
-        return self.blocking.handoff
-
-    @property
-    def kind(self) -> str:
-        """The task kind given to ``dispatch``."""
-        return self.blocking.kind
 
     @property
     def inputs(self) -> Any:
@@ -203,8 +186,8 @@ class AsyncTaskContext:
 class Claiming:
     """A pending claim, which is made when this object is awaited or entered with ``async with``."""
 
-    def __init__(self, claim: Any, *args: Any, **kwargs: Any) -> None:
-        self._claim, self._args, self._kwargs = claim, args, kwargs
+    def __init__(self, claim: Callable[..., TaskContext], *args: Any, **kwargs: Any) -> None:
+        self._claim = partial(claim, *args, **kwargs)
         self._work: AsyncTaskContext | None = None
 
     def __await__(self) -> Generator[Any, None, AsyncTaskContext]:
@@ -221,6 +204,4 @@ class Claiming:
         await to_thread(self._work.blocking.__exit__, kind, value, traceback)
 
     async def _create_context(self) -> AsyncTaskContext:
-        return AsyncTaskContext(
-            await run_in_thread(partial(self._claim, *self._args, **self._kwargs), claims.take_back)
-        )
+        return AsyncTaskContext(await run_in_thread(self._claim, claims.take_back))

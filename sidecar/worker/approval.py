@@ -24,7 +24,7 @@ from bridge.lifecycle.approval import (
 from bridge.lifecycle.work import Work, task_of_work
 from sidecar.errors import ApprovalDenied, BadInput, Held, NotNow
 from sidecar.worker import validation
-from sidecar.worker.fences import claim_and_append
+from sidecar.worker.fences import claim_and_append, claimed_draft
 from sidecar.worker.journal import OwnedHandoff
 from sidecar.worker.ledger import DONE, REVOKED
 from sidecar.worker.queries import unknown
@@ -214,8 +214,7 @@ def _write_answer(store: Store, work: Work, by: str, *, approved: bool, once: st
     review = folded.review or {}
     found = [{**each, "phase": DONE if approved else REVOKED, "result": by} for each in review["effects"]]
     body = {"by": by, "attempt": review["attempt"], "effects": found, **({"request": once} if once else {})}
-    details = {"owner": folded.owner, "attempt": folded.attempts, "reason": "resolved"}
-    drafts = [Draft(Kind.CLAIMED, write(details)), Draft(Kind.RESOLVED, write(body))]
+    drafts = [claimed_draft(folded, folded.owner, "resolved"), Draft(Kind.RESOLVED, write(body))]
     written = claim_and_append(store.voter, folded, drafts)
     store.catch_up(work)
     return written

@@ -21,7 +21,7 @@ from sidecar.failpoints import reach
 from sidecar.worker import validation
 from sidecar.worker.approval import expire, is_reserved_for_requester
 from sidecar.worker.context import TaskContext
-from sidecar.worker.fences import claim_request
+from sidecar.worker.fences import claim_request, claimed_draft
 from sidecar.worker.journal import DEADLINE, Json, OwnedHandoff, ended_error, used_up
 from sidecar.worker.ledger import AwaitingApproval
 from sidecar.worker.queries import unknown
@@ -208,7 +208,6 @@ def claim_drafts(
     work: Work, worker_id: str, reason: str, extra_fields: Json | None, *, resuming: bool
 ) -> list[Draft]:
     """Returns the claim entry, followed by the start of a run, or by the final entry if a cap is exceeded."""
-    claimed = {"owner": worker_id, "attempt": work.handoff.attempts, "reason": reason}
     spent = work.after({}) if resuming else work.exhausted_cap
     cap = DEADLINE if has_passed(work.intent["contract"]["deadline"]) else spent
     if cap:
@@ -217,4 +216,4 @@ def claim_drafts(
         # A resumed run is not a new attempt: none of its work was lost.
         kind, body = Kind.BOUND, {"endpoint": worker_id, "task": "", "context": "", "fresh": not resuming}
         body |= extra_fields or {}
-    return [Draft(Kind.CLAIMED, write(claimed)), Draft(kind, write(body))]
+    return [claimed_draft(work.handoff, worker_id, reason), Draft(kind, write(body))]

@@ -165,7 +165,7 @@ class TaskContext:
             BadInput: ``count`` is not a non-negative integer.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        self._write_spend({"steps": validation.amount("steps", count, whole=True)})
+        self.hold.write(Kind.SPEND, {"steps": validation.amount("steps", count, whole=True)})
 
     def note_spend(self, usd: float) -> None:
         """Counts spend against ``max_spend_usd``. Spend beyond the cap is recorded and ends the handoff.
@@ -174,7 +174,7 @@ class TaskContext:
             BadInput: ``usd`` is not a non-negative number.
             Fenced, Ended, BudgetExhausted, StoreError: see their classes.
         """
-        self._write_spend({"usd": validation.amount("usd", usd)})
+        self.hold.write(Kind.SPEND, {"usd": validation.amount("usd", usd)})
 
     def note_activity(self, digest: str = "") -> None:  # noqa: ARG002
         """Resets the claim's ``stall_s`` timer. Writes nothing, and ignores dhp-protocol's ``digest``."""
@@ -377,9 +377,6 @@ class TaskContext:
             hold.check()
             details = {"reason": "not_wanted", "by": self.worker_id, "unsent": True}
             hold.end(Kind.ORPHANED if (hold.work.handoff.bound or {}).get("fresh") else Kind.SUSPENDED, details)
-
-    def _write_spend(self, usage: dict[str, Any]) -> None:
-        self.hold.write(Kind.SPEND, usage, usage=usage)
 
     def _reject(self, mismatch: str) -> None:
         hold, name = self.hold, self.handoff[:12]

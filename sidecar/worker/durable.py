@@ -228,7 +228,10 @@ class DurableRun(TaskUpdater):
         open_key = self._receipts.open_key(step)
         key = open_key or key or f"{self.info.task or self.task_id}/{step}"
         if open_key is not None:
-            known = await self._reconcile(step, key, reconcile)
+            if reconcile is None:
+                await self._mark({"step": step, "phase": UNKNOWN, "key": key})
+                raise UnknownOutcome(step, key)
+            known = await reconcile(key)
             if known is not NOT_DONE:
                 await self._mark({"step": step, "phase": DONE, "key": key, "result": to_wire(known, step)})
                 settled: T = known
@@ -239,12 +242,6 @@ class DurableRun(TaskUpdater):
         result = await call(key)
         await self._mark({"step": step, "phase": DONE, "key": key, "result": to_wire(result, step)})
         return result
-
-    async def _reconcile(self, step: str, key: str, reconcile: Callable[[str], Awaitable[Any]] | None) -> Any:
-        if reconcile is None:
-            await self._mark({"step": step, "phase": UNKNOWN, "key": key})
-            raise UnknownOutcome(step, key)
-        return await reconcile(key)
 
     async def _mark(self, mark: dict[str, Any]) -> None:
         self._receipts.record(mark)

@@ -6,7 +6,6 @@ dispatched.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
@@ -99,11 +98,11 @@ def dispatch_intent(store: Store, intent: Intent, receipts: Sequence[Mapping[str
     handoff: str = body["handoff"]
     task = body["task"]
     hold = store.owned_handoff(task)
-    if hold is not None and not hold.end_reason and hold.work.handoff.terminal is None:
+    if hold is not None and hold.live:
         return handoff  # only while it is live: an ended handoff may have been purged
     if has_passed(deadline) and not store.voter.read(task):
         raise BadInput(f"deadline: {deadline} has passed", "give a deadline in the future")
-    start, now_ms = genesis(task), time.time_ns() // 1_000_000
+    start, now_ms = genesis(task), validation.now_ms()
     entries = chain(start, NO_FENCE, now_ms, [Draft(Kind.DISPATCHED, write(body))])
     reach("accept.before_commit")
     append = Append(task, NO_FENCE, 0, start.hash, entries, 0)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -131,6 +131,7 @@ def row_of(task: str, state: State, at: int) -> TaskView:
 
 _RELINQUISHING_KINDS: Final = frozenset({Kind.ORPHANED, Kind.SUSPENDED, Kind.REVIEW})
 """Entry kinds that end an ownership without ending the handoff."""
+_CLAIMED, _PURGED = "another worker or an operator has claimed it", "it was purged"
 
 
 class _UnacknowledgedAppend(NamedTuple):
@@ -183,6 +184,11 @@ class OwnedHandoff:
         self.on_upkeep_due()
 
     @property
+    def live(self) -> bool:
+        """Whether this owner can still write, as far as this process knows."""
+        return not self.end_reason and self.work.handoff.terminal is None
+
+    @property
     def has_time_limit(self) -> bool:
         """Whether a time budget, a deadline or a stall timeout applies."""
         caps = self.work.budget.wallclock_ms, self.work.intent["contract"]["deadline"], self._stall_s
@@ -215,17 +221,13 @@ class OwnedHandoff:
             finally:
                 self._request = ""
 
-    def write(
-        self, kind: Kind, body: Json, text: bytes | None = None, *, usage: Mapping[str, Any] | None = None
-    ) -> int:
-        """Appends an entry that only the owner may write.
+    def write(self, kind: Kind, body: Json, text: bytes | None = None) -> int:
+        """Appends an entry that only the owner may write. Spend beyond a cap is recorded and ends the handoff.
 
         Args:
             kind: the entry's kind.
             body: the entry's body.
             text: the body, if already serialized. ``body`` then needs only the fields that the fold reads.
-            usage: the usage that the entry reports. Usage that exceeds a cap is recorded and ends the
-                handoff.
 
         Returns:
             The entry's journal position.
@@ -238,8 +240,7 @@ class OwnedHandoff:
             self.check()
             if self.unconfirmed and self._repeats(draft):
                 return self.work.handoff.tip.seq
-            cap = self.work.after(usage) if usage else ""
-            if cap:
+            if kind is Kind.SPEND and (cap := self.work.after(body)):
                 self._end_by(cap, [draft])
             self.unconfirmed.append(draft)
             if (
@@ -265,13 +266,11 @@ class OwnedHandoff:
     def refresh(self) -> None:
         """Reads the store to detect a takeover or a purge, which an owner otherwise notices only by writing."""
         handoff = self.work.handoff
-        if not self.end_reason and handoff.terminal is None:
+        if self.live:
             last = self._voter.read(handoff.task_id, handoff.tip.seq - 1)
             if not last or last[-1].fence != self.fence:
                 with self.lock:
-                    self.end_reason = self._end_reason or (
-                        "another worker or an operator has claimed it" if last else "it was purged"
-                    )
+                    self.end_reason = self._end_reason or (_CLAIMED if last else _PURGED)
 
     def confirm(self) -> None:
         """Checks ownership and caps against the store's current state, for calls that may write nothing."""
@@ -311,7 +310,7 @@ class OwnedHandoff:
         with self.lock:
             if not self.end_reason:
                 self._flush_unacknowledged()
-            if self.end_reason or self.work.handoff.terminal is not None:
+            if not self.live:
                 return
             details = {"reason": reason, "by": self.work.handoff.owner, **({"detail": detail} if detail else {})}
             if self._meter.cap:
@@ -334,7 +333,7 @@ class OwnedHandoff:
                 self._flush_unacknowledged()
             elif self._stall_s is not None and time.monotonic() - self._active_at > self._stall_s:
                 self.let_go(Kind.ORPHANED, "stalled", f"nothing was noted for {self._stall_s:g} s")
-            elif not self.end_reason and self.work.handoff.terminal is None:
+            elif self.live:
                 self.check()
                 if self._meter.needs_recording():
                     self.append([self._meter.spend_draft()])
@@ -422,11 +421,7 @@ class OwnedHandoff:
         self._unsure = None
         if isinstance(answer, Refused):
             self.unconfirmed.clear()
-            self.end_reason = (
-                "it was purged"
-                if answer.reason is Refusal.PURGED
-                else "another worker or an operator has claimed it"
-            )
+            self.end_reason = _PURGED if answer.reason is Refusal.PURGED else _CLAIMED
             raise Fenced(f"handoff {self._name}: {self.end_reason}", "earlier writes are kept")
         for entry, body in zip(append.entries, bodies, strict=True):
             self.work.apply(entry, body, trusted=True)

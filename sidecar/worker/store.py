@@ -116,7 +116,7 @@ class Store:
         with self._lock:
             self.mirrors[task] = mirror
         hold = self.owned_handoff(task)
-        if hold is None or hold.end_reason or hold.work.handoff.terminal is not None:
+        if hold is None or not hold.live:
             mirror.confirm()
         else:
             hold.ship_through(mirror)
@@ -232,7 +232,7 @@ class Store:
             hold.upkeep()
         except SidecarError as error:
             log.warning("task %s: %s", task, error, extra={"task": task, "fence": hold.fence.n})
-        if hold.end_reason or hold.work.handoff.terminal is not None:
+        if not hold.live:
             with self._lock:
                 if self._holds.get(task) is hold:
                     del self._holds[task]
