@@ -229,9 +229,13 @@ def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[st
 def _with_config(
     args: argparse.Namespace, config: Config, arguments: Sequence[str], env: Mapping[str, str]
 ) -> int:
-    handlers = {"drain": drain, "console": console, "send": send}
+    handlers = {"drain": drain, "console": console}
     if args.command in handlers:
         return handlers[args.command](args, config)
+    if args.command == "send":
+        from sidecar.tools import send  # noqa: PLC0415 - the HTTP client
+
+        return send.run(config, args)
     if args.command == "exec":
         from sidecar.proxy.launcher import install, launch  # noqa: PLC0415 - cryptography
 
@@ -272,15 +276,6 @@ def run(config: Config) -> int:
 
 def _end(*_: object) -> NoReturn:
     sys.exit(0)
-
-
-def send(args: argparse.Namespace, config: Config) -> int:
-    """Sends a message to a running sidecar, and prints the answer."""
-    from sidecar.tools import send as tool  # noqa: PLC0415 - the HTTP client
-
-    url = args.url and parse(next(row for row in OPTIONS if row.shape == "agent"), args.url, "--url")
-    ids = (args.task, args.context)
-    return tool.run(config, tool.Request(args.text, url, *ids, args.authorization_file, args.wait))
 
 
 def inspect_or_order(args: argparse.Namespace, config: Config) -> int:

@@ -8,9 +8,8 @@ are open; ``operators`` guards the rest.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from http import HTTPStatus
-from typing import Protocol
+from typing import Any, Protocol, TypeVar
 
 import orjson
 from starlette.applications import Starlette
@@ -31,13 +30,15 @@ from sidecar.ops.orders import (
     Answer,
     CarryOut,
     ClusterEndpointDeps,
-    handle_member_order,
-    handle_task_order,
+    member_order,
+    order_response,
     problem,
+    task_order,
 )
 from sidecar.ops.readiness import NotReady
 from sidecar.telemetry.metrics import CONTENT_TYPE, Metrics
 
+Order = TypeVar("Order")
 NO_PEERS = "this sidecar has no peers: it was started without --peers"
 PATHS = (
     "/healthz",
@@ -108,10 +109,10 @@ def control_app(  # noqa: PLR0913
     async def members(request: Request) -> Response:
         if cluster is None:
             return response(problem(HTTPStatus.NOT_FOUND, NO_PEERS, "no_peers"))
-        return response(await _execute(request, partial(handle_member_order, deps=cluster)))
+        return response(await _execute(request, member_order, cluster.change))
 
     async def tasks(request: Request) -> Response:
-        return response(await _execute(request, partial(handle_task_order, carry_out=carry_out)))
+        return response(await _execute(request, task_order, carry_out))
 
     guard = [operators.middleware("anyone" if insecure else "local")]
     app = Starlette(
@@ -149,13 +150,16 @@ def _readiness(health: HealthSource) -> Answer:
     return Answer(200, JSON, orjson.dumps({"status": "ready"} | ({"warnings": warnings} if warnings else {})))
 
 
-async def _execute(request: Request, handler: Callable[[bytes], Awaitable[Answer]]) -> Answer:
-    """Passes the body of an operator's order to the handler."""
+async def _execute(
+    request: Request, parse: Callable[[bytes], Order | Answer], carry_out: Callable[[Order], Awaitable[Any]]
+) -> Answer:
+    """Parses and executes an operator's order."""
     if request.headers.get("content-type", "").partition(";")[0].strip().lower() != JSON:
         text = f"the Content-Type of an order must be {JSON}"
         return problem(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, text, "malformed", changed=False)
     body = await read_body(request)
-    return body if isinstance(body, Answer) else await handler(body)
+    order = body if isinstance(body, Answer) else parse(body)
+    return order if isinstance(order, Answer) else await order_response(carry_out(order))
 
 
 async def _not_found(request: Request, _: Exception) -> Response:

@@ -26,17 +26,14 @@ _OPERATOR_KINDS = (Kind.REVIEW, Kind.RESOLVED, Kind.CANCEL)
 def evidence(reader: JournalReader, screen: CommandOutput, prefix: str) -> int:
     """Prints one task as a JSON document: its owners, receipts, result and the journal's verification."""
     verdict, entries = read_verified(reader, resolve(reader, prefix))
-    screen.record(write(document(verdict, entries)))
-    screen.raw.flush()
+    screen.records([write(document(verdict, entries))])
     return PROBLEMS_FOUND if verdict.problems else OK
 
 
 def replay(reader: JournalReader, screen: CommandOutput, prefix: str) -> int:
     """Prints the events that the task's clients saw, or all of a worker's entries, as JSON Lines."""
     verdict, entries = read_verified(reader, resolve(reader, prefix))
-    for event in journal_events(entries):
-        screen.record(write(event))
-    screen.raw.flush()
+    screen.records(map(write, journal_events(entries)))
     return PROBLEMS_FOUND if verdict.problems else OK
 
 

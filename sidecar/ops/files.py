@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import closing
 from functools import lru_cache
 from pathlib import Path
 
@@ -56,11 +57,9 @@ def _write(history: History, entries: Sequence[Entry], into: Path, screen: Comma
         raise WorkspaceError("the task has no saved files at this step", "was its sidecar run with --workspace?")
     if into.exists() and not (into.is_dir() and not any(into.iterdir())):
         raise ConfigError(f"{into} exists, and is not an empty directory", "name a new directory")
-    tree, directory = history.tree(history.at), Directory(into.resolve(), Exclusions(()))
-    try:
+    tree = history.tree(history.at)
+    with closing(Directory(into.resolve(), Exclusions(()))) as directory:
         directory.restore(
             {}, tree, lambda each: pack(history.chunks[each])[each], into / "displaced", lambda: None
         )
-    finally:
-        directory.close()
     screen.line(f"wrote {len(tree):,} paths to {into}, from the snapshot at entry {history.at}")

@@ -5,17 +5,20 @@ They read from a ``JournalReader`` and write to the given streams, so tests need
 
 from __future__ import annotations
 
+import asyncio
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import BinaryIO, Protocol, TextIO
+from heapq import merge
+from typing import BinaryIO, TextIO
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, TASK_STATES
 from bridge.calls.ledger import step_of
-from bridge.errors import BridgeError
+from bridge.errors import BridgeError, BrokenChain
 from bridge.forks.copies import possible_forks
-from bridge.journal import Entry, Tip, to_line
+from bridge.journal import NO_FENCE, Entry, Tip, tip_of, to_line
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
@@ -24,10 +27,11 @@ from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import task_of_work
 from bridge.workspace.steps import summary
 from sidecar.console import BOLD, CONTROL, CYAN, GREEN, RED, YELLOW, counted, harmless, paint, visible
-from sidecar.errors import ConfigError, SidecarError
+from sidecar.errors import ConfigError, SidecarError, StoreCorrupt
 from sidecar.ops.timeline import day, file_steps, rows, short_state, timeline
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
-from sidecar.records import TaskView
+from sidecar.ports import StoreInspector
+from sidecar.records import Caller, ListQuery, TaskView
 
 # -----------------------------------------------------------------------------------------------------------------
 # Listing, display, verification and export of journals.
@@ -36,6 +40,7 @@ from sidecar.records import TaskView
 OK, PROBLEMS_FOUND = 0, 1
 PREFIX_SHORTEST = 4
 _LISTED_MAX = 10
+_PAGE = 1000
 _UNFINISHED = (
     "the file ends before the task does, so it cannot show whether later entries are missing (run `dhp-sidecar "
     "verify TASK` against the store to check)"
@@ -48,44 +53,96 @@ _HANDOFF_PREFIX = re.compile(r"[0-9a-f]{8,64}")
 _LISTS = "`dhp-sidecar tasks` lists the task ids"
 
 
-class JournalReader(Protocol):
-    """Read-only access to a set of journals."""
+class JournalReader:
+    """Blocking, read-only access to a store's journals. ``runner`` runs the store's coroutines."""
 
-    def views(self) -> Iterable[TaskView]:
-        """Returns the views of all tasks, newest status first."""
-        ...
+    def __init__(self, reads: StoreInspector, runner: asyncio.Runner) -> None:
+        self._reads, self._runner = reads, runner
+
+    def views(self) -> Iterator[TaskView]:
+        """Yields all callers' task views: first the tasks that ListTasks omits, then the rest, newest first."""
+        for row in self._runner.run(self._reads.open_handoffs()):
+            view = self._runner.run(self._reads.view(row.task))
+            if view is not None and not view.listed:
+                yield view
+        for task in self._runner.run(self._reads.ended_work()):
+            if (view := self.view(task)) is not None:
+                yield view
+        per_caller = [self._list_views(caller) for caller in self._runner.run(self._reads.callers())]
+        yield from merge(*per_caller, key=lambda view: (view.status_at, view.task_id), reverse=True)
+
+    def _list_views(self, caller: Caller) -> Iterator[TaskView]:
+        query: ListQuery | None = ListQuery(page_size=100)
+        while query is not None:
+            views, _, after = self._runner.run(self._reads.list_tasks(query, caller))
+            yield from views
+            query = ListQuery(page_size=100, page_after=after) if after is not None else None
 
     def find(self, prefix: str) -> Sequence[str]:
-        """Returns the ids of all journals that start with a prefix, whether or not they have a task view."""
-        ...
+        """Returns the task ids that start with a prefix, sorted."""
+        found: list[str] = []
+        if not prefix.isascii() or not prefix.isprintable():
+            return found
+        # Ids are sorted: everything that begins with the prefix follows the largest string before it.
+        after = prefix[:-1] + chr(ord(prefix[-1]) - 1) + chr(0x10FFFF) if prefix else ""
+        while True:
+            page = self._runner.run(self._reads.task_ids(after, _PAGE))
+            found.extend(task for task in page if task.startswith(prefix))
+            if len(page) < _PAGE or page[-1] > prefix + chr(0x10FFFF):
+                return found
+            after = page[-1]
 
-    def push_tasks(self) -> Iterable[str]:
-        """Returns the ids of all tasks that have or had a push notification receiver."""
-        ...
+    def first_entry(self, task: str) -> Entry | None:
+        """Returns a journal's first entry, or None if it has none that can be read."""
+        with suppress(StoreCorrupt):
+            return next(iter(self._runner.run(self._reads.entries(task, 0, 1))), None)
+        return None
+
+    def push_tasks(self) -> Iterator[str]:
+        """Yields the ids of all tasks that have or had a push notification receiver."""
+        after = ""
+        while page := self._runner.run(self._reads.task_ids(after, _PAGE, with_receivers=True)):
+            yield from page
+            after = page[-1]
 
     def view(self, task: str) -> TaskView | None:
         """Returns a task's view, or None."""
-        ...
+        return self._runner.run(self._reads.view(task))
+
+    def tip(self, task: str) -> Tip | None:
+        """Returns the end of the journal's committed part as the store recorded it."""
+        row = self._runner.run(self._reads.handoff_row(task))
+        if row is None or row.voter.committed >= row.voter.tip.seq:
+            return None if row is None else row.voter.tip
+        committed = row.voter.committed
+        last = self._runner.run(self._reads.entries(task, committed - 1, 1)) if committed else []
+        if row.voter.purged:  # erased before this replica learned that its last entry was committed
+            last = list(self._runner.run(self._reads.erased_entries(task)))[-1:]
+        return tip_of(task, last) if last or not committed else Tip(NO_FENCE, committed, "")
+
+    def shown_seq(self, task: str) -> int:
+        """Returns the journal position of a task's view, or 0 if unknown."""
+        row = self._runner.run(self._reads.handoff_row(task))
+        return row.shown_seq if row is not None else 0
 
     def entries(self, task: str) -> Sequence[Entry]:
-        """Returns a task's whole journal.
+        """Returns a task's whole committed journal, or the remaining entries if it was erased.
 
         Raises:
             BrokenChain: a stored row is not a valid entry.
         """
-        ...
-
-    def first_entry(self, task: str) -> Entry | None:
-        """Returns a journal's first entry, or None if it has none that can be read."""
-        ...
-
-    def tip(self, task: str) -> Tip | None:
-        """Returns the end of the journal as the store recorded it."""
-        ...
-
-    def shown_seq(self, task: str) -> int:
-        """Returns the journal position of a task's view, or 0 if unknown."""
-        ...
+        entries: list[Entry] = []
+        while True:
+            after = entries[-1].seq if entries else 0
+            try:
+                page = self._runner.run(self._reads.entries(task, after, _PAGE))
+            except StoreCorrupt as error:
+                raise BrokenChain(
+                    after + 1, f"this entry or a later one cannot be read: {error.message}"
+                ) from error
+            entries.extend(page)
+            if len(page) < _PAGE:
+                return entries or self._runner.run(self._reads.erased_entries(task))
 
 
 class NoSuchTask(SidecarError):
@@ -140,11 +197,12 @@ class CommandOutput:
         """Writes one JSON value on a line."""
         self.out.write(_escape_controls(write(value).decode()) + "\n")
 
-    def record(self, line: bytes) -> None:
-        """Writes one line of JSON. Only a terminal gets it escaped, because hashes cover the exact bytes."""
-        self.raw.write(
-            (_escape_controls(line.decode(errors="replace")).encode() if self.raw.isatty() else line) + b"\n"
-        )
+    def records(self, lines: Iterable[bytes]) -> None:
+        """Writes lines of JSON. Only a terminal gets them escaped, because hashes cover the exact bytes."""
+        for line in lines:
+            shown = _escape_controls(line.decode(errors="replace")).encode() if self.raw.isatty() else line
+            self.raw.write(shown + b"\n")
+        self.raw.flush()
 
 
 def _escape_controls(json: str) -> str:
@@ -343,9 +401,7 @@ def _forks(reader: JournalReader, handoff: Handoff) -> list[str]:
 def export(reader: JournalReader, screen: CommandOutput, prefix: str) -> int:
     """Writes one journal as JSON Lines, which ``verify --file`` can check without the store."""
     task = resolve(reader, prefix)
-    for entry in read_journal(reader, task):
-        screen.record(to_line(task, entry))
-    screen.raw.flush()
+    screen.records(to_line(task, entry) for entry in read_journal(reader, task))
     return OK
 
 

@@ -84,20 +84,6 @@ def problem(status: HTTPStatus, detail: str, code: str = "", **fields: Any) -> A
     return Answer(status.value, PROBLEM, orjson.dumps(body | ({"code": code} if code else {})))
 
 
-async def handle_member_order(body: bytes, deps: ClusterEndpointDeps) -> Answer:
-    """Parses and executes an authorised order about the member list."""
-    if (order := _member_order(body)) is None:
-        return _malformed(f"the fields action ({', '.join(MEMBER_ACTIONS)}), what, cluster and list")
-    return await order_response(deps.change(order))
-
-
-async def handle_task_order(body: bytes, carry_out: CarryOut) -> Answer:
-    """Parses and executes an authorised order about a task. A malformed one is rejected as a whole."""
-    if (order := _task_order(body)) is None:
-        return _malformed(f"task, action ({', '.join(TASK_ACTIONS)}) and the action's arguments")
-    return await order_response(carry_out(order))
-
-
 def _malformed(fields: str) -> Answer:
     text = f"an order must be a JSON object with {fields}"
     return problem(HTTPStatus.BAD_REQUEST, text, "malformed", changed=False)
@@ -125,17 +111,19 @@ def parse_json_object(body: bytes) -> dict[str, Any]:
     return fields if isinstance(fields, dict) else {}
 
 
-def _member_order(body: bytes) -> MemberOrder | None:
+def member_order(body: bytes) -> MemberOrder | Answer:
+    """Parses an order about the member list, or returns the response to a malformed one."""
     fields = parse_json_object(body)
     action, target, cluster, version = (fields.get(name) for name in ("action", "what", "cluster", "list"))
     by = fields.get("by", "")
     valid = action in MEMBER_ACTIONS and isinstance(target, str) and target and isinstance(cluster, str)
     if not valid or type(version) is not int or not isinstance(by, str):
-        return None
+        return _malformed(f"the fields action ({', '.join(MEMBER_ACTIONS)}), what, cluster and list")
     return MemberOrder(str(action), str(target), str(cluster), version, visible(by, BY_MAX) or "an operator")
 
 
-def _task_order(body: bytes) -> TaskOrder | None:
+def task_order(body: bytes) -> TaskOrder | Answer:
+    """Parses an order about a task, or returns the response that rejects a malformed one as a whole."""
     fields = parse_json_object(body)
     values = [fields.get(name, "") for name in ("action", "task", "by", "why", "to", "step")]
     action, task, by, reason, to, step = values
@@ -144,7 +132,7 @@ def _task_order(body: bytes) -> TaskOrder | None:
     effects = isinstance(done, dict) and isinstance(not_done, list) and all(isinstance(e, str) for e in not_done)
     needed = {"fail": reason, "move": to}.get(action, "-") if texts else ""
     if not (texts and effects and task and needed and action in TASK_ACTIONS and type(force) is bool):
-        return None
+        return _malformed(f"task, action ({', '.join(TASK_ACTIONS)}) and the action's arguments")
     author = visible(by, BY_MAX) or "an operator"
     return TaskOrder(
         action, task, author, visible(reason, REASON_MAX), to, force, done, tuple(not_done), step=step

@@ -152,8 +152,10 @@ def describe(entry: Entry, runs: int = 0) -> str:
         return "(its content was dropped)"
     try:
         body = parse_stored(entry.body)
-        if entry.kind in _DESCRIBERS_WITH_ATTEMPT:
-            return _DESCRIBERS_WITH_ATTEMPT[entry.kind](body, runs)
+        if entry.kind is Kind.CLAIMED:
+            return _describe_claimed(body, runs)
+        if entry.kind is Kind.BOUND:
+            return _bound(body, runs)
         return _DESCRIBE.get(entry.kind, _describe_fields)(body)
     except (BridgeError, AttributeError, TypeError, KeyError, ValueError):
         return "(its content cannot be read)"
@@ -335,10 +337,6 @@ def _describe_fields(body: Json) -> str:
     return "  ".join(f"{visible(str(key))}={visible(str(value), 40)}" for key, value in body.items())
 
 
-_DESCRIBERS_WITH_ATTEMPT: dict[Kind, Callable[[Json, int], str]] = {
-    Kind.CLAIMED: _describe_claimed,
-    Kind.BOUND: _bound,
-}
 _DESCRIBE: dict[Kind, Callable[[Json], str]] = {
     Kind.DISPATCHED: _describe_dispatched,
     Kind.EVENT: _event,

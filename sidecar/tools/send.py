@@ -7,13 +7,13 @@ client, so the command looks for one in the store while its task is silent.
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import logging
 import sys
 import time
 import uuid
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from typing import TextIO
 
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED
@@ -21,8 +21,8 @@ from bridge.jsontext import write
 from bridge.lifecycle.states import State
 from sidecar.agent import AgentSettings, HttpAgentLink
 from sidecar.agent.address import without_queries
-from sidecar.config import WILDCARDS, Config
-from sidecar.config.options import authority
+from sidecar.config import OPTIONS, WILDCARDS, Config
+from sidecar.config.options import authority, parse
 from sidecar.config.secret_files import read_authorization
 from sidecar.console import harmless
 from sidecar.errors import AgentError, AgentRefuses, SidecarError
@@ -36,18 +36,6 @@ QUIET_S = 3.0
 """A wait that is shorter than this is not mentioned."""
 UNEXPLAINED_S = 30.0
 """After this long a silence, a review is named as a possible cause if the store does not have the task."""
-
-
-@dataclass(frozen=True, slots=True)
-class Request:
-    """The command's arguments; its ``--help`` describes them."""
-
-    text: str
-    url: str
-    task: str
-    context: str
-    authorization_file: str
-    wait_s: float
 
 
 class Printer:
@@ -139,7 +127,7 @@ def _text_of(holder: Json) -> str:
     return "".join(map(text, holder.get("parts") or ()))
 
 
-def run(config: Config, request: Request) -> int:
+def run(config: Config, args: argparse.Namespace) -> int:
     """Sends the message and prints the answer. Returns 0 if the task completed or asks for input, else 1.
 
     Raises:
@@ -147,12 +135,12 @@ def run(config: Config, request: Request) -> int:
     """
     host = "127.0.0.1" if config.host in WILDCARDS else config.host
     own = f"{config.tls.scheme('a2a')}://{authority(host, config.port)}"
-    request = replace(request, url=request.url or own)
+    url = parse(next(row for row in OPTIONS if row.shape == "agent"), args.url, "--url") if args.url else own
     tls = TlsFiles(cert=config.tls.cert_file, key=config.tls.key_file, ca=config.tls.ca_file)
     printer = Printer(sys.stdout, sys.stderr)
     logging.disable()  # the link's warnings are about an agent
     try:
-        asyncio.run(_Sender(request, tls, printer).send(config.store.url))
+        asyncio.run(_Sender(args, url, tls, printer).send(config.store.url))
     except KeyboardInterrupt:
         if printer.task:
             printer.note(f"dhp-sidecar: the task goes on; see dhp-sidecar show {printer.task[:8]}")
@@ -197,11 +185,11 @@ def _stored_state(store: str, task: str) -> str:
 
 
 class _Sender:
-    def __init__(self, request: Request, tls: TlsFiles, printer: Printer) -> None:
-        self._request, self._printer = request, printer
-        settings = AgentSettings(authorization_file=request.authorization_file, tls=tls, event_bytes_max=1 << 29)
-        self._link = HttpAgentLink(request.url, settings)
-        authorization = read_authorization(request.authorization_file)
+    def __init__(self, args: argparse.Namespace, url: str, tls: TlsFiles, printer: Printer) -> None:
+        self._args, self._url, self._printer = args, url, printer
+        settings = AgentSettings(authorization_file=args.authorization_file, tls=tls, event_bytes_max=1 << 29)
+        self._link = HttpAgentLink(url, settings)
+        authorization = read_authorization(args.authorization_file)
         self._headers = {"authorization": authorization} if authorization else {}
         self._waiting_since, self._wait_announced = time.monotonic(), False
 
@@ -217,14 +205,14 @@ class _Sender:
 
     async def _deliver(self) -> None:
         """Sends the message, and again only while it is certain that no agent has received it."""
-        request = self._request
-        ids = {name: id_ for name, id_ in (("taskId", request.task), ("contextId", request.context)) if id_}
+        args = self._args
+        ids = {name: id_ for name, id_ in (("taskId", args.task), ("contextId", args.context)) if id_}
         while True:
             while not await self._link.refresh():
                 if isinstance(self._link.fault, AgentRefuses):
                     raise SidecarError("the agent's card needs credentials", "give --authorization-file")
                 await self._wait(self._link.reason)
-            message = {"messageId": str(uuid.uuid4()), "role": "ROLE_USER", "parts": [{"text": request.text}]}
+            message = {"messageId": str(uuid.uuid4()), "role": "ROLE_USER", "parts": [{"text": args.text}]}
             end = await self._print(await self._link.start({"message": message | ids}, self._headers))
             if self._printer.state and end.error is None:
                 return
@@ -256,8 +244,8 @@ class _Sender:
         return run.end or RunEnd(EndKind.CLOSED)
 
     async def _wait(self, reason: str) -> None:
-        waited_s, url = time.monotonic() - self._waiting_since, without_queries(self._request.url)
-        if waited_s > self._request.wait_s:
+        waited_s, url = time.monotonic() - self._waiting_since, without_queries(self._url)
+        if waited_s > self._args.wait:
             hint = "start it with dhp-sidecar run -- COMMAND, or give --port, --url or a longer --wait"
             raise SidecarError(f"no sidecar with an agent at {url}: {reason}", hint)
         if waited_s > QUIET_S and not self._wait_announced:

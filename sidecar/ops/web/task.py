@@ -26,8 +26,7 @@ from bridge.workspace.steps import summary
 from sidecar.errors import StoreError
 from sidecar.ops import evidence, timeline
 from sidecar.ops.calls import CallView, call_log, whole_request
-from sidecar.ops.inspect import MOVING, NoSuchTask, read_verified, resolve
-from sidecar.ops.readonly import StoreJournalReader
+from sidecar.ops.inspect import MOVING, JournalReader, NoSuchTask, read_verified, resolve
 from sidecar.ops.verify import Verdict, verify
 from sidecar.ops.web.conversation import Turn, conversation_of
 from sidecar.ops.web.history import UNREADABLE, History
@@ -245,7 +244,7 @@ class TaskRecords:
 
     def _read_locally(self, name: str) -> TaskRecord:
         with asyncio.Runner() as runner:
-            reader = StoreJournalReader(self._store, runner)
+            reader = JournalReader(self._store, runner)
             task = resolve(reader, name)
             view = reader.view(task)
             return TaskRecord(*read_verified(reader, task, tries=1), view.context_id if view else "")
