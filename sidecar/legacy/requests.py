@@ -118,12 +118,13 @@ def of_rpc(body: Json) -> Json:
     return params
 
 
-def of_grpc(call: str, request: Message) -> Json:
+def of_grpc(call: str, request: Message, mismatch: str = "Internal") -> Json:
     """Converts a gRPC call to 1.0 parameters.
 
     Args:
         call: one of ``bridge.a2a.protocol.legacy.CALLS``.
         request: its message.
+        mismatch: the fault for a request that cannot be converted.
 
     Raises:
         A2AFault: see ``of_rpc``.
@@ -136,7 +137,7 @@ def of_grpc(call: str, request: Message) -> Json:
     def convert(message: Any) -> Message:
         return row.newer(row.model(id=0, params=params(_not_waiting(message))))
 
-    return _newer(convert, request)
+    return _newer(convert, request, mismatch)
 
 
 def of_message(body: bytes) -> Json:
@@ -145,12 +146,7 @@ def of_message(body: bytes) -> Json:
     Raises:
         A2AFault: see ``of_rpc``.
     """
-
-    def convert(message: Any) -> Message:
-        sent = proto_utils.FromProto.message_send_params(_not_waiting(message))
-        return conversions.to_core_send_message_request(old.SendMessageRequest(id="", params=sent))
-
-    return _newer(convert, _parse(body, wire.SendMessageRequest()), "InvalidParams")
+    return of_grpc("SendMessage", _parse(body, wire.SendMessageRequest()), "InvalidParams")
 
 
 def of_receiver(body: bytes, task: str) -> Json:

@@ -24,7 +24,7 @@ from sidecar.util.text_files import lines
 
 @contextmanager
 def open_journals(url: str | Path) -> Iterator[JournalReader]:
-    """Opens a store read-only for the duration of the block, so that a command never creates, migrates or locks it.
+    """Opens a store read-only for the duration of the block. It is never created, migrated or locked.
 
     Raises:
         StoreError: the store does not exist or cannot be read.

@@ -223,10 +223,8 @@ def _event(body: Json) -> str:
         name = visible(str(artifact.get("artifactId")), 40)
         more = " (append)" if inner.get("append") else ""
         return f"artifact {name}{more} {_parts(artifact.get('parts'))}".rstrip()
-    if kind == "statusUpdate":
-        return f"status {_status(inner.get('status') or {})}"
-    if kind == "task":
-        return f"task {_status(inner.get('status') or {})}"
+    if kind in ("statusUpdate", "task"):
+        return f"{kind.removesuffix('Update')} {_status(inner.get('status') or {})}"
     return f"{kind} {_parts(inner.get('parts'))}".rstrip()
 
 

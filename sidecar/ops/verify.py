@@ -171,7 +171,9 @@ def _verify_journal(task: str, entries: Sequence[Entry], stored: Stored | None) 
             return _verdict(handoff, f"entry {handoff.cut}: the newest checkpoint has no content")
         if task == MEMBERS:  # the member list's journal has no client message or Task
             return _verdict(handoff, *_cut_off(handoff, stored))
-        _check_contents(handoff, entries)
+        verify_envelope(handoff.dispatched)
+        if is_worker_journal(entries):
+            Work.fold(task, entries)  # raises for a journal that a worker would refuse to claim
         fold = refold(entries)
     except BridgeError as error:
         return _verdict(handoff, str(error))
@@ -188,12 +190,6 @@ def _verify_journal(task: str, entries: Sequence[Entry], stored: Stored | None) 
         shown = entries[: stored.shown_seq]
         problems += _differences(Handoff.fold(task, shown), refold(shown), stored.view)
     return _verdict(handoff, *problems)
-
-
-def _check_contents(handoff: Handoff, entries: Sequence[Entry]) -> None:
-    verify_envelope(handoff.dispatched)
-    if is_worker_journal(entries):
-        Work.fold(handoff.task_id, entries)  # raises for a journal that a worker would refuse to claim
 
 
 def _verdict(handoff: Handoff, *problems: str) -> Verdict:

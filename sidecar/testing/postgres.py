@@ -38,11 +38,6 @@ def find_binaries() -> Path:
     raise ConfigError("no Postgres server is installed", "install it, and put the directory of initdb on PATH")
 
 
-def find_pgbouncer() -> str | None:
-    """Returns the path of PgBouncer, or None if it is not installed."""
-    return shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
-
-
 class PostgresServer:
     """A running server with one superuser, ``dhp``. Use it as a context manager, or call ``close``.
 
@@ -145,7 +140,7 @@ class PostgresServer:
 
     def pgbouncer(self) -> int:
         """Starts PgBouncer in transaction mode in front of every database, and returns its port."""
-        binary, port = find_pgbouncer(), free_port()
+        binary, port = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin"), free_port()
         if binary is None:
             raise ConfigError("PgBouncer is not installed", "install it, and put it on PATH")
         users = self._write(f"pgbouncer-{port}.users", f'"{USER}" "{self.password}"\n')

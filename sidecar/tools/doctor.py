@@ -346,6 +346,7 @@ class _Doctor:
         finally:
             await run.close()
         end, took = run.end or RunEnd(EndKind.CLOSED), time.monotonic() - began
+        outcome, reply = short_state(answer.state) or "answered", answer.result or answer.remark
         if answer.task and end.kind is EndKind.CLOSED and answer.state not in ENDS_STREAM | INTERRUPTED:
             with suppress(AgentError):
                 await self._link.cancel(answer.task, self._headers)
@@ -355,13 +356,11 @@ class _Doctor:
         elif end.kind is EndKind.CLEAN and not answer.events:
             report.problem("the agent's reply to the message was empty", "see the agent's log")
         elif answer.state in ENDS_STREAM - INTERRUPTED - {COMPLETED}:
-            report.warning(f"the agent ended the task as {answer.outcome}", "see the agent's log")
+            report.warning(f"the agent ended the task as {outcome}", "see the agent's log")
         if not answer.events:
             return None
-        description = f': "{report.clean(answer.text)}"' if answer.text else ""
-        return (
-            f"{report.clean(answer.outcome)} after {took:.1f} s and {counted(answer.events, 'event')}{description}"
-        )
+        description = f': "{report.clean(reply)}"' if reply else ""
+        return f"{report.clean(outcome)} after {took:.1f} s and {counted(answer.events, 'event')}{description}"
 
     def _failure(self, end: RunEnd | None) -> str:
         if end is None:
@@ -378,14 +377,6 @@ class _Answer:
     state: str = ""
     result: str = ""
     remark: str = ""
-
-    @property
-    def outcome(self) -> str:
-        return short_state(self.state) or "answered"
-
-    @property
-    def text(self) -> str:
-        return self.result or self.remark
 
     def add_events(self, batch: list[Json]) -> None:
         for event in batch:

@@ -116,7 +116,7 @@ _HOMES = {
     "sidecar.worker.intents": ("dispatch",),
 }  # fmt: skip
 if not TYPE_CHECKING:  # a type checker cannot evaluate this, and takes the names from the imports above
-    __all__ = sorted(name for names in _HOMES.values() for name in names)
+    __all__ = [name for names in _HOMES.values() for name in names]
 
 
 def __getattr__(name: str) -> Any:

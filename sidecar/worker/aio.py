@@ -40,6 +40,14 @@ def _threaded(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
     return call
 
 
+def _claiming(function: Callable[P, TaskContext]) -> Callable[P, Claiming]:
+    """Returns the form of a claiming call that is used with ``await`` or ``async with``."""
+    return wraps(function)(lambda *args, **kwargs: Claiming(partial(function, *args, **kwargs)))
+
+
+claim = _claiming(claims.claim)
+recover = _claiming(claims.recover)
+resume = _claiming(transfer.resume)
 export = _threaded(queries.export)
 receive = _threaded(transfer.receive)
 last_checkpoint = _threaded(queries.last_checkpoint)
@@ -49,23 +57,6 @@ status = _threaded(queries.status)
 async def dispatch(store: Store, task_kind: str, *args: Any, **kwargs: Any) -> str:
     """Creates a handoff and returns its id; the async form of ``sidecar.worker.dispatch``."""
     return await to_thread(intents.dispatch, store, task_kind, *args, **kwargs)
-
-
-def claim(store: Store, handoff: str, worker_id: str, *, stall_s: float | None = None) -> Claiming:
-    """Claims a handoff like ``sidecar.worker.claim``. Use with ``await`` or ``async with``."""
-    return Claiming(claims.claim, store, handoff, worker_id, stall_s=stall_s)
-
-
-def recover(
-    store: Store, handoff: str, worker_id: str, *, wait_s: float = 0.0, stall_s: float | None = None
-) -> Claiming:
-    """Waits as a standby like ``sidecar.worker.recover``. Use with ``await`` or ``async with``."""
-    return Claiming(claims.recover, store, handoff, worker_id, wait_s=wait_s, stall_s=stall_s)
-
-
-def resume(store: Store, handoff: str | bytes, worker_id: str, *, stall_s: float | None = None) -> Claiming:
-    """Resumes a suspended handoff like ``sidecar.worker.resume``. Use with ``await`` or ``async with``."""
-    return Claiming(transfer.resume, store, handoff, worker_id, stall_s=stall_s)
 
 
 async def approve(store: Store, handoff: str, approver: str, request: str) -> None:
@@ -186,8 +177,8 @@ class AsyncTaskContext:
 class Claiming:
     """A pending claim, which is made when this object is awaited or entered with ``async with``."""
 
-    def __init__(self, claim: Callable[..., TaskContext], *args: Any, **kwargs: Any) -> None:
-        self._claim = partial(claim, *args, **kwargs)
+    def __init__(self, claim: Callable[[], TaskContext]) -> None:
+        self._claim = claim
         self._work: AsyncTaskContext | None = None
 
     def __await__(self) -> Generator[Any, None, AsyncTaskContext]:

@@ -37,7 +37,8 @@ class TaskContext:
     can continue from the last checkpoint. The lease is renewed in the background. Threads may share a context.
 
     Attributes:
-        handoff: the handoff's id, 64 hex digits.
+        handoff, hid: the handoff's id, 64 hex digits.
+        kind: the task kind given to ``dispatch``.
         worker_id: the name given to the claim.
         fence: the number of this ownership; writes under an earlier one are refused.
         hold: the underlying ``OwnedHandoff``, exposed for ``AsyncTaskContext``.
@@ -49,6 +50,7 @@ class TaskContext:
         self._store, self.hold, self._reclaim = store, hold, reclaim
         folded, self._inherited = hold.work.handoff, len(hold.work.marks)
         self.handoff, self.worker_id, self.fence = folded.handoff_id, folded.owner, hold.fence.n
+        self.hid, self.kind = self.handoff, hold.work.intent["kind"]
 
     def __enter__(self) -> Self:
         return self
@@ -62,16 +64,6 @@ class TaskContext:
         except Exception as error:  # noqa: BLE001 - the worker's own exception takes precedence
             if isinstance(value, BaseException):
                 value.add_note(f"the handoff could not be given up: {error}")
-
-    @property
-    def hid(self) -> str:
-        """The same as ``handoff``."""
-        return self.handoff
-
-    @property
-    def kind(self) -> str:
-        """The task kind given to ``dispatch``."""
-        return self.hold.work.intent["kind"]
 
     @property
     def inputs(self) -> Any:

@@ -47,7 +47,8 @@ class RemoteContext(TaskContext):
             operation, handoff=handoff, worker_id=worker_id, lease_s=client.lease_s, stall_s=stall_s
         )
         self.handoff, self.worker_id, self.fence = handoff, worker_id, claim["fence"]
-        self._client, self._kind, self._attempt = client, claim["task_kind"], claim["attempt"]
+        self.hid, self.kind = handoff, claim["task_kind"]
+        self._client, self._attempt = client, claim["attempt"]
         self._inputs, self._checkpoint = write(claim["inputs"]), write(claim["resume_from"])
         self._steps: set[str] = set()
         self._unanswered: list[tuple[str, Json, str]] = []
@@ -68,10 +69,6 @@ class RemoteContext(TaskContext):
             value.add_note(f"the handoff could not be given up: {error}")
         finally:
             self._client.renewals.discard(self._renewal)
-
-    @property
-    def kind(self) -> str:
-        return str(self._kind)
 
     @property
     def inputs(self) -> Any:

@@ -133,7 +133,7 @@ class Record:
     """A parsed history.
 
     Attributes:
-        ops: all operations, in start order.
+        ops, stream_ops: all operations, and the streaming ones that received frames, in start order.
         streams: the operations that received frames, by task.
         gets: the successful GetTask operations, by task.
         scripts: the agent's script, by task.
@@ -177,6 +177,7 @@ class Record:
                 case _:
                     pass
         self.ops = list(by_number.values())
+        self.stream_ops = [op for op in self.ops if op.method in STREAMS and op.frames]
         self.streams: dict[str, list[Op]] = {}
         self.gets: dict[str, list[Op]] = {}
         self.scripts: dict[str, Script] = {}

@@ -11,7 +11,7 @@ from typing import Any
 
 from sidecar.tools.chaos.checks import checker
 from sidecar.tools.chaos.checks.checker import effects_count_once, final_task
-from sidecar.tools.chaos.history import STREAMS, Record
+from sidecar.tools.chaos.history import Record
 from sidecar.tools.chaos.rounds import Json, verdict
 
 _CLAIMED = re.compile(r"claimed under fence \d+ \((\w+)\)")
@@ -24,10 +24,9 @@ def figures(lines: Sequence[Json], directory: Path) -> Json:
         f"{script.kind} {final.state}" if (final := final_task(record, task)) else f"{script.kind} ?"
         for task, script in record.scripts.items()
     )
-    streams = [op for op in record.ops if op.method in STREAMS and op.frames]
     gaps = sorted(
         (round(b[0] - a[0], 3), op.task, round(a[0], 1))
-        for op in streams
+        for op in record.stream_ops
         for a, b in pairwise(op.frames)
         if "INPUT_REQUIRED" not in str(a[2])
     )

@@ -18,7 +18,6 @@ from pathlib import Path
 RPC_PATH, REST_PATH = "/a2a/jsonrpc", "/a2a/rest"
 """The endpoint paths of every agent in a storm."""
 
-KINDS = ("steady", "paid", "recorded", "tree", "long", "prose", "twins", "ask", "endless", "echo")
 PAYING = ("paid", "recorded")
 CHILD_STEPS, ENDLESS_STEPS = 2, 4000
 

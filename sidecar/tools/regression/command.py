@@ -66,11 +66,6 @@ class Case:
     difference: list[str] | None = None
     calls: int = 0
 
-    @property
-    def intents(self) -> list[Json]:
-        """The bodies that begin its calls."""
-        return [each for each in self.original.calls.values() if "target" in each]
-
 
 @dataclass
 class Trial:
@@ -209,8 +204,9 @@ def _read(file: Path) -> list[Case]:
 
 def _carry_out(trial: Trial, base: Config) -> list[str]:
     """Runs a file's tasks, and returns the last lines that the agent and the sidecar have logged."""
-    intents = [each for case in trial.cases for each in case.intents]
-    snapshots = [each for case in trial.cases for each in case.original.calls.values() if "begins" in each]
+    bodies = [each for case in trial.cases for each in case.original.calls.values()]
+    intents = [each for each in bodies if "target" in each]
+    snapshots = [each for each in bodies if "begins" in each]
     place = snapshots[0].get("place", {}) if snapshots else {}
     if snapshots and not (place or base.workspace.directory):
         raise ConfigError("the export has files, but not their place", "give the --workspace that the agent uses")

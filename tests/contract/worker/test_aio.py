@@ -64,7 +64,7 @@ async def test_a_handoff_moves_from_an_event_loop(store: Store) -> None:
         await work.complete(1)
 
 
-def test_the_twin_has_every_call() -> None:
+def test_the_twin_has_every_call(work: TaskContext) -> None:
     agents = {"declare_durable", "durable_run", "recorded"}
     calls = {name for name in worker.__all__ if name.islower() and not name.startswith("transport_")}
     assert calls - agents <= set(vars(aio))
@@ -72,7 +72,9 @@ def test_the_twin_has_every_call() -> None:
     public |= {name for name, value in vars(TaskContext).items() if isinstance(value, property)}
     public -= {"record_effect", "effect_done", "request_approval", "await_approval"}  # dhp-protocol has no asyncio
     public -= {"start_heartbeat", "stop_heartbeat"}
-    assert public <= set(vars(aio.AsyncTaskContext))
+    twin = aio.AsyncTaskContext(work)
+    assert public <= set(dir(twin))
+    assert (twin.handoff, twin.hid, twin.kind, twin.worker_id) == (work.handoff, work.handoff, work.kind, "w")
 
 
 # Slow asyncio calls can be cancelled and do not block other calls.

@@ -25,7 +25,7 @@ from sidecar.tools.chaos.checks.observations import (
     text_of,
     view_from_task,
 )
-from sidecar.tools.chaos.history import STREAMS, Json, Op, Record, read
+from sidecar.tools.chaos.history import Json, Op, Record, read
 from sidecar.tools.chaos.script import PAYING, Script, outcome, parse
 from sidecar.tools.chaos.topology import DATABASE
 
@@ -134,7 +134,7 @@ def every_task_ends(record: Record) -> list[str]:
 def ids_grow(record: Record) -> list[str]:
     """Checks that every frame has an id and that the ids of a stream strictly increase."""
     problems = []
-    for op in _streams(record):
+    for op in record.stream_ops:
         ids = [number for _, number, event in op.frames if "message" not in event]
         if None in ids:
             problems.append(f"{_name(op)}: a frame without an id")
@@ -416,10 +416,6 @@ def _tasks_by_message(record: Record) -> dict[str, set[str]]:
         if op.first and op.task:
             found.setdefault(op.note["message"], set()).add(op.task)
     return found
-
-
-def _streams(record: Record) -> list[Op]:
-    return [op for op in record.ops if op.method in STREAMS and op.frames]
 
 
 def _name(op: Op) -> str:
