@@ -581,10 +581,9 @@ def _suggest(unknown: str, parser: Parser) -> str:
         return "see dhp-sidecar --help"
     names = {row.flag or row.name: row for row in OPTIONS}
     extra = [flag for each in all_arguments(parser) for flag in each.option_strings if flag.startswith("--")]
-    by_spelling = {
-        candidate.lstrip("-").replace(".", "-").replace("_", "-"): candidate for candidate in (*names, *extra)
-    }
-    best = by_spelling[nearest(name.lstrip("-").replace(".", "-").replace("_", "-"), by_spelling)]
+    dashes = str.maketrans("._", "--")
+    by_spelling = {candidate.lstrip("-").translate(dashes): candidate for candidate in (*names, *extra)}
+    best = by_spelling[nearest(name.lstrip("-").translate(dashes), by_spelling)]
     row = names.get(best)
     if row is not None and not row.flag:
         return f"the nearest is {row.name}, which has no flag: set {row.env} or the key in the file"

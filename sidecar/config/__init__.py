@@ -29,9 +29,9 @@ from sidecar.config.options import (
     build,
     from_env,
     from_file,
-    from_flags,
     is_loopback,
     option,
+    parse,
     table,
     with_scheme,
 )
@@ -649,7 +649,8 @@ def load(flags: Mapping[str, str], env: Mapping[str, str], command: Sequence[str
     Raises:
         ConfigError: an unknown name, an invalid value, or an unreadable file.
     """
-    overrides = {**from_env(OPTIONS, env), **from_flags(OPTIONS, flags, env)}
+    overrides, rows = from_env(OPTIONS, env), {row.name: row for row in OPTIONS}
+    overrides |= {name: parse(rows[name], text, rows[name].flag, env) for name, text in flags.items()}
     path = str(overrides.get("config", ""))
     content = read_toml(Path(path)) if path else {}
     found: dict[str, Any] = {"store.url": default_store(env)}

@@ -214,12 +214,6 @@ def from_file(
     return values
 
 
-def from_flags(rows: Iterable[Option], flags: Mapping[str, str], env: Mapping[str, str]) -> dict[str, Any]:
-    """Returns validated values from the command line's text, by dotted name."""
-    by_name = {row.name: row for row in rows}
-    return {name: parse(by_name[name], text, by_name[name].flag, env) for name, text in flags.items()}
-
-
 def parse(row: Option, value: object, source: str, env: Mapping[str, str] = MappingProxyType({})) -> Any:
     """Parses and validates the value of one option.
 

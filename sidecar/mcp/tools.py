@@ -68,15 +68,11 @@ def call(connection: Connection, name: str, arguments: Mapping[str, Any]) -> Jso
             values["claim"] = connection.find(*map(values.pop, ("handoff_id", "worker_id", "fence")))
         return {"ok": True, **TOOLS[name].function(connection, **values)}
     except SidecarError as error:
-        return {"ok": False, "error": str(error)[:REASON_MAX], "code": error.code, "retryable": error.retryable}
+        text, code, retryable = str(error)[:REASON_MAX], error.code, error.retryable
     except Exception:
         log.exception("%s failed", name)
-        return {
-            "ok": False,
-            "error": f"{name} failed: see the server's log",
-            "code": "internal",
-            "retryable": False,
-        }
+        text, code, retryable = f"{name} failed: see the server's log", "internal", False
+    return {"ok": False, "error": text, "code": code, "retryable": retryable}
 
 
 def _validate(tool: Tool, arguments: Mapping[str, Any]) -> Json:

@@ -63,8 +63,10 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
     """
     action = getattr(args, "action", args.command)
     with open_journals(config.store.url) as reader:
+        if action == "list" and args.command == "review":
+            return list_reviews(reader, screen)
         if action == "list":
-            return list_reviews(reader, screen) if args.command == "review" else list_dead_letters(reader, screen)
+            return _list(reader, screen, {State.FAILED, State.EXPIRED}, _dead_letter, "no unresolved dead letters")
         if action == "show":
             return show_review(reader, screen, args.task)
         task = inspect.resolve(reader, args.task)
@@ -134,11 +136,6 @@ def show_review(reader: JournalReader, screen: CommandOutput, prefix: str) -> in
             screen.line(line)
         print_questioned(screen, entries, (each["step"] for each in review.get("effects") or ()))
     return status
-
-
-def list_dead_letters(reader: JournalReader, screen: CommandOutput) -> int:
-    """Lists the dead letters that have been neither retried nor discarded."""
-    return _list(reader, screen, {State.FAILED, State.EXPIRED}, _dead_letter, "no unresolved dead letters")
 
 
 def _directly(screen: CommandOutput, order: TaskOrder, direct: Direct) -> int:

@@ -60,11 +60,9 @@ class HttpEffect:
         self, url: str, body: Any = None, *, method: str = "POST", headers: Mapping[str, str] | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> None:  # fmt: skip
-        self._url, self._body, self._method = (
-            _address(url),
-            validation.json("body", body),
-            _check_identifier("method", method),
-        )
+        self._url = _address(url)
+        self._body = validation.json("body", body)
+        self._method = _check_identifier("method", method)
         self._headers = {"Content-Type": "application/json", **_headers(headers or {})}
         self._timeout_s = validation.seconds("timeout_s", timeout_s)
 

@@ -36,7 +36,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-FILE: Final = WORKER_FILE
 KNOWN_MAX: Final = 256
 NEW_MAX, NEW_BYTES_MAX = 4096, 4096
 """This process claims its latest dispatches without reading them back, if they are small."""
@@ -133,7 +132,7 @@ class Store:
         with self._lock:
             if task in self._holds:
                 hold = self._holds[task]
-                if hold is None or not (hold.end_reason or hold.work.handoff.terminal):
+                if hold is None or hold.live:
                     holder = f"worker {hold.work.handoff.owner!r}" if hold else "another thread"
                     raise Held(
                         f"task {task}: {holder} of this process holds it",
@@ -301,4 +300,4 @@ def file_of(where: str | Path) -> str:
     exists = False
     with suppress(OSError):  # opening it will report the error
         exists = Path(text).is_file()
-    return text if "://" in text or exists else str(Path(text) / FILE)
+    return text if "://" in text or exists else str(Path(text) / WORKER_FILE)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from sidecar.config.paths import WORKER_FILE
 from sidecar.worker import Store, TaskContext, Voter, claim, dispatch
-from sidecar.worker.store import FILE
 from tests.contract.worker.support.memory import MemoryVoter, SharedState
 from tests.contract.worker.support.remote import served, sidecars
 
@@ -26,7 +26,7 @@ def migrated(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """An empty store: copied, it need not be migrated again and again."""
     where = tmp_path_factory.mktemp("migrated")
     Store(where).close()
-    return where / FILE
+    return where / WORKER_FILE
 
 
 @pytest.fixture

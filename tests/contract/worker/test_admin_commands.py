@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from sidecar.cli import main
+from sidecar.config.paths import WORKER_FILE
 from sidecar.worker import (
     BudgetExhausted,
     NotNow,
@@ -25,7 +26,6 @@ from sidecar.worker import (
     last_checkpoint,
     status,
 )
-from sidecar.worker.store import FILE
 from tests.contract.support.readers import open_reader
 from tests.contract.worker.support.counter import say
 
@@ -41,7 +41,7 @@ class Operator:
     def order(self, *words: str) -> tuple[int, list[Any]]:
         """Run a command: its exit status, and what it said as JSON."""
         self._capsys.readouterr()
-        done = main([*words, "--json", "--store", f"sqlite:///{self.where / FILE}"])
+        done = main([*words, "--json", "--store", f"sqlite:///{self.where / WORKER_FILE}"])
         return done, [json.loads(line) for line in self._capsys.readouterr().out.splitlines()]
 
 
@@ -120,7 +120,7 @@ def test_an_intent_is_not_shown_as_a_receipt(
 ) -> None:
     with pytest.raises(ZeroDivisionError), claim(store, dispatch(store, "do"), "w") as work:
         work.effect("pay", lambda _: 1 / 0)
-    main(["show", status(store, work.handoff)["task"], "--store", f"sqlite:///{where / FILE}"])
+    main(["show", status(store, work.handoff)["task"], "--store", f"sqlite:///{where / WORKER_FILE}"])
     shown = capsys.readouterr().out
     assert ("effect pay: intended" in shown, "receipt" in shown) == (True, False)
 

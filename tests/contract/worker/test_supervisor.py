@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 from sqlalchemy import event
 
+from sidecar.config.paths import WORKER_FILE
 from sidecar.store.sqlite.blocking import SqliteMonitor
 from sidecar.supervisor.command import main
 from sidecar.supervisor.starter import WorkerLauncher
 from sidecar.supervisor.watch import OrphanMonitor
 from sidecar.worker import Store, claim, dispatch, recover, status
-from sidecar.worker.store import FILE
 
 Json = dict[str, Any]
 Look = Callable[[], list[Json]]
@@ -28,7 +28,7 @@ class Supervisor:
     """One life of a supervisor, whose looks are taken by a test."""
 
     def __init__(self, where: Path, name: str = "sup", *command: str) -> None:
-        self.store, self.store_monitor = Store(where), SqliteMonitor(where / FILE, name)
+        self.store, self.store_monitor = Store(where), SqliteMonitor(where / WORKER_FILE, name)
         self.starter = WorkerLauncher(command, 4 if command else 0)
         self.watch = OrphanMonitor(self.store, self.store_monitor, self.starter, name)
 
@@ -67,7 +67,7 @@ def die(store: Store) -> None:
 
 
 def kinds(where: Path) -> list[str]:
-    with sqlite3.connect(where / FILE) as file:
+    with sqlite3.connect(where / WORKER_FILE) as file:
         return [kind for (kind,) in file.execute("SELECT kind FROM entries ORDER BY position")]
 
 
@@ -174,7 +174,7 @@ def test_running_handoffs_add_no_cost_to_a_scan(where: Path, supervisor: Supervi
     event.listen(engine, "before_cursor_execute", lambda *events: settled.append(events[2]))
     work = claim(worker, dispatch(worker, "count"), "w1")
     assert supervisor.twice() == []
-    with sqlite3.connect(where / FILE) as file:
+    with sqlite3.connect(where / WORKER_FILE) as file:
         plans = {
             row[3]
             for statement in {*settled}
@@ -193,7 +193,7 @@ def test_a_broken_journal_is_reported_and_the_others_are_still_supervised(
     broken, whole = dispatch(worker, "count", key="1"), dispatch(worker, "count", key="2")
     for handoff in (broken, whole):
         claim(worker, handoff, "w1").release("first")
-    with sqlite3.connect(where / FILE) as file:
+    with sqlite3.connect(where / WORKER_FILE) as file:
         file.execute(
             "UPDATE entries SET body = CAST(replace(CAST(body AS TEXT), 'w1', 'w9') AS BLOB) WHERE handoff = 1"
         )

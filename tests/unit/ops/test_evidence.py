@@ -40,7 +40,7 @@ def test_only_a_terminal_gets_control_characters_escaped() -> None:
 
     line, terminal, file = '"é\x9b2J\u202e"'.encode(), Terminal(), io.BytesIO()
     for raw in (terminal, file):
-        CommandOutput(io.StringIO(), raw).record(line)
+        CommandOutput(io.StringIO(), raw).records([line])
     assert terminal.getvalue().decode() == '"é\\u009b2J\\u202e"\n'
     assert file.getvalue() == line + b"\n"
 

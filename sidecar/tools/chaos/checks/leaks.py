@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 import psutil
 
+MEASURES = ("memory_kb", "files", "threads")
 LONG_S = 60.0
 MEMORY_MORE, MEMORY_MORE_KB = 1.25, 12 << 10
 FILES_MORE = 20
@@ -69,9 +70,7 @@ class Samples:
         processes = {
             f"{name}/{pid}": {
                 "seconds": round(samples[-1].t - samples[0].t),
-                "memory_kb": quarters([each.memory_kb for each in samples]),
-                "files": quarters([each.files for each in samples]),
-                "threads": quarters([each.threads for each in samples]),
+                **{measure: quarters([getattr(each, measure) for each in samples]) for measure in MEASURES},
             }
             for (name, pid), samples in self.by_process.items()
             if samples[-1].t - samples[0].t >= LONG_S
@@ -98,7 +97,7 @@ class Samples:
             return [round(median(part)) if part else 0 for part in (first, last)]
 
         return {
-            name: {measure: medians(samples, measure) for measure in ("memory_kb", "files", "threads")}
+            name: {measure: medians(samples, measure) for measure in MEASURES}
             for name, samples in sorted(by_name.items())
         }
 

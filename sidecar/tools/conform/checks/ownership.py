@@ -159,8 +159,7 @@ def _one_end(at: Fixture, handoff: str, *, old: bool, new: bool) -> None:
     if old and new:
         raise Broken("two workers ran the handoff and both completions were acknowledged")
     if not old and not new:
-        taken = at.succeeds(_finish, at, handoff)
-        if not taken:
+        if not at.succeeds(_finish, at, handoff):
             raise Broken(f"the handoff is not completed and no worker can complete it: it is {found['status']}")
         return
     if found["status"] != "completed" or found["result"] != (OLD if old else NEW):
