@@ -49,12 +49,9 @@ def make_directory(path: Path) -> None:
 @contextmanager
 def locked(path: Path) -> Iterator[int]:
     """Opens a log for appending, creating it if need be, and locks it against other writers."""
-    descriptor = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
-    try:
+    with files.opened(path, os.O_RDWR | os.O_APPEND | os.O_CREAT) as descriptor:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield descriptor
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager

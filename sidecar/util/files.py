@@ -1,17 +1,36 @@
-"""Durability of files that are written outside the store."""
+"""Opening and flushing files, and cleaning up after an open that fails halfway."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from sidecar.util.host import flush
 
 
-def sync(path: Path) -> None:
-    """Flushes a file, or a directory's list of names, to the disk."""
-    descriptor = os.open(path, os.O_RDONLY)
+@contextmanager
+def opened(path: Path | str, flags: int, *, dir_fd: int | None = None) -> Iterator[int]:
+    """Provides a file's descriptor, and closes it afterwards. Only its owner can use a file that this creates."""
+    descriptor = os.open(path, flags, 0o600, dir_fd=dir_fd)
     try:
-        flush(descriptor)
+        yield descriptor
     finally:
         os.close(descriptor)
+
+
+@contextmanager
+def on_failure(clean_up: Callable[[], None]) -> Iterator[None]:
+    """Calls ``clean_up`` if the block raises anything, and lets the exception pass."""
+    try:
+        yield
+    except BaseException:
+        clean_up()
+        raise
+
+
+def sync(path: Path) -> None:
+    """Flushes a file, or a directory's list of names, to the disk."""
+    with opened(path, os.O_RDONLY) as descriptor:
+        flush(descriptor)

@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped, is_directory, same
 from sidecar.errors import WorkspaceError
+from sidecar.util.files import opened
 
 CHUNK_BYTES = 256 << 10
 NODE_BYTES = 1 << 10
@@ -211,12 +212,9 @@ class Directory:
         if stat.S_ISLNK(info.st_mode):
             tree[path] = Node(_LINK_MODE, content=os.readlink(name, dir_fd=fd))
         elif stat.S_ISDIR(info.st_mode):
-            inner = os.open(name, _DIRECTORY, dir_fd=fd)
-            try:
+            with opened(name, _DIRECTORY, dir_fd=fd) as inner:
                 tree[path] = Node(info.st_mode)
                 return self._walk(inner, f"{path}/", tree, stale)
-            finally:
-                os.close(inner)
         return 0
 
     def _read(self, path: str, save: SaveChunk | None) -> Node | None:
@@ -426,13 +424,10 @@ def _has(parent: int, name: str, signature: Signature) -> bool:
 
 
 def _children(parent: int, name: str) -> Iterator[tuple[int, str]]:
-    fd = os.open(name, _DIRECTORY, dir_fd=parent)
-    try:
+    with opened(name, _DIRECTORY, dir_fd=parent) as fd:
         if os.fstat(fd).st_dev != os.fstat(parent).st_dev:
             raise OSError(errno.EBUSY, "another file system is mounted here", name)
         yield from ((fd, each) for each in os.listdir(fd))  # noqa: PTH208 - by descriptor
-    finally:
-        os.close(fd)
 
 
 def _copy_durably(parent: int, name: str, place: Path) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 
 from sidecar.util import host
+from sidecar.util.files import opened
 
 RUN_VARIABLE, RELAY_VARIABLE = "DHP_HOOK_RUN", "DHP_STDIO_RELAY"
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh", "fish"})
@@ -23,12 +24,8 @@ def open_for_writing(root: Path) -> dict[str, int]:
     """Returns the relative paths that are open for writing, each with one process's id. It needs ``/proc``."""
     found, prefix = dict[str, int](), f"{root}/"
     for pid in psutil.pids() if _HAS_PROC else ():
-        with suppress(OSError):
-            table = os.open(f"/proc/{pid}/fd", os.O_RDONLY | os.O_DIRECTORY)
-            try:
-                found |= {path.removeprefix(prefix): pid for path in _written(table, prefix)}
-            finally:
-                os.close(table)
+        with suppress(OSError), opened(f"/proc/{pid}/fd", os.O_RDONLY | os.O_DIRECTORY) as table:
+            found |= {path.removeprefix(prefix): pid for path in _written(table, prefix)}
     return found
 
 

@@ -21,6 +21,7 @@ from sidecar.store.postgres.sessions import SessionTable
 from sidecar.store.postgres.statements import SCHEMA, Statement
 from sidecar.store.postgres.store import PostgresInspector, PostgresStore
 from sidecar.store.sqlite.dump import open_dump
+from sidecar.util.files import on_failure
 
 log = logging.getLogger(__name__)
 
@@ -103,8 +104,5 @@ class PostgresBackend:
 def _close_on_error(url: str | Path) -> Iterator[Database]:
     """Provides the database, and closes it if the block fails."""
     database = Database(PostgresUrl.parse(url))
-    try:
+    with on_failure(database.close):
         yield database
-    except BaseException:
-        database.close()
-        raise

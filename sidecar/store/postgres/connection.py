@@ -26,6 +26,7 @@ from sidecar.errors import (
 )
 from sidecar.resources.limits import SLOWEST_BYTES_PER_S
 from sidecar.store.postgres.statements import Statement, escape, unescape
+from sidecar.util.files import on_failure
 
 Row = tuple[Any, ...]
 
@@ -136,15 +137,12 @@ class Connection(psycopg.Connection[Row]):
 def connect(url: PostgresUrl, *, additional: bool = False) -> Connection:
     """Opens a connection in autocommit mode. It prepares statements only if it is direct."""
     connection = Connection.connect(conninfo(url), autocommit=True, prepare_threshold=None)
-    try:
+    with on_failure(connection.close):
         # A pooler makes up the process id that it announces.
         if connection.execute("SELECT pg_backend_pid()").fetchone() == (connection.info.backend_pid,):
             connection.execute(_INDEXES_ONLY)
             connection.pooled, connection.prepare_threshold = False, 1
             connection.surplus = additional and connection.execute(HAS_ROOM).fetchone() != (True,)
-    except BaseException:
-        connection.close()
-        raise
     return connection
 
 

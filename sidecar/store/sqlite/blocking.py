@@ -32,6 +32,7 @@ from sidecar.store.sqlite.sessions import SessionFile
 from sidecar.store.sqlite.store import StoreFiles, open_files
 from sidecar.store.sqlite.voter import Decision, apply_append
 from sidecar.store.sqlite.writer import Operation, Transactions
+from sidecar.util.files import on_failure
 from sidecar.util.host import boot_id, uptime_ms
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -83,12 +84,8 @@ class DirectVoter:
         """Opens a store, creating or migrating it. Arguments and errors are those of ``SqliteStore.open``."""
         path = path_of(url)
         files = open_files(path, ttl_ms, LEASE_MARGIN_MS, alone=True)
-        try:
+        with on_failure(files.use.close), on_failure(files.files.close):
             return cls(path, files, ttl_ms)
-        except BaseException:
-            files.files.close()
-            files.use.close()
-            raise
 
     def read(self, task: str, after: int = 0) -> list[Entry]:
         """Returns all committed entries of a journal after a position.

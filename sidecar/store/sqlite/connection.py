@@ -26,6 +26,7 @@ from sidecar.errors import (
     StoreReadOnly,
     StoreUnavailable,
 )
+from sidecar.util.files import on_failure, opened
 from sidecar.util.host import FileStat, open_descriptors, stat_file
 
 T = TypeVar("T")
@@ -100,15 +101,12 @@ def connect(
         timeout=BUSY_TIMEOUT_MS / 1000,
         cached_statements=STATEMENTS_CACHED,
     )
-    try:
+    with on_failure(connection.close):
         if not readonly:
             connection.execute(f"PRAGMA synchronous={synchronous}")
             connection.execute("PRAGMA fullfsync=ON")  # on macOS, a plain fsync stops at the drive's cache
             connection.execute("PRAGMA wal_autocheckpoint=0")
             connection.execute("PRAGMA secure_delete=ON")  # overwrite deleted content; the default in many builds
-    except BaseException:
-        connection.close()
-        raise
     return connection
 
 
@@ -417,11 +415,8 @@ def preallocate_wal(path: Path, log: FileStat) -> None:
     """
     if log.size % PART_BYTES == 0:
         return
-    with suppress(OSError):  # the commit reports a full disk if it needs the space
-        file = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
-        try:
-            now = os.fstat(file)
-            if (now.st_dev, now.st_ino) == log.identity:
-                os.pwrite(file, bytes(-now.st_size % PART_BYTES), now.st_size)
-        finally:
-            os.close(file)
+    # The commit reports a full disk if it needs the space.
+    with suppress(OSError), opened(path, os.O_WRONLY | os.O_CLOEXEC) as file:
+        now = os.fstat(file)
+        if (now.st_dev, now.st_ino) == log.identity:
+            os.pwrite(file, bytes(-now.st_size % PART_BYTES), now.st_size)

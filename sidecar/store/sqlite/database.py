@@ -37,6 +37,7 @@ from sidecar.store.sqlite.connection import (
 from sidecar.store.sqlite.operations import KEEP
 from sidecar.store.sqlite.schema import APPLICATION_ID
 from sidecar.util import host
+from sidecar.util.files import opened
 
 log = logging.getLogger(__name__)
 
@@ -320,8 +321,7 @@ def _is_known_revision(revision: str) -> bool:
 
 @contextmanager
 def _one_at_a_time(path: Path) -> Iterator[None]:
-    descriptor = os.open(auxiliary_path(path, "open"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
+    with opened(auxiliary_path(path, "open"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC) as descriptor:
         deadline = time.monotonic() + OPEN_WAIT_S
         while True:
             try:
@@ -335,5 +335,3 @@ def _one_at_a_time(path: Path) -> Iterator[None]:
                     ) from None
                 time.sleep(0.005)
         yield
-    finally:
-        os.close(descriptor)

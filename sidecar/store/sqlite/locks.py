@@ -17,6 +17,7 @@ from pathlib import Path
 
 from sidecar.ports import OnDeath
 from sidecar.util import host
+from sidecar.util.files import on_failure, opened
 
 # -----------------------------------------------------------------------------------------------------------------
 # A fair (ticket) lock that processes take before they ask SQLite for its write lock.
@@ -59,12 +60,9 @@ class TicketLock:
     def __init__(self, path: Path) -> None:
         self._floor = 0
         self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
+        with on_failure(lambda: os.close(self._file)):
             host.allocate(self._file, _SIZE)  # touching a hole on a full file system would raise SIGBUS
             self._shared = mmap.mmap(self._file, _SIZE)
-        except BaseException:
-            os.close(self._file)
-            raise
         self._futex = ctypes.c_uint32.from_buffer(self._shared)
         self._tickets = host.RangeLocks(self._file)
 
@@ -138,12 +136,9 @@ class SessionLocks:
         file = self._file(session)
         locked = file.with_suffix(".new")  # lock first, then rename: the file is never visible unlocked
         descriptor = os.open(locked, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
+        with on_failure(lambda: os.close(descriptor)):
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             locked.replace(file)
-        except BaseException:
-            os.close(descriptor)
-            raise
         former = self._own_locks.pop(session, None)
         self._own_locks[session] = descriptor
         if former is not None:
@@ -189,11 +184,8 @@ class SessionLocks:
         Raises:
             OSError: the file is missing or cannot be locked.
         """
-        descriptor = os.open(self._file(session), os.O_RDONLY | os.O_CLOEXEC)
-        try:
+        with opened(self._file(session), os.O_RDONLY | os.O_CLOEXEC) as descriptor:
             fcntl.flock(descriptor, fcntl.LOCK_SH)
-        finally:
-            os.close(descriptor)
 
     def let_go(self, session: str) -> None:
         """Deletes the lock file of one of this process's sessions and frees the lock."""

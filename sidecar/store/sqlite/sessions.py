@@ -29,6 +29,7 @@ from sidecar.store.sqlite.locks import DeathWatch, LockState, SessionLocks
 from sidecar.store.sqlite.notify import ChangeNotifier
 from sidecar.store.sqlite.space import with_reserve
 from sidecar.store.threads import Threads
+from sidecar.util.files import on_failure
 from sidecar.util.host import boot_id, stat_file, uptime_ms
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -120,12 +121,8 @@ class SessionFile:
         session, described = secrets.token_hex(16), (group, role, url, address)
         with translate_errors(f"registering {name!r} in {self._path}"):
             self.locks.hold(session)
-            try:
-                with self._mutex:
-                    boot = with_reserve(self._store, lambda: self._register(session, name, described))
-            except BaseException:
-                self.locks.let_go(session)
-                raise
+            with on_failure(lambda: self.locks.let_go(session)), self._mutex:
+                boot = with_reserve(self._store, lambda: self._register(session, name, described))
         self._own_sessions[session] = name, boot, described
         return Session(session, name, boot)
 
@@ -244,13 +241,10 @@ class SessionFile:
         if self._connection is None:
             create(self._path)
             connection = connect(self._path, synchronous="NORMAL")
-            try:
+            with on_failure(connection.close):
                 connection.execute("PRAGMA journal_mode=WAL")
                 connection.execute(f"PRAGMA journal_size_limit={WAL_BYTES}")
                 connection.executescript(_SCHEMA)
-            except BaseException:
-                connection.close()
-                raise
             self._connection, self._identity = connection, self._current_identity()
         return self._connection
 

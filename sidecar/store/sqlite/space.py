@@ -26,6 +26,7 @@ from typing import Final, NamedTuple, TypeVar
 from sidecar.errors import StoreFull
 from sidecar.store.sqlite import wal
 from sidecar.store.sqlite.connection import LOG_BYTES, PART_BYTES, auxiliary_path, is_full, preallocate_wal
+from sidecar.util.files import opened
 from sidecar.util.host import FileStat, allocate, stat_file
 
 T = TypeVar("T")
@@ -53,15 +54,12 @@ def resize_reserve(path: Path, size: int) -> None:
     Raises:
         OSError: the disk lacks the space, or the file cannot be written.
     """
-    file = os.open(auxiliary_path(path, "reserve"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
+    with opened(auxiliary_path(path, "reserve"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC) as file:
         reserved = os.fstat(file).st_size
         if size < reserved:
             os.ftruncate(file, size)
         elif size > reserved:
             allocate(file, size)
-    finally:
-        os.close(file)
 
 
 def with_reserve(path: Path, action: Callable[[], T]) -> T:

@@ -32,6 +32,7 @@ from sidecar.store.sqlite.space import with_reserve
 from sidecar.store.sqlite.voter import HolderBlocks, LeaseView, LocalVoter, SqlVoter
 from sidecar.store.sqlite.writer import Writer
 from sidecar.util.background import awaited
+from sidecar.util.files import on_failure
 from sidecar.util.host import boot_id
 
 
@@ -203,13 +204,10 @@ def open_files(path: Path, ttl_ms: int, margin_ms: int, *, alone: bool) -> Store
     """Opens a store's files. The arguments are those of ``SqliteStore.open``."""
     check(path)
     use = StoreLock(path, shared=alone)
-    try:
+    with on_failure(use.close):
         return with_reserve(
             path, lambda: StoreFiles(prepare(path, alone=alone), SessionFile(path, ttl_ms, margin_ms), use)
         )
-    except BaseException:
-        use.close()
-        raise
 
 
 def readable_path(url: str | Path) -> Path:

@@ -199,7 +199,3 @@ def upgrade() -> None:
     for statement in (*_TABLES.split(";"), _COUNTING, *_TRIGGERS.split(";"), _DURABLY, _HAS_ENTRY, _WRITE):
         op.execute(statement.replace("{settings}", _SETTINGS))
     op.execute("INSERT INTO kept VALUES ('', 'voter', replace(gen_random_uuid()::text, '-', ''))")
-
-
-def downgrade() -> None:
-    raise NotImplementedError("store downgrades are not supported: restore a copy instead")

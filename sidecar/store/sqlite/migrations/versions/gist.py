@@ -16,8 +16,6 @@ from bridge.lifecycle.summary import SUMMARY_KINDS, WORKING, HandoffSummary, fol
 
 revision = "gist"
 down_revision = "journal"
-branch_labels = None
-depends_on = None
 
 _SEQ_BITS = 32
 _HANDOFFS = "SELECT id, terminal_seq FROM handoffs WHERE tip_seq > 0 AND purged = 0"
@@ -59,7 +57,3 @@ def _rows(connection: sa.Connection) -> Iterator[dict[str, object]]:
             "cancel": summary.cancel,
             "waits": summary.scan_state not in WORKING,
         }
-
-
-def downgrade() -> None:
-    raise NotImplementedError("store downgrades are not supported: restore a copy instead")

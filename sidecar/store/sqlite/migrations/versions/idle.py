@@ -10,8 +10,6 @@ from alembic import op
 
 revision = "idle"
 down_revision = "orphans"
-branch_labels = None
-depends_on = None
 
 _IDLING = "(state = 'suspended' OR (state = 'running' AND task_state = 'TASK_STATE_AUTH_REQUIRED'))"
 
@@ -19,7 +17,3 @@ _IDLING = "(state = 'suspended' OR (state = 'running' AND task_state = 'TASK_STA
 def upgrade() -> None:
     op.add_column("tasks", sa.Column("reported", sa.Integer, nullable=False, server_default="0"))
     op.create_index("tasks_idling", "tasks", ["status_at", "reported"], sqlite_where=sa.text(_IDLING))
-
-
-def downgrade() -> None:
-    raise NotImplementedError("store downgrades are not supported: restore a copy instead")

@@ -7,8 +7,6 @@ from alembic import op
 
 revision = "journal"
 down_revision = None
-branch_labels = None
-depends_on = None
 
 
 def upgrade() -> None:
@@ -105,7 +103,3 @@ def _tasks() -> None:
         sa.Column("handoff", sa.Integer, primary_key=True),
         sa.Column("body", sa.LargeBinary, nullable=False),
     )
-
-
-def downgrade() -> None:
-    raise NotImplementedError("store downgrades are not supported: restore a copy instead")

@@ -10,13 +10,7 @@ from alembic import op
 
 revision = "orphans"
 down_revision = "over"
-branch_labels = None
-depends_on = None
 
 
 def upgrade() -> None:
     op.create_index("handoffs_orphaned", "handoffs", ["task"], sqlite_where=sa.text("state = 'orphaned'"))
-
-
-def downgrade() -> None:
-    raise NotImplementedError("store downgrades are not supported: restore a copy instead")

@@ -10,8 +10,6 @@ from alembic import op
 
 revision = "over"
 down_revision = "push"
-branch_labels = None
-depends_on = None
 
 _MARK = "UPDATE handoffs SET waits = 2 WHERE (terminal_seq BETWEEN 1 AND committed AND push != 2) OR purged = 1"
 
@@ -20,7 +18,3 @@ def upgrade() -> None:
     op.drop_index("handoffs_open", "handoffs")
     op.execute(_MARK)
     op.create_index("handoffs_open", "handoffs", ["waits", "task"], sqlite_where=sa.text("waits < 2"))
-
-
-def downgrade() -> None:
-    raise NotImplementedError("store downgrades are not supported: restore a copy instead")

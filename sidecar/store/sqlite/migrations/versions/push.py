@@ -10,8 +10,6 @@ from alembic import op
 
 revision = "push"
 down_revision = "gist"
-branch_labels = None
-depends_on = None
 
 
 def upgrade() -> None:
@@ -19,7 +17,3 @@ def upgrade() -> None:
     op.drop_index("handoffs_open", "handoffs")
     to_do = sa.text("(terminal_seq = 0 OR terminal_seq > committed OR push = 2) AND purged = 0")
     op.create_index("handoffs_open", "handoffs", ["waits", "task"], sqlite_where=to_do)
-
-
-def downgrade() -> None:
-    raise NotImplementedError("store downgrades are not supported: restore a copy instead")
