@@ -239,7 +239,7 @@ class Sidecar:
         self.worker_api = WorkerApi(
             ClusterWorkStore(self.lease, self.peers, cluster) if cluster else config.store.url
         )
-        self._background = BackgroundTasks()
+        self.jobs = BackgroundTasks()
         store.on_change(self._store_changed)
         store.sessions.on_death(self.sweep_requested.set)
 
@@ -434,10 +434,6 @@ class Sidecar:
         await self.drainer.drain(lambda: self.front.open_responses or clients.in_use(idle_s))
         clients.close_idle()
 
-    async def stop_jobs(self) -> None:
-        """Cancels the short jobs that would otherwise outlive the store."""
-        await self._background.cancel()
-
     async def _group_view(self) -> GroupView:
         """Returns a gateway's view of its group: the card and a ready member's URL.
 
@@ -484,7 +480,7 @@ class Sidecar:
         if self.exposure is not None:
             self.exposure.agent_changed()
         if self.link.ready:
-            self._background.start(self._keep_card())
+            self.jobs.start(self._keep_card())
         self.lease_renewer.renew_now()
         self.supervisor.scan_all()
         self.scheduler.slots.changed.set()
@@ -726,7 +722,7 @@ async def _close(
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await sidecar.front.close()
-    await sidecar.stop_jobs()
+    await sidecar.jobs.cancel()  # they would otherwise outlive the store
     await sidecar.tasks.receivers.close()
     await sidecar.ownership.close()
     await sidecar.push_sender.close()

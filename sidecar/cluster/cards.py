@@ -20,7 +20,7 @@ from sidecar.cluster.connections import GuestLinks
 from sidecar.cluster.leases import ClusterSessions
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.ports import ClusterKeyValue
+from sidecar.ports import KeyValue
 from sidecar.records import SessionRow
 from sidecar.runtime.cards import group_card_key
 from sidecar.util.caches import BoundedDict
@@ -42,7 +42,7 @@ class GroupCards:
         key_value: the local store.
     """
 
-    def __init__(self, links: GuestLinks, sessions: ClusterSessions, key_value: ClusterKeyValue) -> None:
+    def __init__(self, links: GuestLinks, sessions: ClusterSessions, key_value: KeyValue) -> None:
         self._links, self._sessions, self._key_value = links, sessions, key_value
         self._offset = random.getrandbits(16)
         self._logged = BoundedDict[str, None](LOGGED_MAX)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import logging
 import socket
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -19,9 +18,6 @@ from sidecar.config import Config
 from sidecar.errors import PeerUnavailable
 from sidecar.records import SessionRow
 from sidecar.util.background import spawn, wait_for_event
-
-log = logging.getLogger(__name__)
-
 
 # -----------------------------------------------------------------------------------------------------------------
 # Reachability of the configured peers: their identities, and why any of them is unreachable.

@@ -29,7 +29,7 @@ from sidecar.cluster.store import ClusterStore
 from sidecar.cluster.transport.handshake import HandshakeConfig
 from sidecar.config import Config
 from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.ports import ClusterKeyValue, Gauge, Observer
+from sidecar.ports import Gauge, KeyValue, Observer
 from sidecar.records import Json
 from sidecar.util.background import spawn, wait_for_event
 
@@ -186,7 +186,7 @@ class GossipRunner:
         me: Callable[[], MemberStatus],
         seeds: Sequence[str],
         transport: GossipTransport,
-        key_value: ClusterKeyValue,
+        key_value: KeyValue,
         now_ms: Callable[[], int],
     ) -> None:
         self._me, self._transport, self._key_value, self._now_ms = me, transport, key_value, now_ms

@@ -18,7 +18,7 @@ from bridge.consensus.voterset import Voters, all_voters, has_majority
 from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.ports import RemoteVoter, VoterKeyValue
 from sidecar.records import RenewalResult, Session, SessionCard, SessionRow
-from sidecar.util.background import spawn
+from sidecar.util.background import cancel_all, spawn
 
 log = logging.getLogger(__name__)
 
@@ -146,13 +146,6 @@ class LeaseTable:
         """Registers a callback for when a session is known to have ended before its lease expires."""
         self._listeners.append(listener)
 
-    def card(self, session: str) -> SessionCard | None:
-        """Returns a session's card, or None if the session is not alive."""
-        known = self._sessions.get(session)
-        if known is None or known.fenced or known.released:
-            return None
-        return known.card if self._silent_ms(known) < self.ttl_ms + self.margin_ms else None
-
     def rows(self) -> list[SessionRow]:
         """Returns all known sessions, sorted by name and incarnation."""
         known = sorted(self._sessions.values(), key=lambda each: (each.card.name, each.card.incarnation))
@@ -254,6 +247,7 @@ class ClusterSessions:
         missing: describes the unreachable peers, for error messages.
 
     Attributes:
+        card: this sidecar's current session card.
         owns: returns whether this sidecar owns or is claiming a handoff. Always true on a voter, so it always
             renews.
         dead_after_ms: a session that has been silent for this long counts as dead.
@@ -274,7 +268,7 @@ class ClusterSessions:
         self._table, self._voters, self._sets, self._key_value = table, voters, sets, key_value
         self._own = rules.OwnSession("", table.ttl_ms, table.margin_ms)
         self._renewal = rules.Renewal("", 0, "")
-        self._card = SessionCard("", "", 0)
+        self.card = SessionCard("", "", 0)
         self._released = self._superseded = False
         self._renew_tasks: dict[str, asyncio.Task[None]] = {}
         self._accepted_by: set[str] = set()
@@ -291,11 +285,6 @@ class ClusterSessions:
     def own(self) -> Session:
         """This process's session, once it is registered."""
         return Session(self._renewal.session, self._renewal.member, self._renewal.incarnation)
-
-    @property
-    def card(self) -> SessionCard:
-        """This sidecar's current session card."""
-        return self._card
 
     # --- store.sessions.Sessions ------------------------------------------------------------------------------
 
@@ -318,7 +307,7 @@ class ClusterSessions:
         session = secrets.token_hex(16)
         self._renewal = rules.Renewal(name, incarnation, session)
         self._own = rules.OwnSession(session, self._table.ttl_ms, self._table.margin_ms)
-        self._card = SessionCard(
+        self.card = SessionCard(
             name, session, incarnation, group=group, role=role, url=url, peer_url=self._peer_url()
         )
         self._released = self._superseded = False
@@ -336,11 +325,11 @@ class ClusterSessions:
         """
         if self._superseded or self._released or session.session != self._renewal.session:
             return RenewalResult.FENCED
-        group = self._card.group if group is None else group
+        group = self.card.group if group is None else group
         idle = not self.owns() and self._table.now_ms() - self._woken_ms >= IDLE_AFTER_MS
         self._publish_card(
             replace(
-                self._card, ready=ready, draining=draining, capacity=capacity, group=group,
+                self.card, ready=ready, draining=draining, capacity=capacity, group=group,
                 peer_url=self._peer_url(), idle=idle,
             )
         )  # fmt: skip
@@ -365,7 +354,7 @@ class ClusterSessions:
         own_session = self._renewal.session
         rows = [row for row in self._table.rows() if row.session != own_session]
         if own_session:
-            rows.append(_row(_KnownSession(self._card, 0, self._superseded, self._released), 0))
+            rows.append(_row(_KnownSession(self.card, 0, self._superseded, self._released), 0))
         return rows
 
     def is_alive(self, row: SessionRow) -> bool:
@@ -375,10 +364,6 @@ class ClusterSessions:
     def live_sessions(self) -> Rows:
         """Returns the sessions that are alive."""
         return [row for row in self.all_sessions() if self.is_alive(row)]
-
-    async def row(self, session: str) -> SessionRow | None:
-        """Returns one session's row, or None if it is unknown."""
-        return next((row for row in await self.list() if row.session == session), None)
 
     def on_death(self, listener: Callable[[], None]) -> None:
         """Registers a callback for when another session is known to have ended."""
@@ -397,10 +382,7 @@ class ClusterSessions:
     async def close(self) -> None:
         """Stops renewing. A session that was not released looks as if its process had died."""
         self._released = True
-        pending = [*self._renew_tasks.values()]
-        for each in pending:
-            each.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
+        await cancel_all(self._renew_tasks.values())
 
     # --- SessionLease -----------------------------------------------------------------------------------------
 
@@ -437,8 +419,8 @@ class ClusterSessions:
     def wake(self) -> None:
         """Ends the session's idle state and renews at all voters, because it is about to own a handoff."""
         self._woken_ms = self._table.now_ms()
-        if self._card.idle:
-            self._publish_card(replace(self._card, idle=False))
+        if self.card.idle:
+            self._publish_card(replace(self.card, idle=False))
             self._renew_everywhere()
 
     def on_voter_connected(self, voter: str) -> None:
@@ -476,8 +458,8 @@ class ClusterSessions:
         return has_majority(sets, [*self._accepted_by]) or has_majority(sets, [*self._refused_by])
 
     def _publish_card(self, card: SessionCard) -> None:
-        if card != self._card:
-            self._card, self._accepted_by, self._voters_with_card = card, set(), set()
+        if card != self.card:
+            self.card, self._accepted_by, self._voters_with_card = card, set(), set()
 
     def _renew_everywhere(self) -> None:
         for voter, remote in list(self._voters.items()):
@@ -495,7 +477,7 @@ class ClusterSessions:
         self._changed.set()
 
     async def _renew_at_voter(self, voter: str, remote: RemoteVoter) -> None:
-        sent_ms, card = self._table.now_ms(), self._card
+        sent_ms, card = self._table.now_ms(), self.card
         try:
             accepted = await remote.renew(self._renewal, card)
         except StoreError as error:
@@ -505,7 +487,7 @@ class ClusterSessions:
             self._refused_by.add(voter)
             return
         self._accepted_by.add(voter)
-        if card == self._card:
+        if card == self.card:
             self._voters_with_card.add(voter)
         if self._own.record_answer(voter, sent_ms, self._table.now_ms()):
             for listener in self._contact:

@@ -60,7 +60,7 @@ from sidecar.runtime.requirements import GroupRequirement
 from sidecar.store.backends import backend_for
 from sidecar.store.sqlite.database import restore_hint
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.util.background import wait_for_event
+from sidecar.util.background import cancel_all, wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -298,8 +298,7 @@ class Cluster:
         if self._communication is not None:
             if self.gossip is not None:
                 await self.gossip.leave()
-            self._communication.cancel()
-            await asyncio.gather(self._communication, return_exceptions=True)
+            await cancel_all([self._communication])
 
     def _parts(self) -> Sequence[Coroutine[Any, Any, None]]:
         """Returns additional background tasks; a hook for subclasses."""

@@ -28,12 +28,11 @@ from sidecar.cluster.reads.routing import (
 from sidecar.cluster.reads.subscriptions import PeerTails, VoterTails
 from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.cluster.replication.replicator import Replicator
-from sidecar.cluster.rpc.messages import Page
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.startup import Startup
 from sidecar.errors import PeerUnavailable, StoreUnavailable
 from sidecar.ports import Leases
-from sidecar.records import Caller, HandoffRow, Json, KeyRow, ListQuery, TaskView
+from sidecar.records import Caller, HandoffRow, Json, KeyRow, ListQuery, TaskView, ViewPage
 from sidecar.store.changes import cut
 from sidecar.store.sqlite.queries import committed_positions, uncommitted_tasks
 from sidecar.store.sqlite.reads import Reads
@@ -208,7 +207,7 @@ class MemberReads:
             return known
         return await self.remote.keys(key_hash, known)
 
-    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
         """Returns one page of a caller's tasks, from the local store if it holds all tasks."""
         if not self.remote.is_sharded:
             return await self._local.list_tasks(query, caller, body_max)
@@ -525,7 +524,7 @@ class NonVoterReads(MemberReads):
         """Returns the dispatches recorded under a message key."""
         return await self.remote.keys(key_hash, ())
 
-    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
         """Returns one page of a caller's tasks: from one voter, or merged from all if none has every task."""
         if self.remote.is_sharded:
             return await self.remote.list_tasks(query, caller, body_max, None)
@@ -706,7 +705,7 @@ class PairReads(MemberReads):
         replicator = self._quorum.owned_replicator(row.task)
         return (replicator is not None and replicator.committed > 0) or await peer.row(row.task) is not None
 
-    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
         """Returns one page of tasks, merged from both stores.
 
         Raises:

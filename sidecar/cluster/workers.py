@@ -170,7 +170,7 @@ class ClusterWorkStore:
         return await self._append(append, view)
 
     async def _append(self, append: Append, view: TaskView | None) -> Appended | Refused:
-        answer = await self._store.voter.append(append, view)
+        answer = await self._store.voter.append_soon(append, view)
         if view is not None and view.state != State.RUNNING and not isinstance(answer, Refused):
             self._store.let_go(append.task)
         return answer
@@ -178,7 +178,7 @@ class ClusterWorkStore:
     async def _end_evidence(self, session: str) -> str:
         if any(row.session == session for row in await self._peers.live_sessions()):
             return ""
-        row = await self._store.sessions.row(session)
+        row = next((each for each in await self._store.sessions.list() if each.session == session), None)
         return ((row and row.evidence) or Evidence.EXPIRED).value
 
     async def _open_work(self) -> list[str]:

@@ -47,14 +47,14 @@ class Front:
         self._cards = CardCache(agent, settings)
         self._origins = CorsCache(agent)
         answers = Responder(self._operations, self._response_tracker, settings, observer)
-        self._rpc = JsonRpc(answers, settings, self._cards, self._operations)
+        self._rpc = JsonRpc(answers, self._cards, self._operations)
         self._reverse_proxy = ReverseProxy(agent, self._cards, settings)
         self._bypass = BypassGate(tasks, agent, self._reverse_proxy, settings.request_bytes_max)
-        self._rest = Rest(answers, settings, self._cards)
+        self._rest = Rest(answers, self._cards)
         self.grpc = GrpcPort(
             self._operations, self._admission, self._response_tracker, self._cards, settings, observer
         )
-        self._legacy_rest = LegacyRest(answers, settings, self._cards)
+        self._legacy_rest = LegacyRest(answers, self._cards)
 
     @property
     def problem(self) -> str | None:

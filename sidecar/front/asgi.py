@@ -104,7 +104,7 @@ class ResponseHeaders:
     """The headers of one response: the sidecar's own, and the agent's once they are known.
 
     Attributes:
-        relayed: the agent's.
+        relayed: the agent's. A rerun's headers replace those of the lost run.
     """
 
     __slots__ = ("_own_headers", "relayed")
@@ -117,10 +117,6 @@ class ResponseHeaders:
         """Adds the sidecar's own headers and returns ``self``."""
         self._own_headers += headers
         return self
-
-    def relay(self, headers: HeaderPairs) -> None:
-        """Sets the agent's response headers. A rerun's headers replace those of the lost run."""
-        self.relayed = headers
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
         return iter(

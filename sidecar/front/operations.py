@@ -368,7 +368,7 @@ class Operations:
         async with aclosing(self._tasks.tail(sent.task_id, sent.after, since=sent.since)) as tail:
             async for batch in tail:
                 if batch[0].headers:
-                    call.response_headers.relay(batch[0].headers)
+                    call.response_headers.relayed = batch[0].headers
                     continue
                 frames = await streamer.frames(batch)
                 yield frames if length is None else [trim_history(frame, length) for frame in frames]
@@ -484,7 +484,7 @@ class Operations:
             async with aclosing(tail), asyncio.timeout(None) as silence:
                 async for batch in tail:
                     if batch[0].headers:
-                        call.response_headers.relay(batch[0].headers)
+                        call.response_headers.relayed = batch[0].headers
                         continue
                     for frame in batch:
                         if is_message(frame.event):

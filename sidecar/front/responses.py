@@ -13,14 +13,14 @@ from typing import NamedTuple
 from bridge.a2a.protocol.dialect import Operation
 from bridge.a2a.protocol.faults import error_details
 from sidecar.errors import RpcError
-from sidecar.front.asgi import Headers, Receive, Send, respond
-from sidecar.front.errors import Failure, is_final_error
+from sidecar.front.asgi import JSON, Headers, Receive, Scope, Send, respond
+from sidecar.front.errors import Failure, is_final_error, too_large
 from sidecar.front.keepalive import KeptAliveResponse, Outcome, ResponseTracker
 from sidecar.front.operations import Call, Operations
 from sidecar.front.request import extension_echo, keep_alive
 from sidecar.front.settings import FrontSettings
 from sidecar.front.sse import EventStream
-from sidecar.net.bodies import ClientGone
+from sidecar.net.bodies import BodyTooLarge, ClientGone, read_body
 from sidecar.ports import Observer
 from sidecar.records import AcceptedMessage, Frame
 from sidecar.telemetry.requests import request_notes
@@ -142,8 +142,20 @@ class Responder:
     ) -> None:
         self._operations = operations
         self._response_tracker = response_tracker
-        self._keep_alive_s = settings.keep_alive_s
+        self._keep_alive_s, self._bytes_max = settings.keep_alive_s, settings.request_bytes_max
         self._observer = observer
+
+    async def read_request(
+        self, scope: Scope, receive: Receive, send: Send, encode: Callable[[Exception], bytes]
+    ) -> bytes | None:
+        """Returns a request's body; None if its client has left, or was sent the error that it is too large."""
+        try:
+            return await read_body(scope, receive, self._bytes_max)
+        except BodyTooLarge:
+            await respond(send, 413, encode(too_large(self._bytes_max)), (JSON, (b"connection", b"close")))
+        except ClientGone:
+            pass
+        return None
 
     async def respond(
         self, operation: Operation, call: Call, wire_format: ResponseFormat, receive: Receive, send: Send
@@ -225,10 +237,7 @@ class Responder:
         outcome = await self._response_tracker.run_watched(work(), receive, response.pulse)
         if outcome is Outcome.DRAINED:
             await response.fail(wire_format.failure(DRAINED))
-        if operation.streaming:
-            self._observer.count("front.streams", outcome=outcome.value)
-        else:
-            self._observer.count("front.answers", outcome=outcome.value)
+        self._observer.count("front.streams" if operation.streaming else "front.answers", outcome=outcome.value)
 
     def _failure(self, error: Exception, wire_format: ResponseFormat) -> Failure:
         self._observer.count("front.errors", kind=type(error).__name__)

@@ -15,6 +15,7 @@ from sidecar.responses import AgentResponse
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
 
 INFLATE_BYTES = 16 << 10
 """Compressed data is decoded in pieces of this size, each into at most ``PIECE_BYTES`` at a time."""

@@ -7,13 +7,13 @@ the page's origin, and only the ``Host`` header shows the difference.
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, MutableMapping
+from collections.abc import Iterable
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import Any
 
 import orjson
 
+from sidecar.net.bodies import Receive, Scope, Send
 from sidecar.net.server import App
 
 _AUTHORITY = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w*.-]+?)\.?)(?::\d*)?", re.ASCII)
@@ -45,11 +45,7 @@ def only_known_hosts(app: App, names: Iterable[str]) -> App:
         host = _host(value.decode("latin-1"))
         return host in known or host.endswith(suffixes) or _is_loopback(host)
 
-    async def guarded(
-        scope: MutableMapping[str, Any],
-        receive: Callable[[], Awaitable[MutableMapping[str, Any]]],
-        send: Callable[[MutableMapping[str, Any]], Awaitable[None]],
-    ) -> None:
+    async def guarded(scope: Scope, receive: Receive, send: Send) -> None:
         for name, value in scope["headers"]:
             if name == b"host" and not accepts(value):
                 await send({"type": "http.response.start", "status": 421, "headers": _HEADERS})

@@ -21,7 +21,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResp
 
 from sidecar.errors import ConfigError, Overloaded
 from sidecar.net.acceptor import Acceptor, Encryption
-from sidecar.net.bodies import Message, Receive, Scope
+from sidecar.net.bodies import Message, Receive, Scope, Send
 from sidecar.net.tls import TlsFiles, asgi_extension, server_context
 from sidecar.resources import memory
 from sidecar.util.host import set_tcp_options
@@ -342,7 +342,7 @@ _CLOSED = "the handler is closed"
 """The text of uvloop's error for a write to a closed connection, raised before it reports the disconnect."""
 _ADDRESS_UNAVAILABLE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
-App = Callable[[Scope, Receive, Callable[[Message], Awaitable[None]]], Awaitable[None]]
+App = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 
 def bind(host: str, port: int, purpose: str) -> socket.socket:
@@ -487,7 +487,7 @@ def with_flow_control(app: App) -> App:
     A client's disconnect during a write raises no error, and an uncaught ``Overloaded`` becomes status 503.
     """
 
-    async def served(scope: Scope, receive: Receive, send: Callable[[Message], Awaitable[None]]) -> None:
+    async def served(scope: Scope, receive: Receive, send: Send) -> None:
         gone = cut_off = False
 
         async def in_pieces(body: bytes, *, more: bool) -> None:

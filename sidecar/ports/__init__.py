@@ -12,7 +12,7 @@ from sidecar.ports.backends import (
     StoreMonitor,
     StoreOverview,
 )
-from sidecar.ports.cluster import ClusterKeyValue, RemoteVoter, VoterKeyValue
+from sidecar.ports.cluster import RemoteVoter, VoterKeyValue
 from sidecar.ports.host import Clock, Gauge, Observer
 from sidecar.ports.push import CHILD_NOT_FOUND, DeliveryResult, Notification, PushConfigs, PushSender, Sealer
 from sidecar.ports.service import TaskService

@@ -9,18 +9,15 @@ from typing import Protocol
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
-from sidecar.ports.store import Store
+from sidecar.ports.store import Store, TaskCatalog, WorkScan
 from sidecar.records import (
     Caller,
     DeadlineRow,
-    HandoffRow,
-    ListQuery,
     OrphanRow,
     ScannedTask,
     SessionRow,
     TaskScan,
     TaskView,
-    ViewPage,
 )
 
 
@@ -144,31 +141,11 @@ class StoreOverview(Protocol):
         ...
 
 
-class StoreInspector(Protocol):
+class StoreInspector(TaskCatalog, WorkScan, Protocol):
     """Read-only access for commands. Opening it never creates, migrates or locks a store."""
 
     def overview(self) -> StoreOverview:
         """Returns the console's queries, which use this inspector's connections."""
-        ...
-
-    async def entries(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
-        """Returns up to ``limit`` committed entries after a position, in order, like ``EntryReader.entries``."""
-        ...
-
-    async def view(self, task: str) -> TaskView | None:
-        """Returns a task's view, or None if the task is unknown, purged or erased."""
-        ...
-
-    async def handoff_row(self, task: str) -> HandoffRow | None:
-        """Returns a handoff's summary, or None if the store does not know the handoff."""
-        ...
-
-    async def open_handoffs(self) -> list[HandoffRow]:
-        """Returns all handoffs that have entries but no committed terminal entry."""
-        ...
-
-    async def list_tasks(self, query: ListQuery, caller: Caller) -> ViewPage:
-        """Returns one page of a caller's tasks, newest status first, like ``TaskCatalog.list_tasks``."""
         ...
 
     async def task_ids(self, after: str = "", limit: int = 1000, *, with_receivers: bool = False) -> list[str]:

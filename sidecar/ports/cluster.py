@@ -8,6 +8,7 @@ from typing import Protocol
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.consensus.session import Renewal
 from bridge.journal import Entry, Tip
+from sidecar.ports.store import KeyValue
 from sidecar.records import (
     AppendMetadata,
     SessionCard,
@@ -51,19 +52,7 @@ class RemoteVoter(Protocol):
         ...
 
 
-class ClusterKeyValue(Protocol):
-    """A durable store of small values (``store.sqlite.operations``)."""
-
-    async def put_value(self, name: str, value: str) -> None:
-        """Stores a value, and returns once the write is durable."""
-        ...
-
-    async def get_value(self, name: str) -> str | None:
-        """Returns the value stored under a name, or None."""
-        ...
-
-
-class VoterKeyValue(ClusterKeyValue, Protocol):
-    """A ``ClusterKeyValue`` that also exposes its store's voter id (``bridge.consensus.voterid``)."""
+class VoterKeyValue(KeyValue, Protocol):
+    """A ``KeyValue`` that also exposes its store's voter id (``bridge.consensus.voterid``)."""
 
     voter_id: str

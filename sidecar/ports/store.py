@@ -71,29 +71,17 @@ class Voter(Protocol):
         *,
         may_wait: bool = False,
     ) -> asyncio.Future[Appended | Refused]:
-        """Like ``append``, but queues the write before returning, so that the caller can pipeline.
-
-        With ``may_wait``, the write may be delayed briefly to share a commit with others.
-        """
-        ...
-
-    async def append(
-        self,
-        append: Append,
-        view: TaskView | None = None,
-        keys: Sequence[KeyRow] = (),
-        inbox: Sequence[int] = (),
-    ) -> Appended | Refused:
-        """Appends entries to a journal.
+        """Appends entries to a journal. It queues the write before returning, so that the caller can pipeline.
 
         Args:
             append: the entries and their position.
             view: the task's row for reads, if it changed.
             keys: message keys that these entries establish or answer (inserted or replaced).
             inbox: ids of the inbox rows that these entries consume; deleted in the same transaction.
+            may_wait: the write may be delayed briefly to share a commit with others.
 
         Raises:
-            StoreError: nothing was written, or the outcome is unknown. The same append may be retried.
+            StoreError: from the future; nothing was written, or the outcome is unknown. The append may be retried.
         """
         ...
 
@@ -111,10 +99,6 @@ class EntryReader(Protocol):
         ``bytes_max`` limits their size, though the first entry may exceed it. With it, a short result does not
         imply the end of the journal.
         """
-        ...
-
-    async def cached_entries(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
-        """Like ``entries``, but may use a cache. Meant for subscribers that read again when notified."""
         ...
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
@@ -208,10 +192,6 @@ class Leases(Protocol):
         """Returns all sessions, including ended ones."""
         ...
 
-    async def row(self, session: str) -> SessionRow | None:
-        """Returns one session, or None if it is unknown."""
-        ...
-
     def on_death(self, listener: OnDeath) -> None:
         """Adds a listener that is called when another session is known to have ended."""
         ...
@@ -234,6 +214,10 @@ class ChangeFeed(Protocol):
 
     def watch(self, task: str = "", after: int = 0) -> AbstractContextManager[None]:
         """Returns a context in which listeners are reliably notified of a task's entries after a position."""
+        ...
+
+    async def cached_entries(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
+        """Like ``EntryReader.entries``, but may use a cache. For subscribers that read again when notified."""
         ...
 
 

@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 from bridge.a2a.protocol.faults import A2AFault
 from sidecar.errors import StoreUnavailable
 from sidecar.resources import memory
-from sidecar.util.background import report, spawn
+from sidecar.util.background import cancel_all, report, spawn
 
 # -----------------------------------------------------------------------------------------------------------------
 # Background asyncio tasks: keeps them safe from the garbage collector and logs their failures.
@@ -44,9 +44,7 @@ class BackgroundTasks:
 
     async def cancel(self) -> None:
         """Cancels all tasks and waits for them."""
-        for task in self._running:
-            task.cancel()
-        await asyncio.gather(*self._running, return_exceptions=True)
+        await cancel_all(self._running)
 
 
 async def read_with_retry(read: Callable[[], Awaitable[T]]) -> T:

@@ -309,7 +309,7 @@ class OwnedJournal:
             first = batch.entries[0]
             append = Append(self.task_id, self.fence, first.seq - 1, first.prev, batch.entries, first.seq - 1)
             try:
-                answer = await self._voter.append(append, batch.view, batch.keys, batch.inbox)
+                answer = await self._voter.append_soon(append, batch.view, batch.keys, batch.inbox)
             except StoreError as error:
                 if (lasted_s := self._clock.monotonic() - began) > OUTAGE_REPORT_AFTER_S:
                     self.in_time.outage.set()

@@ -11,7 +11,7 @@ from bridge.journal import Fence
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.slots import Slots
 from sidecar.resources import memory
-from sidecar.util.background import spawn
+from sidecar.runtime.concurrency import BackgroundTasks
 
 
 class AgentSlots(Slots):
@@ -95,7 +95,7 @@ class RunScheduler:
 
     def __init__(self, slots: AgentSlots | None = None) -> None:
         self.slots = slots or AgentSlots()
-        self._drivers: set[asyncio.Task[None]] = set()
+        self._drivers = BackgroundTasks()
         self.reruns = RerunQueue()
 
     @property
@@ -105,10 +105,7 @@ class RunScheduler:
 
     def start(self, driver: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Drives a run in the background, and counts it until it ends."""
-        task = spawn(driver)
-        self._drivers.add(task)
-        task.add_done_callback(self._drivers.discard)
-        return task
+        return self._drivers.start(driver)
 
 
 class RerunQueue:

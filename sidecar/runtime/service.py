@@ -6,15 +6,14 @@ Each client operation is one method, which delegates to the responsible part of 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import Mapping
 
 from bridge.a2a.protocol.dialect import CANCELED, INTERRUPTED, TERMINAL_STATES
 from bridge.a2a.protocol.faults import A2AFault
-from bridge.a2a.task.current_owner import Holder
 from bridge.lifecycle.states import FINAL
 from sidecar.errors import StoreError
 from sidecar.failpoints import reach
-from sidecar.records import AcceptedMessage, Caller, Frame, Json, ListPage, ListQuery, SendCall, Use
+from sidecar.records import AcceptedMessage, Caller, Json, ListPage, ListQuery, SendCall
 from sidecar.resources import memory
 from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
@@ -51,6 +50,12 @@ class RuntimeTaskService:
         self._store, self._hub, self._credentials = store, hub, credentials
         self._ownership, self._bypass, self._queries, self.receivers = ownership, bypass, reading, receivers
         self._access, self._intake, self._adoption = access, intake, adoption
+        self.authorize = access.authorize
+        self.resolve = intake.child_task
+        self.tail = hub.tail
+        self.get = reading.get
+        self.holder = reading.holder
+        self.moved_to = reading.moved_to
 
     @property
     def stale(self) -> bool:
@@ -70,10 +75,6 @@ class RuntimeTaskService:
         """Returns the same operations for one request that bypasses the journal."""
         return self._bypass.service(self.receivers, caller, headers)
 
-    async def authorize(self, task_id: str, caller: Caller, headers: Mapping[str, str], use: Use) -> Caller:
-        """Returns the caller as which a request may act on a task."""
-        return await self._access.authorize(task_id, caller, headers, use)
-
     async def send(self, call: SendCall) -> AcceptedMessage:
         """Journals a message and starts its work. During a drain, another sidecar runs it."""
         if self._lease.draining and not await self._peers.others_ready():
@@ -92,12 +93,6 @@ class RuntimeTaskService:
         reach("accept.before_answer")
         return sent
 
-    def tail(
-        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
-    ) -> AsyncGenerator[list[Frame], None]:
-        """Yields committed events after a position."""
-        return self._hub.tail(task_id, after, since=since, past_questions=past_questions)
-
     async def answered(self, sent: AcceptedMessage) -> None:
         """Records that the response to a message was sent.
 
@@ -111,10 +106,6 @@ class RuntimeTaskService:
             await self._ownership.answered(sent)
         finally:
             loop.call_later(REMEMBERED_S, answered_keys.discard, sent.key)
-
-    async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
-        """Returns the Task as JSON text."""
-        return await self._queries.get(task_id, caller, history_length)
 
     async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:
         """Returns the position and the Task from which a subscription starts.
@@ -131,10 +122,6 @@ class RuntimeTaskService:
         """Returns whether the task is journalled, has not ended, and does not wait for its client."""
         view = await self._store.view(task_id)
         return view is not None and view.state not in FINAL and view.task_state not in INTERRUPTED
-
-    async def holder(self, task_id: str) -> Holder:
-        """Returns the task's owner."""
-        return await self._queries.holder(task_id)
 
     async def list(self, query: ListQuery, caller: Caller, headers: Mapping[str, str]) -> ListPage:
         """Returns one page of the caller's tasks."""
@@ -170,14 +157,6 @@ class RuntimeTaskService:
         if state != CANCELED:
             raise _not_cancelable(task_id, state)
         return task
-
-    async def resolve(self, task_id: str, caller: Caller) -> str:
-        """Returns a task's own id, if a parent names its child by an alias."""
-        return await self._intake.child_task(task_id, caller)
-
-    async def moved_to(self, task_id: str) -> str:
-        """Returns the task that the agent continued with this one's first message, or ""."""
-        return await self._queries.moved_to(task_id)
 
     async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
         """Adopts a task that only the agent knows; see ``TaskAdopter.adopt``."""

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, aclosing, contextmanager
 from functools import partial
-from itertools import islice
+from itertools import takewhile
 from typing import NamedTuple
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED
@@ -184,8 +184,7 @@ class TaskChannel:
             return None
         if after >= self.head:
             return []
-        fresh = sum(1 for _ in _newer(self.notes, after))
-        return list(islice(self.notes, len(self.notes) - fresh, None))
+        return [*takewhile(lambda note: note.seq > after, reversed(self.notes))][::-1]
 
     def wake(self) -> None:
         """Wakes all followers."""
@@ -201,13 +200,6 @@ class TaskChannel:
         if self._changed is None:
             self._changed = asyncio.get_running_loop().create_future()
         await asyncio.shield(self._changed)
-
-
-def _newer(notes: deque[StreamItem], after: int) -> Iterable[StreamItem]:
-    for note in reversed(notes):
-        if note.seq <= after:
-            return
-        yield note
 
 
 class StreamHub:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Coroutine, Iterator
+from collections.abc import Awaitable, Collection, Coroutine, Iterator
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -66,6 +66,13 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
     for each in started:
         if not each.cancelled():
             each.exception()  # marks it as retrieved
+
+
+async def cancel_all(tasks: Collection[asyncio.Future[Any]]) -> None:
+    """Like ``cancel_and_wait``, but a cancellation of the caller is passed on to the tasks that it waits for."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def finishes_before(work: Awaitable[object], interruption: Awaitable[object]) -> bool:

@@ -299,7 +299,7 @@ class MemberListWriter:
         """Appends the drafts and returns the entries, or [] if another sidecar has claimed the journal."""
         fence = Fence(self._n, self._session)
         entries = chain(tip, fence, self._clock.wall_ms(), drafts)
-        answer = await voter.append(Append(MEMBERS, fence, tip.seq, tip.hash, entries, 0))
+        answer = await voter.append_soon(Append(MEMBERS, fence, tip.seq, tip.hash, entries, 0))
         return [*entries] if isinstance(answer, Appended) else []
 
     def _claimed_draft(self, reason: str) -> Draft:

@@ -17,7 +17,7 @@ from bridge.consensus.voterset import Voters, VoterSets
 from sidecar.cluster.connections import ID_SHOWN, PeerConnections
 from sidecar.cluster.membership.members import Members, Read
 from sidecar.errors import StoreError, StoreUnavailable
-from sidecar.ports import Clock, ClusterKeyValue, Voter
+from sidecar.ports import Clock, KeyValue, Voter
 from sidecar.records import Json
 from sidecar.telemetry.context import LogThrottle
 
@@ -54,7 +54,7 @@ class Pair:
         me: str,
         urls: Sequence[str],
         peers: PeerConnections,
-        key_value: ClusterKeyValue,
+        key_value: KeyValue,
         read: Read,
         clock: Clock,
     ) -> None:

@@ -14,10 +14,10 @@ from bridge.consensus.voterset import Voters, all_voters, has_majority
 from bridge.journal import Entry
 from bridge.lifecycle.states import FINAL
 from sidecar.cluster.membership.pair import AnyMembers
-from sidecar.cluster.rpc.messages import ROWS_MAX, Page, TaskCount
+from sidecar.cluster.rpc.messages import ROWS_MAX, TaskCount
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable, StoreUnavailable
-from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, TaskView
+from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, TaskView, ViewPage
 from sidecar.store.sqlite.queries import count_tasks
 from sidecar.store.sqlite.reads import Reads
 from sidecar.util.background import spawn
@@ -141,7 +141,7 @@ async def _answers(pending: Mapping[asyncio.Future[T], PeerLink]) -> set[asyncio
 _FINAL_STATES = frozenset(map(str, FINAL))
 
 
-def merge_pages(pages: Sequence[Page], query: ListQuery) -> tuple[Page, bool]:
+def merge_pages(pages: Sequence[ViewPage], query: ListQuery) -> tuple[ViewPage, bool]:
     """Merges the pages that several stores returned for the same query.
 
     Returns:
@@ -541,7 +541,7 @@ class RemoteReads:
 
     async def list_tasks(
         self, query: ListQuery, caller: Caller, body_max: int | None, reads: Reads | None
-    ) -> Page:
+    ) -> ViewPage:
         """Returns one page of tasks, merged from all stores.
 
         Args:

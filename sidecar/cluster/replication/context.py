@@ -42,10 +42,6 @@ def _no_op(*_: object) -> None:
     return None
 
 
-def _no_voters(task: str) -> Voters:  # noqa: ARG001
-    return ()
-
-
 @dataclass(slots=True)
 class ReplicationContext:
     """The shared context of one sidecar's replicators.
@@ -78,7 +74,7 @@ class ReplicationContext:
     linger_s: float = 120.0
     taken_in: Callable[[Sequence[int]], None] = _no_op
     committed: Callable[[str, Fence, Sequence[Entry], int], None] = _no_op
-    lost_voters: Callable[[str], Voters] = _no_voters
+    lost_voters: Callable[[str], Voters] = lambda _task: ()
     connected_voters: Callable[[], Collection[str]] = tuple
 
     def remote(self, voter: str) -> RemoteVoter:

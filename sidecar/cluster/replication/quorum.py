@@ -142,22 +142,12 @@ class QuorumVoter:
         *,
         may_wait: bool = False,  # noqa: ARG002 - voters batch their disk writes anyway
     ) -> asyncio.Future[Appended | Refused]:
-        """Queues an append for replication before returning, and returns a future for the result."""
+        """Queues an append at once. The future ends when a majority has committed it, or when it is refused."""
         replicator = self.replicators.get(append.task)
         if replicator is not None and replicator.fence == append.fence:
             return replicator.offer(append, view, keys, inbox)
         promised = max(append.fence, Fence(self._fences.highest(append.task), self._replication.session))
         return completed_future(Refused(Refusal.FENCED, promised, genesis(append.task), 0))
-
-    async def append(
-        self,
-        append: Append,
-        view: TaskView | None = None,
-        keys: Sequence[KeyRow] = (),
-        inbox: Sequence[int] = (),
-    ) -> Appended | Refused:
-        """Appends entries to a journal and returns once a majority has committed them or the append is refused."""
-        return await self.append_soon(append, view, keys, inbox)
 
     async def read(self, task: str, after: int = 0, limit: int = 1000) -> list[Entry]:
         """Returns entries from this session's replicator (up to its ``readable``), else from the local store."""

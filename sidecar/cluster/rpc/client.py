@@ -515,7 +515,7 @@ class RpcClient:
         observer: Observer,
         *,
         timeout_s: float = TIMEOUT_S,
-        on_change: Callable[[RpcClient], None] | None = None,
+        on_change: Callable[[RpcClient], None] = lambda _link: None,
     ) -> None:
         self.url = url
         self.peer: Peer | None = None
@@ -653,7 +653,7 @@ class RpcClient:
             self._calls = None
             if calls is not None:
                 calls.end("the connection was lost")
-                self._notify_change()
+                self._on_change(self)
             await ws.close()
 
     async def _open_socket(self, session: aiohttp.ClientSession, tls: PeerTls) -> aiohttp.ClientWebSocketResponse:
@@ -694,7 +694,7 @@ class RpcClient:
         except aiohttp.ClientConnectorError as error:
             was_refused, self.dial_refused = self.dial_refused, isinstance(error.os_error, ConnectionRefusedError)
             if self.dial_refused and not was_refused:
-                self._notify_change()
+                self._on_change(self)
             hung_up = isinstance(error.os_error, ConnectionResetError)  # during the TLS handshake
             raise Broken(_HUNG_UP if hung_up else _describe_connect_error(error)) from None
         except TimeoutError:
@@ -711,7 +711,7 @@ class RpcClient:
             " without TLS" if not self.encrypted and self._handshake_config().tls.port.context is not None else ""
         )
         self._outage.log_connected(self.name + plaintext, time.monotonic(), restarted=restarted)
-        self._notify_change()
+        self._on_change(self)
 
     def _on_rejected(self, rejection: Rejected) -> None:
         self.is_self = rejection.code is Rejection.ITSELF
@@ -728,10 +728,6 @@ class RpcClient:
     def _on_dial_failure(self, fault: LinkFault, *, refused: bool = False) -> None:
         self.problem, self.remedy, self.refused = fault.problem, fault.todo if refused else "", refused
         self._outage.log_dial_failure(self.name, fault, time.monotonic(), refused=refused)
-
-    def _notify_change(self) -> None:
-        if self._on_change is not None:
-            self._on_change(self)
 
     def _count_malformed(self, code: str) -> None:
         self._observer.count("peers.malformed", code=code)

@@ -32,6 +32,7 @@ from sidecar.records import (
     SessionCard,
     SessionRow,
     TaskView,
+    ViewPage,
 )
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -192,10 +193,6 @@ class TaskQuery(NamedTuple):
     body_max: int | None = None
 
 
-Page = tuple[list[TaskView], int, tuple[int, str] | None]
-"""The result of ``Reads.list_tasks``: views, total count and the next page's cursor."""
-
-
 def _pack_query(request: TaskQuery) -> object:
     query, caller, body_max = request
     filters = query.context_id, query.task_state, query.status_after_ms
@@ -209,7 +206,7 @@ def _unpack_query(packed: Packed) -> TaskQuery:
 
 
 QUERY = Codec(_QUERY.shape, _pack_query, _unpack_query)
-PAGE: Codec[Page] = array_of(views=list_of(VIEW), total=UInt63, next_after=_CURSOR)
+PAGE: Codec[ViewPage] = array_of(views=list_of(VIEW), total=UInt63, next_after=_CURSOR)
 
 
 # -----------------------------------------------------------------------------------------------------------------

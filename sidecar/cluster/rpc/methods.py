@@ -21,7 +21,6 @@ from sidecar.cluster.rpc import messages
 from sidecar.cluster.rpc.messages import (
     NOTHING,
     OPAQUE,
-    Page,
     ReportedSession,
     TaskCount,
     TaskPosition,
@@ -29,7 +28,7 @@ from sidecar.cluster.rpc.messages import (
     TaskStart,
 )
 from sidecar.cluster.transport.framing import NAME, Codec, SafeText, Text, UInt63, array_of, list_of, optional
-from sidecar.records import AppendMetadata, HandoffRow, KeyRow, SessionCard, TaskView
+from sidecar.records import AppendMetadata, HandoffRow, KeyRow, SessionCard, TaskView, ViewPage
 
 CARD_BYTES_MAX = 4 << 20
 """Four times the limit on a card read from an agent, because numbers may grow when they are re-encoded."""
@@ -90,7 +89,7 @@ KEYS_OF: RpcMethod[str, list[KeyRow]] = RpcMethod("keys", NAME, messages.KEYS)
 ENTRIES_OF: RpcMethod[tuple[str, int, int, int], list[Entry]] = RpcMethod(
     "entries", array_of(task=SafeText, after=UInt63, limit=UInt63, bytes_max=UInt63), messages.ENTRIES, bulky=True
 )
-LIST: RpcMethod[TaskQuery, Page] = RpcMethod("list", messages.QUERY, messages.PAGE, bulky=True)
+LIST: RpcMethod[TaskQuery, ViewPage] = RpcMethod("list", messages.QUERY, messages.PAGE, bulky=True)
 COUNT_OF: RpcMethod[TaskCount, int] = RpcMethod("count", messages.COUNT, Codec(UInt63))
 TAIL: RpcMethod[tuple[str, int], list[Entry]] = RpcMethod(
     "tail", array_of(task=SafeText, after=UInt63), messages.ENTRIES

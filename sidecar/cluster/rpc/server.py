@@ -39,7 +39,7 @@ from sidecar.net.server import connections_max
 from sidecar.ports import Observer
 from sidecar.resources.limits import QUEUE_CHARGE_MAX
 from sidecar.runtime.concurrency import BackgroundTasks
-from sidecar.util.background import spawn
+from sidecar.util.background import cancel_all, spawn
 from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
@@ -175,10 +175,7 @@ class ServerConnection:
     async def close(self) -> None:
         """Cancels the running requests. Appends that were already handed over still complete."""
         self._closed = True
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks.values())
 
     def _decode_request(self, request: Request, kind: RpcMethod[Any, Any]) -> Any:
         size = min(memoryview(request.body).nbytes, QUEUE_CHARGE_MAX)
@@ -341,7 +338,7 @@ class PeerServer:
         handshake_config: Callable[[], HandshakeConfig],
         observer: Observer,
         *,
-        on_authenticated: Callable[[Peer], None] | None = None,
+        on_authenticated: Callable[[Peer], None] = lambda _peer: None,
     ) -> None:
         self._handlers, self._handshake_config, self._observer = handlers, handshake_config, observer
         self._on_authenticated = on_authenticated
@@ -380,8 +377,7 @@ class PeerServer:
             done, _ = await asyncio.wait([accepting, self._fatal], return_when=asyncio.FIRST_COMPLETED)
             done.pop().result()
         finally:
-            accepting.cancel()
-            await asyncio.gather(accepting, return_exceptions=True)
+            await cancel_all([accepting])
             listener.close()
             await asyncio.gather(*(self._close_socket(ws) for ws in list(self._sockets)))
             await self._http.shutdown(CLOSE_ALL_WITHIN_S)
@@ -429,8 +425,7 @@ class PeerServer:
             self._sockets[ws] = peer
             should_log = partial(self._should_log, f"requests from {address}")
             serving = ServerConnection(channel, peer, self._handlers, self._observer, self._stop, should_log)
-            if self._on_authenticated is not None:
-                self._on_authenticated(peer)
+            self._on_authenticated(peer)
             await channel.run(serving.handle_frame, self._observer)
         except Rejected as rejection:
             self._log_rejection(rejection, address)

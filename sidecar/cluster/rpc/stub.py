@@ -15,7 +15,7 @@ from bridge.journal import Entry, Tip
 from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.client import RpcClient
-from sidecar.cluster.rpc.messages import Page, ReportedSession, TaskCount, TaskPosition, TaskQuery, TaskStart
+from sidecar.cluster.rpc.messages import ReportedSession, TaskCount, TaskPosition, TaskQuery, TaskStart
 from sidecar.records import (
     NO_METADATA,
     AppendMetadata,
@@ -25,6 +25,7 @@ from sidecar.records import (
     ListQuery,
     SessionCard,
     TaskView,
+    ViewPage,
 )
 
 
@@ -86,7 +87,7 @@ class PeerLink(RpcClient):
         """Returns committed entries after a position. Only an empty result, not a short one, marks the end."""
         return await self.request(methods.ENTRIES_OF, (task, after, limit, bytes_max))
 
-    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> Page:
+    async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
         """Returns one page of a caller's tasks from the peer's store."""
         return await self.request(methods.LIST, TaskQuery(query, caller, body_max))
 

@@ -35,6 +35,7 @@ from sidecar.cluster.transport.framing import (
     decode_or_raise,
 )
 from sidecar.ports import Observer
+from sidecar.util.background import cancel_all
 from sidecar.util.host import set_tcp_options
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -385,9 +386,7 @@ class Channel:
                 if part.done():
                     part.result()
         finally:
-            for part in parts:
-                part.cancel()
-            await asyncio.gather(*parts, return_exceptions=True)
+            await cancel_all(parts)
 
     async def _read(self, take: Callable[[list[Message]], None]) -> None:
         while True:

@@ -73,10 +73,6 @@ class Codec(Generic[T]):
         self.shape, self.pack, self.unpack = shape, pack, unpack
         self._decoder: Decoder[Any] = Decoder(shape)
 
-    def write(self, record: T) -> bytes:
-        """Encodes a record."""
-        return _encode(self.pack(record))
-
     def read(self, data: bytes | Raw) -> T:
         """Decodes a record.
 

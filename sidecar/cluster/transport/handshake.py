@@ -129,10 +129,6 @@ MEMBER_SHOWN = 64
 EMPTY_FRAME = b"\x90"
 
 
-def _no_op(member: str) -> None:
-    """Does nothing: a sidecar without a voter cannot be declared lost."""
-
-
 class _Offer(Struct, frozen=True, omit_defaults=True):
     hello: bytes
     proof: Digest
@@ -165,7 +161,7 @@ class HandshakeConfig:
     secret: bytes
     versions: tuple[int, int] = VERSIONS
     incarnations: Incarnations | None = None
-    stops: Callable[[str], None] = _no_op
+    stops: Callable[[str], None] = lambda _member: None  # a sidecar without a voter cannot be declared lost
     fallbacks: tuple[bytes, ...] = ()
     tls: PeerTls = PLAINTEXT
 

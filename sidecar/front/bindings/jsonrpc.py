@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 from bridge import jsontext
 from bridge.a2a.protocol import fasta2a
@@ -15,12 +16,10 @@ from sidecar.errors import AgentError, RpcError
 from sidecar.front.asgi import JSON, Receive, Scope, Send, encode_headers, header, respond
 from sidecar.front.bindings import envelope, legacy
 from sidecar.front.card import CardCache
-from sidecar.front.errors import too_large, unusable_card_error
+from sidecar.front.errors import unusable_card_error
 from sidecar.front.operations import Operations
 from sidecar.front.request import call_of, check_version, names_version
 from sidecar.front.responses import Responder
-from sidecar.front.settings import FrontSettings
-from sidecar.net.bodies import BodyTooLarge, ClientGone, read_body
 from sidecar.records import Json
 
 
@@ -32,11 +31,8 @@ class JsonRpc:
         operations: says which tasks are journalled.
     """
 
-    def __init__(
-        self, answers: Responder, settings: FrontSettings, cards: CardCache, operations: Operations
-    ) -> None:
+    def __init__(self, answers: Responder, cards: CardCache, operations: Operations) -> None:
         self._answers = answers
-        self._bytes_max = settings.request_bytes_max
         self._cards = cards
         self._operations = operations
 
@@ -46,13 +42,8 @@ class JsonRpc:
         Returns:
             The request's body if it is not an operation that is served here; the caller then proxies it.
         """
-        try:
-            body = await read_body(scope, receive, self._bytes_max)
-        except ClientGone:
-            return None
-        except BodyTooLarge:
-            answer = envelope.failure(envelope.NO_ID, too_large(self._bytes_max))
-            await respond(send, 413, answer, (JSON, (b"connection", b"close")))
+        body = await self._answers.read_request(scope, receive, send, partial(envelope.failure, envelope.NO_ID))
+        if body is None:
             return None
         try:
             request = envelope.parse(body)

@@ -17,11 +17,9 @@ from bridge.errors import MalformedJson
 from sidecar.errors import StoreError
 from sidecar.front.asgi import JSON, Receive, Scope, Send, encode_headers, respond
 from sidecar.front.card import CardCache
-from sidecar.front.errors import Failure, error_of, refusal, response_of, too_large, unusable_card_error
+from sidecar.front.errors import Failure, error_of, refusal, response_of, unusable_card_error
 from sidecar.front.request import call_of, check_version, query_of
 from sidecar.front.responses import Responder, ResponseFormat
-from sidecar.front.settings import FrontSettings
-from sidecar.net.bodies import BodyTooLarge, ClientGone, read_body
 from sidecar.records import Json
 
 A2A_JSON = (b"content-type", b"application/a2a+json")
@@ -59,22 +57,16 @@ class Rest:
 
     version = V10
 
-    def __init__(self, answers: Responder, settings: FrontSettings, cards: CardCache) -> None:
+    def __init__(self, answers: Responder, cards: CardCache) -> None:
         self._answers = answers
-        self._bytes_max = settings.request_bytes_max
         self._cards = cards
 
     async def __call__(self, match: RouteMatch, scope: Scope, receive: Receive, send: Send) -> None:
         """Answers one request, whose method and path have been matched to an operation."""
         operation = match.operation
         self._answers.count_request(operation.name)
-        try:
-            body = await read_body(scope, receive, self._bytes_max)
-        except ClientGone:
-            return
-        except BodyTooLarge:
-            answer = failure(too_large(self._bytes_max), 413).body
-            await respond(send, 413, answer, (JSON, (b"connection", b"close")))
+        body = await self._answers.read_request(scope, receive, send, lambda error: failure(error, 413).body)
+        if body is None:
             return
         wire_format = self._wire_format(operation)
         try:

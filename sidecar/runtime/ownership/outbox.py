@@ -26,7 +26,7 @@ from sidecar.runtime.ownership.children import RemoteChildren
 from sidecar.runtime.ownership.owner import Owner, OwnerTable
 from sidecar.runtime.sessions import OwnLease
 from sidecar.runtime.streams import StreamHub
-from sidecar.util.background import backoff, spawn
+from sidecar.util.background import backoff, cancel_all, spawn
 
 log = logging.getLogger(__name__)
 
@@ -377,9 +377,7 @@ class Outboxes:
         """Stops all deliveries. The tasks' next owners continue them."""
         work = [each for running in self._running.values() for _, each in running.values()]
         work += self._cancelling.values()
-        for each in work:
-            each.cancel()
-        await asyncio.gather(*work, return_exceptions=True)
+        await cancel_all(work)
 
     async def _cancel_children(self, task: str, fence: int) -> None:
         """Cancels a task's children and records that. After a store error, the next sweep begins again."""

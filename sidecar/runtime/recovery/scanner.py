@@ -64,7 +64,7 @@ from sidecar.runtime.recovery.reclaim import (
 from sidecar.runtime.runs import token_of_run
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.telemetry.context import PLAIN, LogThrottle
-from sidecar.util.background import spawn, wait_for_event
+from sidecar.util.background import cancel_all, spawn, wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -149,10 +149,8 @@ class KeyedJobRunner:
 
     async def close(self) -> None:
         """Cancels all jobs and starts no more, so that none meets a closed store."""
-        self._closed, jobs = True, [*self._running.values()]
-        for job in jobs:
-            job.cancel()
-        await asyncio.gather(*jobs, return_exceptions=True)
+        self._closed = True
+        await cancel_all(self._running.values())
 
     def is_running(self, task: str) -> bool:
         """Returns whether a job for the task is running."""

@@ -91,7 +91,7 @@ class TaskQueries:
     def _mark_stale(self) -> None:
         self._stale_until = self._env.clock.monotonic() + STALE_S
 
-    async def get(self, task: str, caller: Caller, history_length: int | None) -> bytes:
+    async def get(self, task: str, caller: Caller, history_length: int | None = None) -> bytes:
         """Returns the Task as JSON text; see ``ports.TaskService.get``."""
         cached = self._finished.get(task)
         if cached is not None and cached[0] == caller and self._env.clock.monotonic() < cached[2]:

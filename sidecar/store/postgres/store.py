@@ -57,6 +57,8 @@ class PostgresInspector:
         self.view = threaded(self._reads.view)
         self.handoff_row = threaded(self._reads.handoff_row)
         self.open_handoffs = threaded(self._reads.open_handoffs)
+        self.handoffs_at_work = threaded(self._reads.handoffs_at_work)
+        self.keys = threaded(self._reads.keys)
         self.list_tasks = threaded(self._reads.list_tasks)
         self.task_ids = threaded(self._reads.task_ids)
         self.callers = threaded(self._reads.callers)
@@ -107,11 +109,6 @@ class PostgresVoter:
         self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()
     ) -> Coroutine[Any, Any, Appended | Refused]:
         return awaited(self.submit(append_op(append, view, keys, dispatch=True)))
-
-    def append(
-        self, append: Append, view: TaskView | None = None, keys: Sequence[KeyRow] = (), inbox: Sequence[int] = ()
-    ) -> Coroutine[Any, Any, Appended | Refused]:
-        return awaited(self.append_soon(append, view, keys, inbox))
 
     def append_soon(
         self, append: Append, view: TaskView | None = None, keys: Sequence[KeyRow] = (), inbox: Sequence[int] = (),
@@ -174,9 +171,6 @@ class PostgresLeases:
     async def list(self) -> list[SessionRow]:
         return [row for row, _ in await self._thread.run(self._table.rows)]
 
-    async def row(self, session: str) -> SessionRow | None:
-        return next((row for row, _ in await self._thread.run(self._table.rows, session)), None)
-
     async def release(self, session: Session) -> None:
         await self._thread.run(self._table.release, session.session)
         self._wakeups.session_ended()
@@ -210,8 +204,6 @@ class PostgresStore(PostgresInspector, SingleVoterPlacement):
         self.sessions = PostgresLeases(table, self._wakeups)
         self.on_change, self.watch = self._wakeups.on_change, self._wakeups.watch
         threaded, queue = self._readers.wrap, QueueReads(database)
-        self.handoffs_at_work = threaded(self._reads.handoffs_at_work)
-        self.keys = threaded(self._reads.keys)
         self.inbox_take = threaded(self._reads.inbox_take)
         self.inbox_waiting = threaded(self._reads.inbox_waiting)
         self.queue_page = threaded(queue.page)

@@ -24,7 +24,7 @@ from sidecar.ports import OnChange, OnDeath
 from sidecar.store.postgres.connection import HAS_ROOM, Database, Row, conninfo
 from sidecar.store.postgres.statements import SCHEMA, Statement, escape, json_list, texts, unescape
 from sidecar.store.threads import Threads
-from sidecar.util.background import spawn, wait_for_event
+from sidecar.util.background import cancel_all, spawn, wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -111,9 +111,7 @@ class Wakeups:
 
     async def close(self) -> None:
         """Sends the last hints and stops."""
-        for task in self._work:
-            task.cancel()
-        await asyncio.gather(*self._work, return_exceptions=True)
+        await cancel_all(self._work)
         if self._to_send.is_set():
             with suppress(StoreError):
                 await self._send()

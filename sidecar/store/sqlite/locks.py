@@ -164,18 +164,13 @@ class SessionLocks:
         if session in self._own_locks:
             return LockState.HELD
         try:
-            descriptor = os.open(self._file(session), os.O_RDONLY | os.O_CLOEXEC)
+            with opened(self._file(session), os.O_RDONLY | os.O_CLOEXEC) as descriptor:
+                # A shared lock, so that two concurrent checks do not mistake each other for the holder.
+                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except FileNotFoundError:
             return LockState.MISSING
-        except OSError:  # for example, out of descriptors
+        except OSError:  # it is locked, or this process is out of descriptors, for example
             return LockState.HELD
-        try:
-            # A shared lock, so that two concurrent checks do not mistake each other for the holder.
-            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except OSError:
-            return LockState.HELD
-        finally:
-            os.close(descriptor)
         return LockState.FREE
 
     def wait(self, session: str) -> None:

@@ -332,11 +332,6 @@ class Sessions:
         self._deaths.watch(row.session for row in live if row.session not in self._own_sessions)
         return rows
 
-    async def row(self, session: str) -> SessionRow | None:
-        """Returns one session, or None if it is unknown."""
-        rows = await self._thread.run(self._files.rows, session)
-        return rows[0] if rows else None
-
     async def release(self, session: Session) -> None:
         """Ends a session, so that other processes may take over its handoffs at once."""
         await self._thread.run(self._files.release, session.session)

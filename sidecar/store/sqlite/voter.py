@@ -94,16 +94,6 @@ class SqlVoter:
         """
         return awaited(self._writer.submit(partial(_apply_claim, claim, self._holder_blocks)))
 
-    def append(
-        self,
-        append: Append,
-        view: TaskView | None = None,
-        keys: Sequence[KeyRow] = (),
-        inbox: Sequence[int] = (),
-    ) -> Coroutine[Any, Any, Appended | Refused]:
-        """Queues an append at once and returns a coroutine for the answer. See ``ports.Voter``."""
-        return awaited(self.append_soon(append, view, keys, inbox))
-
     def dispatch(
         self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()
     ) -> Coroutine[Any, Any, Appended | Refused]:

@@ -17,6 +17,7 @@ from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.errors import PeerUnavailable
 from sidecar.records import RenewalResult, Session, SessionCard
 from tests.contract.support.cluster import TASK, Candidate, Cluster, Wire
+from tests.contract.support.sessions import session_row
 
 TTL, MARGIN = 3_000, 300
 
@@ -153,7 +154,7 @@ async def test_every_host_learns_every_session_card(hosts: list[Host], clock: Cl
         assert (other.ready, other.age_ms, other.evidence) == (True, 700, None)
         assert (other.group, other.role, other.url) == ("g", "voter", "u")
         assert other.address.startswith("http://peer")
-        assert await host.sessions.row(other.session) == other
+        assert await session_row(host.sessions, other.session) == other
 
 
 async def test_a_newer_incarnation_of_a_member_ends_the_old_session(cluster: Cluster, hosts: list[Host]) -> None:
@@ -184,7 +185,7 @@ async def test_a_release_lets_others_claim_at_once(hosts: list[Host], clock: Clo
     await hosts[0].sessions.release(session)
     assert not hosts[1].heard.blocks(session.session, "somebody")
     assert ended == ["end"]
-    row = await hosts[1].sessions.row(session.session)
+    row = await session_row(hosts[1].sessions, session.session)
     assert row is not None
     assert row.evidence is Evidence.RELEASED
     assert await hosts[0].renew() is RenewalResult.FENCED

@@ -142,9 +142,9 @@ def test_a_session_reported_ended_stays_ended_despite_a_late_earlier_reply(clock
     clock.ms += TTL + MARGIN - 80
     heard.record_peer_report(far, TTL + MARGIN)
     heard.freeze_ages(frozen=True)
-    assert heard.card("s1") is None
+    assert [row.age_ms for row in heard.rows()] == [TTL + MARGIN]
     heard.record_peer_report(far, 0)
-    assert heard.card("s1") == far, "it was heard of again"
+    assert [(row.age_ms, row.evidence) for row in heard.rows()] == [(0, None)], "it was heard of again"
 
 
 # Notifications.

@@ -139,7 +139,7 @@ async def test_an_append_that_was_not_answered_may_be_offered_again_and_is_writt
     same = owner.quorum.append_soon(owner.part(2))
     longer = owner.quorum.append_soon(owner.part(2))
     assert await first == await same == await longer
-    once_more = await owner.quorum.append(owner.part(2))
+    once_more = await owner.quorum.append_soon(owner.part(2))
     assert once_more == await first
     assert await cluster.agree(4) == owner.log
 
@@ -155,7 +155,7 @@ async def test_a_non_contiguous_append_is_a_gap_and_changes_nothing(cluster: Clu
     other, behind = owner.part(2), owner.part(3)
     owner.log = right
     for append in (replace(ahead, after_seq=9), other, behind):
-        refused = await owner.quorum.append(append)
+        refused = await owner.quorum.append_soon(append)
         assert isinstance(refused, Refused)
         assert refused.reason is Refusal.GAP
     assert isinstance(await owner.write(), Appended)
@@ -541,7 +541,7 @@ async def test_a_view_whose_append_was_lost_is_resent(cluster: Cluster) -> None:
     await owner.dispatch()
     await until_shown(cluster, "TASK_STATE_WORKING")
     owner.wires[2].dead = True
-    await owner.quorum.append(event(owner), view_of(TASK, task_state="later"))
+    await owner.quorum.append_soon(event(owner), view_of(TASK, task_state="later"))
     await until_shown(cluster, "later", (0, 1))
     await asyncio.sleep(0.05)
     owner.wires[2].dead = False
@@ -555,11 +555,11 @@ async def test_a_view_sent_with_a_non_contiguous_append_is_resent(cluster: Clust
     await owner.dispatch()
     await until_shown(cluster, "TASK_STATE_WORKING")
     owner.wires[2].dead = True
-    await owner.quorum.append(event(owner), view_of(TASK, task_state="missed"))
+    await owner.quorum.append_soon(event(owner), view_of(TASK, task_state="missed"))
     successor = cluster.sidecar("bb", host=1)
     successor.wires[2].dead = True
     await successor.take()
-    await successor.quorum.append(event(successor), view_of(TASK, task_state="later"))
+    await successor.quorum.append_soon(event(successor), view_of(TASK, task_state="later"))
     await until_shown(cluster, "later", (0, 1))
     successor.wires[2].dead = False
     successor.quorum.contact(cluster.names[2])
@@ -572,7 +572,7 @@ async def test_message_keys_are_known_wherever_their_entries_are(cluster: Cluste
     owner.wires[2].dead = True
     owner.fence = Fence(1, "aa")
     await owner.dispatch()
-    await owner.quorum.append(event(owner), None, [KEY])
+    await owner.quorum.append_soon(event(owner), None, [KEY])
     await asyncio.gather(*(owner.write() for _ in range(5)))
     assert [await cluster.stores[host].keys("h") for host in range(2)] == [[KEY], [KEY]]
     owner.wires[2].dead = False
@@ -611,6 +611,6 @@ async def test_a_non_voters_inbox_learns_which_rows_are_committed(cluster: Clust
     told: list[int] = []
     owner.replication.own_voter, owner.replication.taken_in = "", told.extend
     await owner.dispatch()
-    await owner.quorum.append(event(owner), None, (), [7, 8])
-    await owner.quorum.append(event(owner), None, (), [9])
+    await owner.quorum.append_soon(event(owner), None, (), [7, 8])
+    await owner.quorum.append_soon(event(owner), None, (), [9])
     assert told == [7, 8, 9]

@@ -86,7 +86,7 @@ def test_only_errors_of_the_tree_leave_the_translating_block(error: Exception) -
 
 CALLS: dict[str, Callable[[SqliteStore], Awaitable[Any]]] = {
     "claim": lambda store: store.voter.claim(Claim("t", A, "aa")),
-    "append": lambda store: store.voter.append(beginning("t", A)),
+    "append": lambda store: store.voter.append_soon(beginning("t", A)),
     "read": lambda store: store.voter.read("t"),
     "entries": lambda store: store.entries("t"),
     "view": lambda store: store.view("t"),
@@ -148,18 +148,18 @@ async def test_a_failing_commit_fails_its_batch_and_nothing_of_it_is_written(
 ) -> None:
     store = await SqliteStore.open(url)
     first = beginning("t", A)
-    await store.voter.append(first)
+    await store.voter.append_soon(first)
     failing.failure = code
     more = following(first, A, events(2))
     answers = await asyncio.gather(
-        store.voter.append(more), store.voter.append(beginning("u", A)), return_exceptions=True
+        store.voter.append_soon(more), store.voter.append_soon(beginning("u", A)), return_exceptions=True
     )
     assert [type(answer) for answer in answers] == [type(translate(driver_error(code), ""))] * 2
     assert answers[0] is not answers[1]
     assert await store.entries("t") == first.entries
     assert await store.entries("u") == []
     failing.failure = None
-    assert isinstance(await store.voter.append(more), Appended)
+    assert isinstance(await store.voter.append_soon(more), Appended)
     assert verify("t", await store.entries("t")) == after(more)
     await store.close()
 
@@ -170,11 +170,13 @@ async def test_an_operation_that_cannot_be_stored_fails_alone(store: SqliteStore
     odd = bad.entries[0]._replace(body_hash="not hex")
     good, other = beginning("good", A), beginning("other", A)
     answers = await asyncio.gather(
-        store.voter.append(good),
-        store.voter.append(Append("bad", A, 0, bad.after_hash, [huge], 0)),
-        store.voter.append(Append("worse", A, 0, beginning("worse", A).after_hash, _relinked("worse", odd), 0)),
-        store.voter.append(following(good, Fence(0, "x"), events(1))),
-        store.voter.append(other),
+        store.voter.append_soon(good),
+        store.voter.append_soon(Append("bad", A, 0, bad.after_hash, [huge], 0)),
+        store.voter.append_soon(
+            Append("worse", A, 0, beginning("worse", A).after_hash, _relinked("worse", odd), 0)
+        ),
+        store.voter.append_soon(following(good, Fence(0, "x"), events(1))),
+        store.voter.append_soon(other),
         return_exceptions=True,
     )
     assert [type(answer) for answer in answers] == [Appended, StoreError, ValueError, Refused, Appended]
@@ -189,15 +191,15 @@ def _relinked(task: str, entry: Entry) -> list[Entry]:
 
 async def test_nothing_is_acknowledged_into_a_file_that_was_taken_away(store: SqliteStore) -> None:
     first = beginning("t", A)
-    await store.voter.append(first)
+    await store.voter.append_soon(first)
     away = store.path.with_name("away.db")
     store.path.rename(away)
     more = following(first, A, events(1))
     with pytest.raises(StoreUnavailable):
-        await store.voter.append(more)
+        await store.voter.append_soon(more)
     assert not store.path.exists()
     away.rename(store.path)
-    assert isinstance(await store.voter.append(more), Appended)
+    assert isinstance(await store.voter.append_soon(more), Appended)
     assert verify("t", await store.entries("t")) == after(more)
 
 
@@ -205,12 +207,12 @@ async def test_a_closed_store_raises(url: str) -> None:
     store = await SqliteStore.open(url)
     await store.close()
     with pytest.raises(StoreUnavailable):
-        await store.voter.append(beginning("t", A))
+        await store.voter.append_soon(beginning("t", A))
 
 
 async def test_queued_operations_are_written_on_close(url: str) -> None:
     store = await SqliteStore.open(url)
-    answer = asyncio.ensure_future(store.voter.append(beginning("t", A)))
+    answer = asyncio.ensure_future(store.voter.append_soon(beginning("t", A)))
     await store.close()
     assert isinstance(await answer, Appended)
 
@@ -224,14 +226,14 @@ async def test_a_queue_that_is_full_refuses_and_forgets_nothing(
     for _ in range(20):
         appends.append(at("t", tip, A, events(5)))
         tip = after(appends[-1])
-    answers = await asyncio.gather(*(store.voter.append(each) for each in appends), return_exceptions=True)
+    answers = await asyncio.gather(*(store.voter.append_soon(each) for each in appends), return_exceptions=True)
     taken = [answer for answer in answers if isinstance(answer, Appended)]
     refused = [answer for answer in answers if isinstance(answer, StoreUnavailable)]
     assert len(taken) + len(refused) == 21
     assert taken
     assert refused
     assert (await store.entries("t"))[-1].seq == taken[-1].seq
-    assert isinstance(await store.voter.append(appends[len(taken)]), Appended)
+    assert isinstance(await store.voter.append_soon(appends[len(taken)]), Appended)
 
 
 @pytest.fixture
@@ -255,13 +257,13 @@ async def test_a_full_disk_is_reported_at_once_and_writes_resume_when_there_is_r
     filler = small_disk / "filler"
     filler.write_bytes(b"\0" * (4 << 20))
     first = beginning("t", A)
-    await store.voter.append(first)
+    await store.voter.append_soon(first)
     acknowledged, failure, took, more = after(first), None, 0.0, first
     while failure is None:
         more = at("t", acknowledged, A, events(20, Kind.EVENT, b'{"x":"' + b"y" * 5000 + b'"}'))
         began = time.monotonic()
         try:
-            assert isinstance(await store.voter.append(more), Appended)
+            assert isinstance(await store.voter.append_soon(more), Appended)
             acknowledged = after(more)
         except StoreError as error:
             failure, took = error, time.monotonic() - began
@@ -269,9 +271,9 @@ async def test_a_full_disk_is_reported_at_once_and_writes_resume_when_there_is_r
     assert took < 5
     assert verify("t", await store.entries("t", 0, 100_000)) == acknowledged
     with pytest.raises(StoreFull):
-        await store.voter.append(more)
+        await store.voter.append_soon(more)
     filler.unlink()
-    assert isinstance(await store.voter.append(more), Appended)
+    assert isinstance(await store.voter.append_soon(more), Appended)
     assert verify("t", await store.entries("t", 0, 100_000)) == after(more)
     await store.close()
 
@@ -286,5 +288,5 @@ async def test_a_store_on_a_read_only_file_system_is_refused_until_it_is_writabl
     assert time.monotonic() - began < 5
     subprocess.run(["mount", "-o", "remount,rw", str(small_disk)], check=True)
     store = await SqliteStore.open(path)
-    assert isinstance(await store.voter.append(beginning("t", A)), Appended)
+    assert isinstance(await store.voter.append_soon(beginning("t", A)), Appended)
     await store.close()

@@ -31,14 +31,14 @@ async def ended(store: SqliteStore, task: str, dice: Random) -> None:
     """A task that says its secret in bodies of any size, in its Task, and in a message that waits."""
     say = secret(task)
     first = beginning(task, A, [Draft(Kind.BOUND, b"{}")])
-    await store.voter.append(first, view_of(task, context_id=say))
+    await store.voter.append_soon(first, view_of(task, context_id=say))
     append = first
     for _ in range(30):
         text = {"event": {"text": say * dice.choice([1, 3, 40, 400])}}
         append = following(append, A, [Draft(Kind.EVENT, write(text))])
-        await store.voter.append(append, view_of(task, context_id=say))
+        await store.voter.append_soon(append, view_of(task, context_id=say))
     over = view_of(task, state="completed", finished=write({"said": say * 900}))
-    await store.voter.append(following(append, A, [Draft(Kind.COMPLETED, write({"result": say}))]), over)
+    await store.voter.append_soon(following(append, A, [Draft(Kind.COMPLETED, write({"result": say}))]), over)
     await store.inbox_put(task, "input", write({"late": say * 300}))
 
 
@@ -56,7 +56,7 @@ async def test_erased_content_is_in_no_response_and_no_file(store: SqliteStore, 
     assert found(store, secret("two"))
     tip = tip_of("two", await store.entries("two"))
     (resolved,) = (said := at("two", tip, A, [Draft(Kind.RESOLVED, write(erasure_body("ada")))])).entries
-    await store.voter.append(said)
+    await store.voter.append_soon(said)
     assert await store.erase(Tombstone("two", tip)) == ()
 
     assert found(store, secret("two")) == []
@@ -108,7 +108,7 @@ async def test_an_erased_journal_is_purged_after_its_retention(store: SqliteStor
 
 async def test_a_file_that_missed_the_end_keeps_nothing(store: SqliteStore) -> None:
     first = beginning("one", A)
-    await store.voter.append(first, view_of("one"))
+    await store.voter.append_soon(first, view_of("one"))
     tip = tip_of("one", following(first, A, [Draft(Kind.COMPLETED, b"{}")]).entries)
     await store.erase(Tombstone("one", tip))
     row = await store.handoff_row("one")

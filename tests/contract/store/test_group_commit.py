@@ -25,7 +25,7 @@ def long_pace(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def first_append(store: SqliteStore) -> Append:
     append = beginning("t", fence(1, "s"))
-    assert isinstance(await store.voter.append(append), Appended)
+    assert isinstance(await store.voter.append_soon(append), Appended)
     return append
 
 
@@ -38,7 +38,7 @@ async def test_an_unawaited_write_commits_with_the_next_awaited_one(store: Sqlit
         await asyncio.sleep(0)
     assert store.writer.commits == commits
     last = following(append, fence(1, "s"), events(1))
-    assert isinstance(await store.voter.append(last), Appended)
+    assert isinstance(await store.voter.append_soon(last), Appended)
     assert all(isinstance(each.result(), Appended) for each in answers)
     assert store.writer.commits == commits + 1
     assert [entry.seq for entry in await store.entries("t")] == list(range(1, MANY + 4))

@@ -75,7 +75,7 @@ def view(task: str, state: str) -> TaskView:
 
 
 async def test_finished_tasks_do_not_make_reads_dearer(store: SqliteStore) -> None:
-    await store.voter.append(beginning("running", A), view("running", WORKING))
+    await store.voter.append_soon(beginning("running", A), view("running", WORKING))
     add_finished(store.path, 2, FEW)
     few = await costs(store)
     add_finished(store.path, FEW + 1, MANY)
@@ -93,15 +93,15 @@ async def totals(store: SqliteStore) -> list[int]:
 
 
 async def test_totals_follow_every_change_of_a_task(store: SqliteStore) -> None:
-    await store.voter.append(append := beginning("t", A), replace(view("t", ""), listed=False))
-    await store.voter.append(beginning("theirs", A), replace(view("theirs", WORKING), tenant="other"))
+    await store.voter.append_soon(append := beginning("t", A), replace(view("t", ""), listed=False))
+    await store.voter.append_soon(beginning("theirs", A), replace(view("theirs", WORKING), tenant="other"))
     assert await totals(store) == [0, 0, 0]
     for changed, expected in (
         (view("t", WORKING), [1, 1, 0]),
         (replace(view("t", WORKING), status_at=2), [1, 1, 0]),
         (view("t", COMPLETED), [1, 0, 1]),
     ):
-        await store.voter.append(append := at("t", after(append), A, events(1)), changed)
+        await store.voter.append_soon(append := at("t", after(append), A, events(1)), changed)
         assert await totals(store) == expected
     with closing(sqlite3.connect(store.path)) as file, file:
         file.execute("DELETE FROM tasks WHERE task = 't'")

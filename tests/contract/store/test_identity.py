@@ -135,9 +135,9 @@ async def test_no_auxiliary_files_are_created_beside_a_file_that_is_no_store(tmp
 
 
 async def test_a_voter_whose_file_was_replaced_stops_answering(peer_store: SqliteStore, tmp_path: Path) -> None:
-    await peer_store.voter.append(beginning("t", fence(1, "aa")))
+    await peer_store.voter.append_soon(beginning("t", fence(1, "aa")))
     prepare(tmp_path / "other.db")
     (tmp_path / "other.db").replace(peer_store.path)
     for _ in range(2):
         with pytest.raises(StoreUnavailable, match="lacks the voter's promises"):
-            await peer_store.voter.append(beginning("t2", fence(1, "aa")))
+            await peer_store.voter.append_soon(beginning("t2", fence(1, "aa")))

@@ -14,17 +14,17 @@ A = Fence(1, "aa")
 
 async def waits(store: SqliteStore, task: str, since: int) -> None:
     first = beginning(task, A)
-    await store.voter.append(first, view_of(task, status_at=since))
+    await store.voter.append_soon(first, view_of(task, status_at=since))
     asked = following(first, A, [Draft(Kind.BOUND, b"{}"), Draft(Kind.SUSPENDED, b"{}")])
-    await store.voter.append(asked, view_of(task, state="suspended", status_at=since))
+    await store.voter.append_soon(asked, view_of(task, state="suspended", status_at=since))
 
 
 async def test_a_task_is_reported_once_for_each_question(store: SqliteStore) -> None:
     for task, since in (("old", 10), ("older", 5), ("young", 30)):
         await waits(store, task, since)
-    await store.voter.append(beginning("running", A), view_of("running", status_at=1))
+    await store.voter.append_soon(beginning("running", A), view_of("running", status_at=1))
     auth = view_of("auth", state="running", task_state="TASK_STATE_AUTH_REQUIRED", status_at=15)
-    await store.voter.append(beginning("auth", A), auth)
+    await store.voter.append_soon(beginning("auth", A), auth)
     count, found = await store.idle_tasks(20, 10)
     assert (count, [each.task for each in found]) == (3, ["older", "old", "auth"])
     assert await store.report_idle(found) == found
@@ -35,14 +35,14 @@ async def test_a_task_is_reported_once_for_each_question(store: SqliteStore) -> 
 
 async def test_an_answer_ends_idleness_and_the_next_question_restarts_the_count(store: SqliteStore) -> None:
     first = beginning("t", A)
-    await store.voter.append(first, view_of("t", state="suspended", status_at=10))
+    await store.voter.append_soon(first, view_of("t", state="suspended", status_at=10))
     _, found = await store.idle_tasks(20, 10)
     answered = following(first, A, [Draft(Kind.INPUT, b"{}")])
-    await store.voter.append(answered, view_of("t", state="claimed", status_at=10))
+    await store.voter.append_soon(answered, view_of("t", state="claimed", status_at=10))
     assert await store.report_idle(found) == []
     assert await store.idle_tasks(20, 10) == (0, [])
     again = following(answered, A, [Draft(Kind.BOUND, b"{}"), Draft(Kind.SUSPENDED, b"{}")])
-    await store.voter.append(again, view_of("t", state="suspended", status_at=12))
+    await store.voter.append_soon(again, view_of("t", state="suspended", status_at=12))
     _, found = await store.idle_tasks(20, 10)
     assert [(each.task, each.since) for each in await store.report_idle(found)] == [("t", 12)]
 

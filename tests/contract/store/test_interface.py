@@ -56,7 +56,7 @@ async def begin(store: Store, task: str = "t", by: Fence = A, **view: object) ->
 async def finish(store: Store, task: str = "t", status_at: int = 10) -> Append:
     last = following(await begin(store, task), A, COMPLETED)
     view = view_of(task, state="completed", status_at=status_at, finished=b'{"id":"t"}')
-    assert isinstance(await store.voter.append(last, view, [replace(KEY, task_id=task)]), Appended)
+    assert isinstance(await store.voter.append_soon(last, view, [replace(KEY, task_id=task)]), Appended)
     return last
 
 
@@ -116,7 +116,9 @@ async def test_a_fenced_append_changes_nothing(store: Store, open_store: Opener)
     await store.inbox_put("t", "input", b"{}")
     (item,) = await store.inbox_take("t")
     assert await (await open_store()).voter.claim(Claim("t", B, "bb")) == Granted(after(first), 5)
-    late = await store.voter.append(following(first, A, events(1)), view_of("t", status_at=9), [KEY], [item.id])
+    late = await store.voter.append_soon(
+        following(first, A, events(1)), view_of("t", status_at=9), [KEY], [item.id]
+    )
     assert refusal(late) is Refusal.FENCED
     assert (await store.entries("t"), await store.view("t")) == (first.entries, view_of("t"))
     assert (await store.keys("k"), await store.inbox_take("t")) == ([], [item])
@@ -129,7 +131,7 @@ async def test_message_keys_are_replaced_by_generation(store: Store) -> None:
     first = beginning("t", A)
     await store.voter.dispatch(first, view_of("t"), [KEY])
     keys = [replace(KEY, answered=True), replace(KEY, generation=1)]
-    await store.voter.append(following(first, A, events(1)), keys=keys)
+    await store.voter.append_soon(following(first, A, events(1)), keys=keys)
     assert await store.keys("k") == keys
 
 
@@ -161,11 +163,11 @@ async def test_a_sweep_finds_only_handoffs_that_need_an_owner(store: Store) -> N
     running = await begin(store, "running")
     await finish(store, "done")
     asks = [Draft(Kind.BOUND, b"{}"), Draft(Kind.SUSPENDED, b"{}")]
-    await store.voter.append(following(await begin(store, "waiting"), A, asks))
+    await store.voter.append_soon(following(await begin(store, "waiting"), A, asks))
     assert sorted(row.task for row in await store.open_handoffs()) == ["running", "waiting"]
     assert [(row.task, row.owner) for row in await store.handoffs_at_work()] == [("running", "aa")]
     assert await store.handoffs_at_work(but_of=["aa"]) == []
-    await store.voter.append(following(running, A, [Draft(Kind.ORPHANED, b"{}")]))
+    await store.voter.append_soon(following(running, A, [Draft(Kind.ORPHANED, b"{}")]))
     assert [(row.task, row.released) for row in await store.handoffs_at_work(but_of=["aa"])] == [("running", True)]
 
 
@@ -177,7 +179,7 @@ async def test_inbox_items_stay_in_order_until_an_append_names_them(store: Store
     assert [await store.inbox_put("t", kind, b"{}") for kind in ("input", "cancel")] == [0, 0]
     one, two = await store.inbox_take("t")
     assert (one.kind, two.kind, await store.inbox_waiting()) == ("input", "cancel", ["t"])
-    await store.voter.append(following(first, A, events(1)), inbox=[one.id])
+    await store.voter.append_soon(following(first, A, events(1)), inbox=[one.id])
     assert await store.inbox_take("t") == [two]
 
 

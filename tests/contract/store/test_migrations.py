@@ -49,8 +49,8 @@ async def write_as_before(path: Path, before: Path) -> None:
     store = await SqliteStore.open(path)
     for task, (drafts, _) in BEGUN.items():
         begin = beginning(task, A)
-        await store.voter.append(begin, view_of(task))
-        await store.voter.append(following(begin, A, drafts))
+        await store.voter.append_soon(begin, view_of(task))
+        await store.voter.append_soon(following(begin, A, drafts))
     await store.close()
     of_schema(before, "journal")
     connection = sqlite3.connect(before)
@@ -97,7 +97,7 @@ async def test_a_migrated_store_goes_on(tmp_path: Path) -> None:
     begin = beginning("c-asked", A)
     log = [*begin.entries, *following(begin, A, BEGUN["c-asked"][0]).entries]
     answer = following(following(begin, A, BEGUN["c-asked"][0]), A, events(1, Kind.INPUT, b"{}"))
-    await store.voter.append(answer)
+    await store.voter.append_soon(answer)
     assert await store.entries("c-asked") == [*log, *answer.entries]
     row = await store.handoff_row("c-asked")
     assert row is not None

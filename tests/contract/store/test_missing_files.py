@@ -19,6 +19,7 @@ from sidecar.records import RenewalResult, Session
 from sidecar.store.sqlite.sessions import RETENTION_MS, SessionFile
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning, view_of
+from tests.contract.support.sessions import session_row
 
 A = Fence(1, "aa")
 
@@ -34,7 +35,7 @@ def in_sessions(store: SqliteStore, statement: str) -> None:
 
 
 async def evidence(store: SqliteStore, session: Session) -> Evidence | None:
-    row = await store.sessions.row(session.session)
+    row = await session_row(store.sessions, session.session)
     assert row is not None
     return row.evidence
 
@@ -138,7 +139,7 @@ def no_descriptors() -> Iterator[None]:
 
 async def test_running_out_of_descriptors_declares_no_session_dead(store: SqliteStore, other: SessionFile) -> None:
     mine, session = await store.sessions.register("a"), other.register("b")
-    await store.voter.append(beginning("t", Fence(1, session.session)))
+    await store.voter.append_soon(beginning("t", Fence(1, session.session)))
     await store.sessions.list()
     with no_descriptors():
         assert await evidence(store, session) is None
@@ -151,18 +152,18 @@ async def test_running_out_of_descriptors_declares_no_session_dead(store: Sqlite
 
 
 async def test_readers_see_a_file_that_replaced_the_one_they_had_open(store: SqliteStore, tmp_path: Path) -> None:
-    await store.voter.append(beginning("old", A), view_of("old"))
+    await store.voter.append_soon(beginning("old", A), view_of("old"))
     copy = tmp_path / "copy.db"
     connection = sqlite3.connect(store.path)
     connection.execute("VACUUM INTO ?", (str(copy),))
     connection.close()
-    await store.voter.append(beginning("later", A), view_of("later"))
+    await store.voter.append_soon(beginning("later", A), view_of("later"))
     assert await store.view("later") is not None
     for suffix in ("-wal", "-shm"):
         store.path.with_name(f"journal.db{suffix}").unlink()
     copy.replace(store.path)
     assert await store.view("later") is None
-    assert isinstance(await store.voter.append(beginning("new", A), view_of("new")), Appended)
+    assert isinstance(await store.voter.append_soon(beginning("new", A), view_of("new")), Appended)
     assert await store.view("new") is not None
     assert await store.view("old") is not None
 
@@ -171,12 +172,12 @@ async def test_nothing_is_acknowledged_once_the_log_was_removed_and_nothing_ackn
     store: SqliteStore, tmp_path: Path
 ) -> None:
     """Kind 15."""
-    await store.voter.append(beginning("one", A), view_of("one"))
+    await store.voter.append_soon(beginning("one", A), view_of("one"))
     for suffix in ("-wal", "-shm"):
         store.path.with_name(f"journal.db{suffix}").unlink()
     for _ in range(2):
         with pytest.raises(StoreError, match="was removed"):
-            await store.voter.append(beginning("two", A), view_of("two"))
+            await store.voter.append_soon(beginning("two", A), view_of("two"))
         with pytest.raises(StoreError, match="was removed"):
             await store.check_writable()
     # What a process that starts now would find, were this one killed: the database alone.

@@ -54,16 +54,16 @@ async def test_a_commit_wakes_its_follower_at_once_and_no_other_sidecar(
         await other.sessions.register("b")
         await bystander.sessions.register("c")
         followed, ignored = record_notifications(other), record_notifications(bystander)
-        await store.voter.append(first := beginning("t", fence))
+        await store.voter.append_soon(first := beginning("t", fence))
         position = (await other.cached_entries("t", 0, 10, 1 << 20))[-1].seq
         second = at("t", after(first), fence, events(1))
         if early:
-            await store.voter.append(second)
+            await store.voter.append_soon(second)
         with other.watch("t", position):
-            await store.voter.append(beginning("another", fence))
-            await store.voter.append(second)
+            await store.voter.append_soon(beginning("another", fence))
+            await store.voter.append_soon(second)
             await until(lambda: followed)
-        await store.voter.append(at("t", after(second), fence, events(1)))
+        await store.voter.append_soon(at("t", after(second), fence, events(1)))
         await store.inbox_put("t", "cancel", b"{}")  # reaches every sidecar, behind any earlier notice
         urgent = (frozenset({"t"}), True)
         await until(lambda: urgent in followed and ignored)
@@ -75,12 +75,12 @@ async def test_a_commit_wakes_its_follower_at_once_and_no_other_sidecar(
 async def test_without_datagrams_the_poll_reports_only_the_watched_tasks_that_moved(
     store: SqliteStore, other: SqliteStore
 ) -> None:
-    await store.voter.append(still := beginning("still", A))
+    await store.voter.append_soon(still := beginning("still", A))
     heard = record_notifications(other)
     with other.watch("t"), other.watch("still", after(still).seq):
         await asyncio.sleep(0.05)
-        await store.voter.append(beginning("unwatched", A))
-        await store.voter.append(beginning("t", A))
+        await store.voter.append_soon(beginning("unwatched", A))
+        await store.voter.append_soon(beginning("t", A))
         assert await until(lambda: heard) < 1
     assert set(heard) == {(frozenset({"t"}), False)}
 
@@ -88,14 +88,14 @@ async def test_without_datagrams_the_poll_reports_only_the_watched_tasks_that_mo
 async def test_own_commits_cause_no_notification(store: SqliteStore) -> None:
     heard: list[frozenset[str] | None] = []
     first = beginning("t", A)
-    await store.voter.append(first)
+    await store.voter.append_soon(first)
     with store.watch("other"):
         await asyncio.sleep(0.06)
         store.on_change(lambda tasks, _: heard.append(tasks))
         tip = after(first)
         for _ in range(20):
             append = at("t", tip, A, events(1))
-            await store.voter.append(append)
+            await store.voter.append_soon(append)
             tip = after(append)
             await asyncio.sleep(0.005)
     assert heard == []
@@ -103,11 +103,11 @@ async def test_own_commits_cause_no_notification(store: SqliteStore) -> None:
 
 async def test_a_foreign_commit_is_seen_before_the_next_decision(store: SqliteStore, other: SqliteStore) -> None:
     first = beginning("t", A)
-    await store.voter.append(first)
+    await store.voter.append_soon(first)
     one = at("t", after(first), A, events(1))
-    await other.voter.append(one)
+    await other.voter.append_soon(one)
     two = at("t", after(one), A, events(1))
-    await store.voter.append(two)
+    await store.voter.append_soon(two)
     assert [entry.seq for entry in await other.entries("t")] == [1, 2, 3, 4]
 
 

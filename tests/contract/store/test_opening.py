@@ -67,7 +67,7 @@ def test_the_migrations_lead_to_the_schema(tmp_path: Path) -> None:
 
 async def test_a_stores_contents_survive_a_reopen(url: str) -> None:
     store = await SqliteStore.open(url)
-    await store.voter.append(beginning("t", fence(1, "aa")))
+    await store.voter.append_soon(beginning("t", fence(1, "aa")))
     await store.close()
     store = await SqliteStore.open(url)
     assert len(await store.entries("t")) == 2
@@ -91,7 +91,7 @@ async def test_auxiliary_files_are_readable_only_by_their_owner(tmp_path: Path) 
     persistent_name(path, 8470)
     store = await SqliteStore.open(path)
     session = await store.sessions.register("a")
-    await store.voter.append(beginning("t", fence(1, "aa")))
+    await store.voter.append_soon(beginning("t", fence(1, "aa")))
     modes = {each.name: oct(each.stat().st_mode & 0o077) for each in path.parent.rglob("*") if each.is_file()}
     await store.sessions.release(session)
     await store.close()
@@ -189,7 +189,7 @@ async def test_a_read_only_view_creates_nothing_and_reads_everything(url: str, t
     assert list(tmp_path.iterdir()) == []
     store = await SqliteStore.open(url)
     first = beginning("t", fence(1, "aa"))
-    await store.voter.append(first)
+    await store.voter.append_soon(first)
     await store.close()
     reads = SqliteBackend().open_inspector(url)
     assert await reads.task_ids() == ["t"]

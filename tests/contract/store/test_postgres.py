@@ -74,7 +74,7 @@ async def begin(store, task="t", by=A, **view):
 
 async def extend(store, last):
     more = following(last, last.fence, events(2))
-    assert isinstance(await store.voter.append(more), Appended)
+    assert isinstance(await store.voter.append_soon(more), Appended)
     return more
 
 
@@ -129,7 +129,7 @@ async def test_totals_follow_concurrent_writers_and_purges(open_store, postgres_
 
     async def run(store, task):
         last = following(await begin(store, task, task_state="working"), A, [Draft(Kind.COMPLETED, b"{}")])
-        await store.voter.append(last, view_of(task, state="completed", task_state="done"))
+        await store.voter.append_soon(last, view_of(task, state="completed", task_state="done"))
 
     await asyncio.gather(*(run(stores[n % 3], f"t{n}") for n in range(30)))
     await asyncio.gather(*(begin(stores[n], f"w{n}", task_state="working") for n in range(3)))
@@ -212,7 +212,7 @@ async def test_a_repeat_after_an_unknown_outcome_is_settled_by_position_and_hash
         unsure = following(await begin(store), A, events(2))
         relay.cut = True
         with pytest.raises(StoreUnavailable):
-            await store.voter.append(unsure)
+            await store.voter.append_soon(unsure)
         monkeypatch.undo()
         assert verify("t", await store.entries("t")) == after(unsure)
         last = following(unsure, A, events(1))
@@ -267,9 +267,9 @@ async def test_a_commit_that_waits_for_a_standby_is_neither_acknowledged_nor_can
         short.setattr(connection, "DEADLINE_S", 0.3)
         for _ in range(2):
             with pytest.raises(StoreUnavailable, match="has not answered"):
-                await store.voter.append(more)
+                await store.voter.append_soon(more)
         assert query(url, "SELECT count(*) FROM dhp.entries") == [(5,)]
-    assert isinstance(await store.voter.append(more), Appended)
+    assert isinstance(await store.voter.append_soon(more), Appended)
     assert verify("t", await store.entries("t")) == after(more)
 
 
@@ -308,7 +308,7 @@ async def test_a_failover_that_lost_commits_is_reported_and_forks_nothing(
 
         # Its writer is gone, so only a follower can tell that the orphan continues with another history.
         assert await claim(keeps, "orphan") is Granted
-        await keeps.voter.append(following(early["orphan"], B, events(5)))
+        await keeps.voter.append_soon(following(early["orphan"], B, events(5)))
         with pytest.raises(StoreRewound):
             await gateway.cached_entries("orphan", shown[-1].seq, 100, 1 << 20)
     reports = [record.getMessage() for record in caplog.records if record.levelno == logging.CRITICAL]
@@ -365,7 +365,7 @@ async def test_everything_works_through_pgbouncer_in_transaction_mode(open_store
             last = await extend(store, last)
             assert verify(task, await follower.entries(task)) == after(last)
         assert await claim(follower, task) is Refusal.HELD
-        await store.voter.append(following(last, last.fence, [Draft(Kind.COMPLETED, b"{}")]))
+        await store.voter.append_soon(following(last, last.fence, [Draft(Kind.COMPLETED, b"{}")]))
 
     with follower.watch("t0"):
         await asyncio.gather(*(run(store, f"t{n}") for n, store in enumerate(owners)))

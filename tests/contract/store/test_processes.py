@@ -14,6 +14,7 @@ from bridge.consensus.lease import Evidence
 from bridge.journal import Fence, Kind, verify
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning
+from tests.contract.support.sessions import session_row
 
 ROOT = Path(__file__).parents[3]
 RACED = 60
@@ -30,7 +31,7 @@ async def test_of_two_processes_that_claim_the_same_handoffs_exactly_one_wins_ea
     store: SqliteStore, url: str
 ) -> None:
     dead = Fence(1, "dead")
-    await asyncio.gather(*(store.voter.append(beginning(f"t{n}", dead)) for n in range(RACED)))
+    await asyncio.gather(*(store.voter.append_soon(beginning(f"t{n}", dead)) for n in range(RACED)))
     racers = [start("racing_claimer", url, name, str(RACED)) for name in ("one", "two")]
     for racer in racers:
         assert racer.stdout is not None
@@ -62,7 +63,7 @@ async def test_after_a_kill_every_acknowledged_append_is_there_and_the_chain_ver
         session = writer.stdout.readline().split()[1]
         for _ in range(chance.randrange(1, 60)):
             writer.stdout.readline()
-        assert (await store.sessions.row(session)).evidence is None  # type: ignore[union-attr]
+        assert (await session_row(store.sessions, session)).evidence is None  # type: ignore[union-attr]
         writer.send_signal(signal.SIGKILL)
         acknowledged = [int(line) for line in writer.communicate()[0].splitlines() if line.isdigit()]
         entries = await store.entries(task, 0, 1_000_000)
@@ -70,6 +71,6 @@ async def test_after_a_kill_every_acknowledged_append_is_there_and_the_chain_ver
         assert row is not None
         assert verify(task, entries) == row.voter.tip
         assert len(entries) >= max(acknowledged, default=18)
-        gone = await store.sessions.row(session)
+        gone = await session_row(store.sessions, session)
         assert gone is not None
         assert gone.evidence is Evidence.LOCK_FREED

@@ -39,7 +39,7 @@ async def plans_of(store: SqliteStore, reading: Callable[[], Awaitable[object]])
 
 
 async def test_no_read_by_task_scans_a_table(store: SqliteStore) -> None:
-    await store.voter.append(beginning("t", A))
+    await store.voter.append_soon(beginning("t", A))
     reads = (store.entries, store.view, store.handoff_row, store.keys, store.inbox_take)
     plans = await plans_of(store, lambda: asyncio.gather(*(read("t") for read in reads)))
     assert len(plans) == 6

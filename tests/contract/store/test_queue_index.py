@@ -18,7 +18,7 @@ QUERY = QueueQuery("g", "", 9, (), 9, now_ms=100)
 async def append(store, task, fence, tip, drafts):
     entries = chain(tip, fence, 1, drafts)
     request = Append(task, fence, tip.seq, tip.hash, entries, tip.seq)
-    await (store.voter.append(request) if tip.seq else store.voter.dispatch(request, view_of(task)))
+    await (store.voter.append_soon(request) if tip.seq else store.voter.dispatch(request, view_of(task)))
     return tip_of(task, entries)
 
 

@@ -16,9 +16,9 @@ KEY = KeyRow("k", 0, "over", "i", True)
 
 async def store_finished_task(store: SqliteStore, task: str, at: int, *more: Draft) -> None:
     first = beginning(task, A)
-    await store.voter.append(first, view_of(task, status_at=at), [KEY] if task == "over" else [])
+    await store.voter.append_soon(first, view_of(task, status_at=at), [KEY] if task == "over" else [])
     done = view_of(task, state="completed", status_at=at, finished=b"{}")
-    await store.voter.append(following(first, A, [*events(1, Kind.COMPLETED, b"{}"), *more]), done)
+    await store.voter.append_soon(following(first, A, [*events(1, Kind.COMPLETED, b"{}"), *more]), done)
 
 
 async def test_only_old_finished_tasks_without_pending_notifications_are_deleted(store: SqliteStore) -> None:
@@ -27,7 +27,7 @@ async def test_only_old_finished_tasks_without_pending_notifications_are_deleted
     await store_finished_task(
         store, "owed", 10, Draft(Kind.PUSH, b'{"set":{"id":"p","host":"h","sealed":"s","after":0}}')
     )
-    await store.voter.append(beginning("running", A), view_of("running", status_at=10))
+    await store.voter.append_soon(beginning("running", A), view_of("running", status_at=10))
     assert await store.purgeable_tasks(20, 10) == ["over"]
     assert [await store.purge(task) for task in ("over", "owed", "running", "never heard of")] == [
         True, False, False, False,

@@ -16,6 +16,7 @@ from sidecar.store.sqlite.blocking import SqliteMonitor
 from sidecar.store.sqlite.sessions import SessionFile
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning
+from tests.contract.support.sessions import session_row
 
 
 async def test_a_session_is_registered_with_its_card(store: SqliteStore) -> None:
@@ -32,7 +33,7 @@ async def test_a_session_is_registered_with_its_card(store: SqliteStore) -> None
 async def test_a_renewal_publishes_card_changes(store: SqliteStore) -> None:
     session = await store.sessions.register("a", group="")
     assert await store.sessions.renew(session, ready=True, draining=True, capacity=7) is RenewalResult.RENEWED
-    row = await store.sessions.row(session.session)
+    row = await session_row(store.sessions, session.session)
     assert row is not None
     assert (row.ready, row.draining, row.capacity) == (True, True, 7)
 
@@ -44,7 +45,7 @@ async def test_a_newer_boot_of_the_name_fences_the_older_session(store: SqliteSt
     assert (older.boot, newer.boot, other.boot) == (1, 2, 1)
     assert await store.sessions.renew(older) is RenewalResult.FENCED
     assert await store.sessions.renew(newer) is RenewalResult.RENEWED
-    row = await store.sessions.row(older.session)
+    row = await session_row(store.sessions, older.session)
     assert row is not None
     assert row.evidence is Evidence.NEWER_BOOT
 
@@ -53,7 +54,7 @@ async def test_a_released_session_is_evidence_and_cannot_be_renewed(store: Sqlit
     session = await store.sessions.register("a")
     await store.sessions.release(session)
     assert await store.sessions.renew(session) is RenewalResult.FENCED
-    row = await store.sessions.row(session.session)
+    row = await session_row(store.sessions, session.session)
     assert row is not None
     assert row.evidence is Evidence.RELEASED
     assert row.lock_free
@@ -65,7 +66,7 @@ async def test_a_session_of_another_boot_of_the_host_is_dead(store: SqliteStore)
         connection.execute("UPDATE sessions SET host_boot = 'before'")
     connection.close()
     assert await store.sessions.renew(session) is RenewalResult.FENCED
-    row = await store.sessions.row(session.session)
+    row = await session_row(store.sessions, session.session)
     assert row is not None
     assert not row.this_boot
     assert row.evidence is Evidence.LOCK_FREED
@@ -74,11 +75,11 @@ async def test_a_session_of_another_boot_of_the_host_is_dead(store: SqliteStore)
 async def test_the_lock_of_a_process_that_let_go_is_free_without_a_release(store: SqliteStore) -> None:
     other = SessionFile(store.path)
     session = other.register("b")
-    row = await store.sessions.row(session.session)
+    row = await session_row(store.sessions, session.session)
     assert row is not None
     assert row.evidence is None
     other.close()
-    row = await store.sessions.row(session.session)
+    row = await session_row(store.sessions, session.session)
     assert row is not None
     assert row.evidence is Evidence.LOCK_FREED
 
@@ -86,7 +87,7 @@ async def test_the_lock_of_a_process_that_let_go_is_free_without_a_release(store
 async def test_a_live_owner_keeps_its_handoffs_and_a_dead_one_does_not(store: SqliteStore) -> None:
     other = SessionFile(store.path)
     holder = other.register("b")
-    await store.voter.append(beginning("t", Fence(1, holder.session)))
+    await store.voter.append_soon(beginning("t", Fence(1, holder.session)))
     mine = await store.sessions.register("a")
     claim = Claim("t", Fence(2, mine.session), mine.session)
     refused = await store.voter.claim(claim)
@@ -99,7 +100,7 @@ async def test_a_live_owner_keeps_its_handoffs_and_a_dead_one_does_not(store: Sq
 async def test_an_owner_that_hangs_keeps_its_handoffs_for_one_lease(url: str) -> None:
     store = await SqliteStore.open(url, ttl_ms=200, margin_ms=50)
     began, holder = time.monotonic(), await store.sessions.register("b")
-    await store.voter.append(beginning("t", Fence(1, holder.session)))
+    await store.voter.append_soon(beginning("t", Fence(1, holder.session)))
     mine = await store.sessions.register("a")
     claim = Claim("t", Fence(2, mine.session), mine.session)
     while isinstance(await store.voter.claim(claim), Refused):

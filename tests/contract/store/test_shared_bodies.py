@@ -37,7 +37,9 @@ async def finished(store: Store, task: str, *packs: int) -> Append:
     first = beginning(task, A, [*map(pack, packs)])
     assert isinstance(await store.voter.dispatch(first, view_of(task)), Appended)
     last = following(first, A, [Draft(Kind.COMPLETED, b"{}")])
-    assert isinstance(await store.voter.append(last, view_of(task, state="completed", finished=b"{}")), Appended)
+    assert isinstance(
+        await store.voter.append_soon(last, view_of(task, state="completed", finished=b"{}")), Appended
+    )
     return last
 
 

@@ -35,17 +35,17 @@ async def test_a_waiting_caller_gets_an_error_and_its_entries_are_written_once(
     store: SqliteStore, moving: threading.Event
 ) -> None:
     first = beginning("t", A)
-    await store.voter.append(first)
+    await store.voter.append_soon(first)
     moving.clear()
     more = following(first, A, events(2))
     with pytest.raises(StoreUnavailable, match="has not completed"):
-        await store.voter.append(more)
+        await store.voter.append_soon(more)
     with pytest.raises(StoreUnavailable):
         await store.voter.append_soon(more)  # at once: nothing of it is given to the thread
     moving.set()
     while store.writer.commits < 2:
         await asyncio.sleep(0.01)
-    assert isinstance(await store.voter.append(more), Appended)  # the same entries again
+    assert isinstance(await store.voter.append_soon(more), Appended)  # the same entries again
     assert await store.entries("t") == [*first.entries, *more.entries]
 
 
@@ -53,10 +53,10 @@ async def test_time_in_which_this_process_did_not_run_is_not_held_against_the_wr
     store: SqliteStore, moving: threading.Event
 ) -> None:
     first = beginning("t", A)
-    await store.voter.append(first)
+    await store.voter.append_soon(first)
     moving.clear()
     threading.Timer(0.4, moving.set).start()
-    answer = asyncio.ensure_future(store.voter.append(following(first, A, events(2))))
+    answer = asyncio.ensure_future(store.voter.append_soon(following(first, A, events(2))))
     await asyncio.sleep(0)
     time.sleep(0.8)
     assert isinstance(await answer, Appended)
@@ -65,7 +65,7 @@ async def test_time_in_which_this_process_did_not_run_is_not_held_against_the_wr
 async def test_a_thread_that_hangs_is_left_behind(url: str, moving: threading.Event) -> None:
     store = await SqliteStore.open(url)
     moving.clear()
-    lost = asyncio.ensure_future(store.voter.append(beginning("t", A)))
+    lost = asyncio.ensure_future(store.voter.append_soon(beginning("t", A)))
     await asyncio.sleep(0)
     async with asyncio.timeout(5):
         await store.close()

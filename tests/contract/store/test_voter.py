@@ -17,7 +17,7 @@ A, B = Fence(1, "aa"), Fence(2, "bb")
 
 async def first_append(voter: Voter, by: Fence = A) -> Append:
     first = beginning("t", by, events(3))
-    assert isinstance(await voter.append(first), Appended)
+    assert isinstance(await voter.append_soon(first), Appended)
     return first
 
 
@@ -30,7 +30,7 @@ async def test_an_unknown_handoff_is_an_empty_journal(voter: Voter) -> None:
 async def test_an_append_is_acknowledged_by_position_and_hash_and_read_back_byte_for_byte(voter: Voter) -> None:
     odd = Draft(Kind.EVENT, '{"text":"käse 𝄞 \\u0000 \\ud83d \\"","n":12345678901234567890123}'.encode())
     first = beginning("t", A, [odd])
-    answer = await voter.append(first)
+    answer = await voter.append_soon(first)
     assert answer == Appended(A, 3, first.entries[-1].hash)
     stored = await voter.read("t")
     assert stored == first.entries
@@ -45,7 +45,7 @@ async def test_reads_are_pages(voter: Voter) -> None:
 
 async def test_a_claim_and_an_append_issued_back_to_back_are_answered_in_order(voter: Voter) -> None:
     first = beginning("t", A)
-    granted, appended = await asyncio.gather(voter.claim(Claim("t", A, "aa")), voter.append(first))
+    granted, appended = await asyncio.gather(voter.claim(Claim("t", A, "aa")), voter.append_soon(first))
     assert isinstance(granted, Granted)
     assert isinstance(appended, Appended)
 
@@ -53,7 +53,7 @@ async def test_a_claim_and_an_append_issued_back_to_back_are_answered_in_order(v
 async def test_after_a_claim_the_older_owner_is_fenced_and_nothing_of_it_is_stored(voter: Voter) -> None:
     first = await first_append(voter)
     assert isinstance(await voter.claim(Claim("t", B, "bb")), Granted)
-    late = await voter.append(following(first, A, events(1)))
+    late = await voter.append_soon(following(first, A, events(1)))
     assert isinstance(late, Refused)
     assert (late.reason, late.promised) == (Refusal.FENCED, B)
     assert len(await voter.read("t")) == 5
@@ -70,7 +70,7 @@ async def test_a_fence_that_is_not_newer_is_refused_and_changes_nothing(voter: V
     refused = await voter.claim(Claim("t", Fence(n, "zz"), "zz"))
     assert isinstance(refused, Refused)
     assert refused.reason is Refusal.FENCED
-    assert isinstance(await voter.append(following(first, A, events(1))), Appended)
+    assert isinstance(await voter.append_soon(following(first, A, events(1))), Appended)
 
 
 async def test_a_live_holder_blocks_a_claim_until_it_is_gone(voter: Voter, alive: set[str]) -> None:
@@ -86,7 +86,7 @@ async def test_a_live_holder_blocks_a_claim_until_it_is_gone(voter: Voter, alive
 async def test_a_live_holder_that_orphaned_the_handoff_does_not_block(voter: Voter, alive: set[str]) -> None:
     first = await first_append(voter)
     alive.add("aa")
-    assert isinstance(await voter.append(following(first, A, events(1, Kind.ORPHANED, b"{}"))), Appended)
+    assert isinstance(await voter.append_soon(following(first, A, events(1, Kind.ORPHANED, b"{}"))), Appended)
     assert isinstance(await voter.claim(Claim("t", B, "bb")), Granted)
 
 
@@ -106,14 +106,14 @@ async def test_a_grant_keeps_another_candidate_away_for_a_while(voter: Voter) ->
 
 async def test_an_append_offered_again_is_acknowledged_again_and_stored_once(voter: Voter) -> None:
     first = await first_append(voter)
-    assert await voter.append(first) == Appended(A, 5, first.entries[-1].hash)
+    assert await voter.append_soon(first) == Appended(A, 5, first.entries[-1].hash)
     assert await voter.read("t") == first.entries
 
 
 async def test_a_gap_is_refused(voter: Voter) -> None:
     first = await first_append(voter)
     ahead = following(following(first, A, events(1)), A, events(1))
-    refused = await voter.append(ahead)
+    refused = await voter.append_soon(ahead)
     assert isinstance(refused, Refused)
     assert refused.reason is Refusal.GAP
 
@@ -124,7 +124,7 @@ async def test_pipelined_appends_are_stored_in_order(voter: Voter) -> None:
     for _ in range(50):
         appends.append(at("t", tip, A, events(7)))
         tip = after(appends[-1])
-    answers = await asyncio.gather(*(voter.append(append) for append in appends))
+    answers = await asyncio.gather(*(voter.append_soon(append) for append in appends))
     assert all(isinstance(answer, Appended) for answer in answers)
     assert verify("t", await voter.read("t")) == tip
 
@@ -143,5 +143,5 @@ async def test_a_repeated_dispatch_is_answered_again_and_anothers_is_refused(vot
 async def test_a_difference_in_committed_entries_halts_the_voter(voter: Voter) -> None:
     await first_append(voter)
     with pytest.raises(InvariantViolation):
-        await voter.append(beginning("t", A, events(3, body=b'{"other":1}')))
+        await voter.append_soon(beginning("t", A, events(3, body=b'{"other":1}')))
     assert verify("t", await voter.read("t")).seq == 5

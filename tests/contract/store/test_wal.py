@@ -29,13 +29,13 @@ async def written(store: SqliteStore, last: Append, count: int, body: bytes = b'
     """So many commits, one entry each."""
     for _ in range(count):
         last = following(last, A, events(1, body=body))
-        assert isinstance(await store.voter.append(last), Appended)
+        assert isinstance(await store.voter.append_soon(last), Appended)
     return last
 
 
 async def first_append(store: SqliteStore) -> Append:
     first = beginning("t", A)
-    assert isinstance(await store.voter.append(first), Appended)
+    assert isinstance(await store.voter.append_soon(first), Appended)
     return first
 
 
@@ -71,7 +71,7 @@ async def test_every_commit_survives_a_crash(store: SqliteStore, tmp_path: Path)
         entries = await found.voter.read("t")
         assert (len(entries), entries[-1].hash) == (42, last.entries[-1].hash)
         again = following(last, A, events(1, body=b'{"n":2}'))
-        assert isinstance(await found.voter.append(again), Appended)
+        assert isinstance(await found.voter.append_soon(again), Appended)
         assert bodies(await found.voter.read("t", 42)) == [b'{"n":2}']
     finally:
         await found.close()

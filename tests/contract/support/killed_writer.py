@@ -19,7 +19,7 @@ async def main(url: str, task: str) -> None:
     session = await store.sessions.register(task)
     by = Fence(1, session.session)
     first = beginning(task, by)
-    await store.voter.append(first)
+    await store.voter.append_soon(first)
     tip = after(first)
     flying: deque[asyncio.Future[Appended | Refused]] = deque()
     os.write(1, f"session {session.session}\n".encode())

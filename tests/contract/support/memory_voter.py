@@ -44,7 +44,7 @@ class MemoryVoter:
         self._views[claim.task], granted = decision
         return granted
 
-    async def append(
+    async def _append_later(
         self,
         append: Append,
         view: TaskView | None = None,
@@ -62,7 +62,7 @@ class MemoryVoter:
         *,
         may_wait: bool = False,
     ) -> asyncio.Future[Appended | Refused]:
-        return asyncio.ensure_future(self.append(append, view, keys, inbox))
+        return asyncio.ensure_future(self._append_later(append, view, keys, inbox))
 
     async def dispatch(self, append: Append, view: TaskView, keys: Sequence[KeyRow] = ()) -> Appended | Refused:
         return self._append(append, decide_dispatch)

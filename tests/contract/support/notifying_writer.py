@@ -14,7 +14,7 @@ from tests.contract.support.journals import beginning
 async def main(url: str) -> None:
     store = await SqliteStore.open(url)
     session = await store.sessions.register("teller")
-    assert isinstance(await store.voter.append(beginning("t", Fence(1, session.session))), Appended)
+    assert isinstance(await store.voter.append_soon(beginning("t", Fence(1, session.session))), Appended)
     await store.inbox_put("t", "cancel", b"{}")
     await store.sessions.release(session)
     await store.close()

@@ -31,7 +31,7 @@ async def main(url: str, name: str, count: int) -> None:
         tip: Tip = answer.tip
         drafts = [Draft(Kind.CLAIMED, b'{"attempt":2}'), Draft(Kind.COMPLETED, f'{{"by":"{name}"}}'.encode())]
         append = Append(task, by, tip.seq, tip.hash, chain(tip, by, 3, drafts), tip.seq)
-        assert isinstance(await store.voter.append(append), Appended)
+        assert isinstance(await store.voter.append_soon(append), Appended)
         won.append(task)
 
     for start in range(0, count, 5):

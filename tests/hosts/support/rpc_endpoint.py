@@ -19,13 +19,13 @@ from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, R
 from bridge.consensus.session import Renewal
 from bridge.journal import NO_FENCE, Draft, Entry, Fence, Kind, Tip, chain, genesis
 from sidecar.cluster.rpc import methods
-from sidecar.cluster.rpc.messages import Page, ReportedSession, TaskCount, TaskPosition, TaskQuery, TaskStart
+from sidecar.cluster.rpc.messages import ReportedSession, TaskCount, TaskPosition, TaskQuery, TaskStart
 from sidecar.cluster.rpc.server import Handlers, PeerServer
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.channel import Identity
 from sidecar.cluster.transport.handshake import HandshakeConfig, Peer
 from sidecar.net.server import bind
-from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
+from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView, ViewPage
 from sidecar.telemetry.metrics import Metrics
 
 SECRET = b"the secret of this cluster"
@@ -174,7 +174,7 @@ class RecordingHandler:
         await self._began(peer, "entries", (after, limit, bytes_max))
         return self.journal[after : after + limit]
 
-    async def list_tasks(self, peer: Peer, query: ListQuery, caller: Caller, body_max: int | None) -> Page:
+    async def list_tasks(self, peer: Peer, query: ListQuery, caller: Caller, body_max: int | None) -> ViewPage:
         await self._began(peer, "list", (query, caller, body_max))
         return [TaskView(TASK, "", "anonymous", "c1", "running", "", 5, True)], 1, (5, TASK)
 

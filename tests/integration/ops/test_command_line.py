@@ -29,7 +29,7 @@ async def write(path: Path, *journals: tuple[str, list[Entry]]) -> None:
     try:
         for task, entries in journals:
             append = Append(task, SECOND, 0, genesis(task).hash, entries, len(entries))
-            answer = await store.voter.append(append, row(task, entries))
+            answer = await store.voter.append_soon(append, row(task, entries))
             assert isinstance(answer, Appended), answer
     finally:
         await store.close()

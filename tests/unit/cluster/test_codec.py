@@ -24,6 +24,10 @@ TIP = Tip(FENCE, 7, "0f" * 32)
 LARGEST = 2**63 - 1
 
 
+def written_by(codec: Codec[Any], record: object) -> bytes:
+    return encode(codec.pack(record))
+
+
 def entries(count: int = 3) -> list[Entry]:
     drafts = [Draft(Kind.EVENT, b'{"n":%d,"text":"\xc3\xa9"}' % at) for at in range(count)]
     return chain(genesis(TASK), FENCE, 1_700_000_000_000, drafts)
@@ -79,24 +83,24 @@ TRAVELS: list[tuple[Codec[Any], Any]] = [
 
 @pytest.mark.parametrize(("codec", "record"), TRAVELS)
 def test_values_round_trip(codec: Codec[Any], record: Any) -> None:
-    assert codec.read(codec.write(record)) == record
-    assert codec.read(Raw(codec.write(record))) == record
+    assert codec.read(written_by(codec, record)) == record
+    assert codec.read(Raw(written_by(codec, record))) == record
 
 
 def test_an_acknowledgement_carries_the_commit_position() -> None:
-    got = APPEND_ANSWER.read(APPEND_ANSWER.write(Appended(FENCE, 7, "1e" * 32, 6)))
+    got = APPEND_ANSWER.read(written_by(APPEND_ANSWER, Appended(FENCE, 7, "1e" * 32, 6)))
     assert isinstance(got, Appended)
     assert got.committed == 6
 
 
 def test_ids_of_inbox_rows_stay_at_home() -> None:
     ask = ("v1", append(), AppendMetadata(inbox=(1, 2)))
-    assert methods.APPEND.request.read(methods.APPEND.request.write(ask))[2] == AppendMetadata()
+    assert methods.APPEND.request.read(written_by(methods.APPEND.request, ask))[2] == AppendMetadata()
 
 
 @pytest.mark.parametrize(("codec", "record"), TRAVELS)
 def test_bytes_that_are_cut_off_are_refused(codec: Codec[Any], record: Any) -> None:
-    data = codec.write(record)
+    data = written_by(codec, record)
     for end in range(len(data)):
         with pytest.raises(Malformed):
             codec.read(data[:end])
@@ -110,14 +114,14 @@ def test_bytes_that_are_cut_off_are_refused(codec: Codec[Any], record: Any) -> N
 def test_changed_bytes_are_refused_or_read_as_something_of_the_same_shape(
     codec: Codec[Any], record: Any, data: st.DataObject
 ) -> None:
-    written = bytearray(codec.write(record))
+    written = bytearray(written_by(codec, record))
     at = data.draw(st.integers(0, len(written) - 1))
     written[at] = data.draw(st.integers(0, 255))
     try:
         got = codec.read(bytes(written))
     except Malformed:
         return
-    assert codec.read(codec.write(got)) == got
+    assert codec.read(written_by(codec, got)) == got
 
 
 @settings(max_examples=200, deadline=None)
@@ -133,7 +137,7 @@ def nested(depth: int) -> bytes:
 
 def replaced(record: Any, codec: Codec[Any], *path_and_value: Any) -> bytes:
     *path, value = path_and_value
-    whole = decode(codec.write(record))
+    whole = decode(written_by(codec, record))
     place = whole
     for step in path[:-1]:
         place = place[step]
@@ -169,9 +173,9 @@ def test_an_entry_is_of_a_known_kind(kind: object) -> None:
 
 def test_answers_of_another_ask_are_refused() -> None:
     with pytest.raises(Malformed):
-        CLAIM_ANSWER.read(APPEND_ANSWER.write(Appended(FENCE, 7, "1e" * 32, 6)))
+        CLAIM_ANSWER.read(written_by(APPEND_ANSWER, Appended(FENCE, 7, "1e" * 32, 6)))
     with pytest.raises(Malformed):
-        APPEND_ANSWER.read(CLAIM_ANSWER.write(Granted(TIP, 6)))
+        APPEND_ANSWER.read(written_by(CLAIM_ANSWER, Granted(TIP, 6)))
 
 
 def test_deep_nesting_cannot_crash_the_process() -> None:
@@ -182,11 +186,11 @@ def test_deep_nesting_cannot_crash_the_process() -> None:
 def test_an_append_with_a_dropped_checkpoint_round_trips() -> None:
     some = [entries()[0]._replace(body=None), *entries()[1:]]
     ask = ("v1", append(some), AppendMetadata())
-    assert methods.APPEND.request.read(methods.APPEND.request.write(ask)) == ask
+    assert methods.APPEND.request.read(written_by(methods.APPEND.request, ask)) == ask
 
 
 def test_a_later_version_may_add_fields() -> None:
-    longer = [*decode(CLAIM_ANSWER.write(Granted(TIP, 6))), "news", {"and": "more"}]
+    longer = [*decode(written_by(CLAIM_ANSWER, Granted(TIP, 6))), "news", {"and": "more"}]
     assert CLAIM_ANSWER.read(encode(longer)) == Granted(TIP, 6)
 
 

@@ -17,13 +17,13 @@ from tests.unit.runtime.test_new_journal import BODY, TASK
 
 
 class BrokenVoter:
+    def __init__(self):
+        self._errors = [StoreUnavailable("the store is away"), OSError(24, "Too many open files")]
+
     def append_soon(self, *_, **__):
         answer = asyncio.get_running_loop().create_future()
-        answer.set_exception(StoreUnavailable("the store is away"))
+        answer.set_exception(self._errors.pop(0))
         return answer
-
-    async def append(self, *_):
-        raise OSError(24, "Too many open files")
 
 
 async def test_the_journal_is_abandoned(caplog) -> None:

@@ -11,6 +11,7 @@ import logging
 from importlib import import_module
 from typing import Any
 
+from sidecar.config.options import authority
 from sidecar.errors import ConfigError
 from sidecar.front.admission import Admission
 from sidecar.front.card import CardCache
@@ -102,9 +103,7 @@ class GrpcPort:
         await asyncio.to_thread(import_module, "sidecar.front.bindings.grpc.server")
         from sidecar.front.bindings.grpc.server import start_server  # noqa: PLC0415 - imported above, in a thread
 
-        bare = host.strip("[]")
-        address = f"[{bare}]:{port}" if ":" in bare else f"{bare}:{port}"
-        return await start_server(self._parts, self._settings, address)
+        return await start_server(self._parts, self._settings, authority(host.strip("[]"), port))
 
     @property
     def _should_listen(self) -> bool:
