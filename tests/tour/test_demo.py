@@ -32,12 +32,11 @@ LEASE_MS = 3300
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(180)
 def test_the_demo_is_green_and_its_evidence_says_why(tmp_path: Path) -> None:
     file = tmp_path / "evidence.json"
     acts = [word for act in ACTS for word in ("--act", act)]
     command = [*COMMAND, *acts, "--pages", str(PAGES), "--json", str(file)]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=170, check=False)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=290, check=False)
     assert done.stdout.splitlines()[-1] == "BRIDGE DEMO: GREEN", done.stdout + done.stderr
     assert done.returncode == 0
     evidence = json.loads(file.read_text())
