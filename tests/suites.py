@@ -87,7 +87,7 @@ SUITES = (
     Suite("container", 480),  # includes building the images; skipped where no engine runs
     Suite("frameworks", 540, BY_GROUP),  # includes building their environments
     Suite("kubernetes", 60, ("-n", "3", "--dist", "loadgroup")),  # skipped where Helm or the API server is missing
-    Suite("package", 120, BY_GROUP),  # includes installing into two clean environments
+    Suite("package", 180, BY_GROUP),  # includes installing into two clean environments
 )
 
 

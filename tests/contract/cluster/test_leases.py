@@ -15,7 +15,7 @@ from sidecar.cluster.leases import INCARNATION, ClusterSessions, LeaseTable
 from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.errors import PeerUnavailable
-from sidecar.records import RenewalResult, Session, SessionCard
+from sidecar.records import RenewalResult, Session, SessionCard, SessionRow
 from tests.contract.support.cluster import TASK, Candidate, Cluster, Wire
 from tests.contract.support.sessions import session_row
 
@@ -56,6 +56,10 @@ class Host:
 
     async def renew(self, *, ready: bool = True, draining: bool = False) -> RenewalResult:
         return await self.sessions.renew(self.session, ready=ready, draining=draining)
+
+    def live_row(self, session: str) -> SessionRow | None:
+        """Returns another host's session, if this host holds it to be alive."""
+        return next((row for row in self.sessions.live_sessions() if row.session == session), None)
 
     def candidate(self) -> Candidate:
         """What this sidecar wants and owns, with its real session."""
@@ -206,17 +210,17 @@ async def test_a_newly_connected_voter_gets_a_renewal_at_once(
     session = await hosts[0].live()
     assert hosts[0].sessions.own == session
     await hosts[0].renew()
-    assert hosts[2].heard.card(session.session) is None
+    assert hosts[2].live_row(session.session) is None
     asked = later.asked.get("renew", 0), hosts[0].wires[1].asked["renew"]
     hosts[0].voters[later.voter] = later
     hosts[0].sessions.on_voter_connected(later.voter)
     await asyncio.sleep(0.05)
-    card = hosts[2].heard.card(session.session)
-    assert card is not None
-    assert (card.name, card.peer_url) == ("host0", "http://peer0")
+    row = hosts[2].live_row(session.session)
+    assert row is not None
+    assert (row.name, row.address) == ("host0", "http://peer0")
     assert (later.asked["renew"], hosts[0].wires[1].asked["renew"]) == (asked[0] + 1, asked[1])
     clock.ms += TTL + MARGIN
-    assert hosts[2].heard.card(session.session) is None
+    assert hosts[2].live_row(session.session) is None
 
 
 async def test_a_session_reported_by_a_peer_is_listed_but_its_lease_is_not_renewed(clock: Clock) -> None:

@@ -67,12 +67,12 @@ async def test_a_session_lasts_as_long_as_its_subscription_plus_one_lease(hosts:
     session = hosts[0].session.session
     with hosts[1].heard.listening(session):
         clock.ms += 100 * TTL
-        assert hosts[1].heard.card(session) is not None
-        assert hosts[2].heard.card(session) is None
+        assert hosts[1].live_row(session) is not None
+        assert hosts[2].live_row(session) is None
     clock.ms += TTL + MARGIN - 1
-    assert hosts[1].heard.card(session) is not None
+    assert hosts[1].live_row(session) is not None
     clock.ms += 1
-    assert hosts[1].heard.card(session) is None
+    assert hosts[1].live_row(session) is None
 
 
 async def test_an_owner_that_listens_has_to_renew_like_any_other(hosts: list[Host], clock: Clock) -> None:
@@ -80,7 +80,7 @@ async def test_an_owner_that_listens_has_to_renew_like_any_other(hosts: list[Hos
     await idle(hosts[0], clock)
     with hosts[1].heard.listening(hosts[0].session.session):
         clock.ms += TTL + MARGIN
-        assert hosts[1].heard.card(hosts[0].session.session) is None
+        assert hosts[1].live_row(hosts[0].session.session) is None
 
 
 async def test_an_idle_session_announces_itself_before_it_claims(hosts: list[Host], clock: Clock) -> None:
@@ -97,7 +97,7 @@ async def test_an_idle_session_announces_itself_before_it_claims(hosts: list[Hos
     assert standby.sessions.may_write((standby.cluster.names,))
     with hosts[1].heard.listening(standby.session.session):
         clock.ms += TTL + MARGIN
-        assert hosts[1].heard.card(standby.session.session) is None
+        assert hosts[1].live_row(standby.session.session) is None
 
 
 async def test_an_idle_session_still_publishes_card_changes(hosts: list[Host], clock: Clock) -> None:
@@ -106,9 +106,9 @@ async def test_an_idle_session_still_publishes_card_changes(hosts: list[Host], c
     await idle(standby, clock)
     await standby.renew(ready=False)
     await asyncio.sleep(0.05)
-    card = hosts[1].heard.card(standby.session.session)
-    assert card is not None
-    assert not card.ready
+    row = hosts[1].live_row(standby.session.session)
+    assert row is not None
+    assert not row.ready
 
 
 async def test_a_reconnected_voter_gets_a_new_renewal(hosts: list[Host], clock: Clock) -> None:
