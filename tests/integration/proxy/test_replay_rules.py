@@ -8,6 +8,7 @@ import random
 import uuid
 from collections import Counter, defaultdict
 from contextlib import nullcontext
+from functools import partial
 from http.cookiejar import DefaultCookiePolicy
 
 import jwt
@@ -552,7 +553,7 @@ class Bank:
     """Fails at random. Only its path ``/keyed`` honours idempotency keys, and so may fail after it has charged."""
 
     def __init__(self, dice):
-        self.dice, self.receipts, self.by_key = dice, [], {}
+        self.dice, self.receipts, self.by_key, self.serving = dice, [], {}, set()
 
     async def __call__(self, exchange):
         key, is_keyed = exchange.headers.get("idempotency-key"), exchange.path == "/keyed"
@@ -561,8 +562,14 @@ class Bank:
             request = [exchange.path, exchange.headers["account"], exchange.rpc["amount"]]
             self.receipts.append({"request": request, "number": len(self.receipts)})
             self.by_key[key] = self.receipts[-1]
+        self.serving.add(exchange.headers["account"])
         await asyncio.sleep(self.dice.choice([0, 0, 0.02, 0.1]))
+        self.serving.discard(exchange.headers["account"])
         await exchange.answer(b"{}" if fault else json.dumps(self.by_key[key]).encode(), fault or 200)
+
+    def has_received(self, payments):
+        """Whether the payment of each account has ended, or is being served."""
+        return all(each.done() or account in self.serving for account, each in payments.items())
 
 
 async def pay_until_answered(run, request, answers):
@@ -620,10 +627,13 @@ async def test_no_order_of_calls_retries_and_kills_repeats_an_effect_or_crosses_
         dice.shuffle(calls)
         turns = defaultdict(asyncio.Lock)
         work = [asyncio.ensure_future(pay_in_turn(runs[task], each, answers[task], turns)) for task, each in calls]
-        done, pending = await asyncio.wait(work, timeout=dice.uniform(0, 0.2) if kills_left else None)
-        for each in pending:
-            each.cancel()
-        await asyncio.gather(*done, *map(asyncio.wait, [[each] for each in pending]))
+        untagged = {task: job for (task, each), job in zip(calls, work, strict=True) if each[0] == "/untagged"}
+        bank.serving.clear()
+        await asyncio.wait(work, timeout=dice.uniform(0, 0.2) if kills_left else None)
+        # The runs die one by one, so an untagged call that is still on its way would count as the survivor's.
+        await wait_for(partial(bank.has_received, untagged))
+        done = [each for each in work if not each.cancel()]
+        await asyncio.gather(*done, asyncio.wait(work))
         for task, run in [*runs.items()]:
             seen[task].update(answers[task])
             if kills_left:
