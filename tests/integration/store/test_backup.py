@@ -93,7 +93,7 @@ def check_workers_go_on(url: str, directory: Path) -> None:
         task = task_of_work(first)
         last = store.voter.read(task)[-1]
         for fence in (last.fence, Fence(last.fence.n + 500, "later")):
-            answer = store.voter.append_soon(at(task, tip_of(task, [last]), fence, events(1)))
+            answer = store.voter.append(at(task, tip_of(task, [last]), fence, events(1)))
             assert isinstance(answer, Refused)
             assert answer.reason is Refusal.FENCED
         with dhp.recover(store, first, worker_id="w2") as work:
