@@ -23,5 +23,5 @@ def test_two_workers_reach_the_rules_of_the_quorum(capsys: pytest.CaptureFixture
         line.split()[0]: int(line.split("%")[0].split()[-1]) for line in lines if line.startswith("bridge/")
     }
     assert percent["bridge/consensus/proposer.py"] > 60
-    assert percent["bridge/a2a/protocol/params.py"] == 0  # no world has a request's text
+    assert percent["bridge/a2a/protocol/query.py"] == 0  # no world has a request's text
     assert lines[-1].endswith("files that the worlds use")
