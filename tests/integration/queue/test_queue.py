@@ -303,10 +303,14 @@ async def test_a_run_that_outlives_its_cancel_keeps_its_slot_across_a_restart(st
 async def test_a_superseded_run_holds_its_slot_until_it_ends_while_its_successor_waits_for_one(stage):
     async with BusyAgent() as old_agent, BusyAgent() as new_agent:
         old = stage.sidecar(old_agent.url, "old", queue__running_max=1, **BRIEF)
+        await stage.ready()
+        tasks = await submit(stage, old, "moved")
+        moved = await old_agent.turn(1)
+        # The queue is shared, so a sidecar that started earlier could have taken the first task.
         new = stage.sidecar(new_agent.url, "new", queue__running_max=1, **BRIEF)
         await stage.ready()
-        tasks = [*await submit(stage, old, "moved"), *await submit(stage, new, "busy")]
-        moved = await old_agent.turn(1)
+        tasks += await submit(stage, new, "busy")
+        await new_agent.turn(1)
 
         async def report(state):
             event = status(state, state, taskId=moved.task["id"], contextId="c")
