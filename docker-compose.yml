@@ -104,8 +104,9 @@ services:
     volumes: ["journal-single:/var/lib/dhp-sidecar"]
     ports: ["127.0.0.1:${SINGLE_PORT:-8470}:8470"]
 
-  # Makes the secrets and the client's key once, and renews one certificate for all sidecars. On real hosts, each has
-  # its own certificate and gets only the files that it needs.
+  # Makes the secrets and the client's key once, and one certificate for all sidecars, which it renews once that is a
+  # day old. Podman runs it again for each dependent service, while the others start and read these files, so a repeat
+  # must write nothing. On real hosts, each has its own certificate and gets only the files that it needs.
   secret:
     <<: *sidecar
     restart: "no"
@@ -121,8 +122,8 @@ services:
         test -s operator.token || head -c 32 /dev/urandom | base64 > operator.token
         test -s client.token || dhp-sidecar token client --auth-token-file callers > client.token
         test -s postgres.password || head -c 32 /dev/urandom | base64 > postgres.password
-        sed 's/^/postgres:5432:postgres:postgres:/' postgres.password > pgpass
-        dhp-sidecar certs --dir . \
+        test -s pgpass || sed 's/^/postgres:5432:postgres:postgres:/' postgres.password > pgpass
+        find . -name gateway.pem -mtime -1 | grep -q . || dhp-sidecar certs --dir . \
           gateway,sidecar-b,sidecar-c,shared-gateway,shared-b,shared-c,postgres,postgres-gateway,postgres-b,postgres-c
     working_dir: /var/lib/dhp-sidecar
 

@@ -148,3 +148,19 @@ def test_every_journal_verifies(project: Project) -> None:
     if project.stack is POSTGRES:
         for service in project.stack.sidecars:
             assert not project.run_in(service, "ls", "-A", "/var/lib/dhp-sidecar")
+
+
+@on(PEERS)
+def test_the_secrets_stay_and_only_an_old_certificate_is_renewed(project: Project) -> None:
+    def files() -> set[str]:
+        listing = ("find", "/run/cluster", "-type", "f", "-printf", "%f %i %T@\\n")
+        return set(project.run_in(project.stack.gateway, *listing).splitlines())
+
+    def rewritten() -> set[str]:
+        before = files()
+        run_command(project.engine.cli, "start", "--attach", project.container("secret"))
+        return {line.split()[0] for line in files() - before}
+
+    assert rewritten() == set()
+    project.compose("run", "--rm", "-T", "--entrypoint", "touch", "secret", "--date=2 days ago", "gateway.pem")
+    assert rewritten() == {"gateway.pem", "gateway.key"}
