@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
@@ -36,7 +37,11 @@ def project(engine: Engine, request: pytest.FixtureRequest) -> Iterator[Project]
     try:
         project.up()
         for service in project.stack.sidecars:
-            until(lambda service=service: project.ready(service), READY_S, f"{service} is ready")  # type: ignore[misc]
+            try:
+                until(partial(project.ready, service), READY_S, f"{service} is ready")
+            except AssertionError as error:
+                error.add_note("\n".join(project.logs(service)[-5:]))  # the summary of a CI run has only the error
+                raise
         yield project
     finally:
         try:

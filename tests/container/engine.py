@@ -145,6 +145,7 @@ class Stack(NamedTuple):
         gateway, client: theirs.
         sidecar: of a sidecar, before its letter.
         started: what has to be named to start it.
+        standalone: a service that keeps running and depends on no other.
     """
 
     name: str
@@ -152,6 +153,7 @@ class Stack(NamedTuple):
     client: str
     sidecar: str
     started: tuple[str, ...] = ()
+    standalone: str = "pages"
 
     @property
     def sidecars(self) -> tuple[str, ...]:
@@ -198,15 +200,18 @@ class Project:
     def up(self) -> None:
         """Start everything but the client."""
         profile = ("--profile", self.stack.name) if self.stack.started else ()
-        self.compose(*profile, "up", "-d", "--no-build", *self.stack.started)
+        up = (*profile, "up", "-d", "--no-build", "--no-recreate")
         if self.engine.cli == "podman":
+            # The bridge exists only once a container runs, and must be steady before "secret" exits.
+            self.compose(*up, self.stack.standalone)
             self._steady_bridge()
+        self.compose(*up, *self.stack.started)
 
     def _steady_bridge(self) -> None:
         """Let the bridge keep its hardware address when a container goes.
 
         Podman leaves it to the kernel, which takes that of some port: whenever that one goes, nobody finds the
-        name server for ten seconds and more. Docker sets it itself.
+        name server for up to a minute. Docker sets it itself.
         """
         found = json.loads(run_command("podman", "network", "inspect", f"{self._name}_default"))
         bridge = found[0].get("network_interface", "")

@@ -13,7 +13,8 @@ pytestmark = pytest.mark.timeout(900)
 
 
 def test_the_agent_is_killed_inside_its_container(engine):
-    project = Project(engine, Stack("single", "", "", "", ("single",)), free_port(), 0, name="dhp-single-test")
+    stack = Stack("single", "", "", "", ("single",), standalone="single")
+    project = Project(engine, stack, free_port(), 0, name="dhp-single-test")
     try:
         project.up()
         until(lambda: project.ready("single"), 60, "the agent is ready")
