@@ -97,6 +97,10 @@ class Slots:
         """Returns whether a task has a slot."""
         return not self.is_limited or (task in self._held and not self._held[task].lent)
 
+    def has_other_holder(self, task: str, holder: Hashable) -> bool:
+        """Returns whether a task would keep its slot if this holder released it."""
+        return task in self._held and bool(self._held[task].holders - {holder})
+
     def may_send(self, task: str) -> bool:
         """Returns whether a task may begin a turn: it has a slot, and none is in use above the limit."""
         depth = self._held[task].depth if task in self._held else 0

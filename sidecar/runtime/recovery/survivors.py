@@ -171,8 +171,10 @@ class Survivors:
         if run.fence is None:
             return await self._is_working(run) is not False
         row = await self._store.handoff_row(run.handoff.task_id)
-        if row is None or (row.owner == self._lease.session and row.state == State.RUNNING):
+        if row is None:
             return False
+        if row.owner == self._lease.session and row.state == State.RUNNING:
+            return not self._slots.has_other_holder(row.task, self)  # its driver may start well after the claim
         if row.state == State.RUNNING and row.voter.tip.fence == run.fence:
             return True  # the sweep has yet to claim it
         is_working = bool(run.agent_task) and await self._is_working(run)

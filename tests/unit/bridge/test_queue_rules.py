@@ -136,8 +136,10 @@ def test_a_holder_that_joins_keeps_a_slot_as_it_is_and_takes_no_new_one():
     slots.take("a", "a", "owner")
     slots.lend("a")
     assert slots.join("a", "survivor")
+    assert slots.has_other_holder("a", "survivor")
     slots.release("a", "owner")
     assert slots.is_lent("a")
+    assert not slots.has_other_holder("a", "survivor")
     slots.release("a", "survivor")
     assert (slots.is_lent("a"), slots.used) == (False, 0)
 
