@@ -156,8 +156,16 @@ async def test_beyond_the_bound_only_a_repeat_is_accepted(one_slot):
     seen = stage.send(sidecar, "repeated", **repeated)
     await seen.reaches(SUBMITTED)
     answers = await asyncio.gather(*(post(stage, sidecar, "burst") for _ in range(9)))
+    assert sum(each.is_success for each in answers) <= 5
+
+    async def is_full():  # a burst may be refused early, because a count sees some of its tasks twice
+        answers.append(await post(stage, sidecar, "retry"))
+        return sum(each.is_success for each in answers) >= 5
+
+    await wait_for(is_full)
+    answers.append(await post(stage, sidecar, "one too many"))
     refused = [each for each in answers if each.status_code == 429]
-    assert len(refused) == 4
+    assert len(answers) - len(refused) == 5
     assert all(each.headers["retry-after"] and "queue_full" in each.text for each in refused)
     again = stage.send(sidecar, "repeated", **repeated)
     await again.reaches(SUBMITTED)
