@@ -25,6 +25,7 @@ import uvloop
 
 from sidecar.agent import HttpAgentLink
 from sidecar.ports import EndKind
+from sidecar.testing import free_port
 
 HEADERS = {
     "A2A-Version": "1.0",
@@ -157,9 +158,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--uvloop", action="store_true")
     args = parser.parse_args()
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     agent = subprocess.Popen([sys.executable, "-m", "benchmarks.canned_agent", "--port", str(port)])
     try:
         while True:

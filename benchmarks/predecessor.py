@@ -23,6 +23,7 @@ import dhp
 from dhp import envelope, errors, transport
 from dhp.config import DHPConfig
 
+from sidecar.testing import free_port
 from sidecar.tools.conform.faults import HookedStore
 
 REFUSED = (errors.DHPError,)
@@ -216,9 +217,7 @@ def send(place, handoff, other, *, away=False):
     """Ship the newest checkpoint over TCP, as workers do, and have the other host take it in."""
     logs = Path(other.root) / "logs"
     if handoff not in _LINES:
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            port = free.getsockname()[1]
+        port = free_port()
         _LINES[handoff] = port, dhp.NetShipper("127.0.0.1", port, "t", str(logs / "here.log"))
         _LINES[handoff, "first"] = True
     port, shipper = _LINES[handoff]

@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import socket
 import statistics
 import subprocess
 import tempfile
@@ -22,6 +21,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks.workers import BESIDE, OURS, SIZES, THEIRS, Library, libraries
+from sidecar.testing import free_port
 
 SERVERS = {OURS: "sidecar.transport.command", THEIRS: "dhp.transport_server"}
 TARGETS = {"one at a time": 0.5, "pipelined": 2.0}
@@ -30,9 +30,7 @@ _SIDE = Path(__file__).with_name("worker_side.py")
 
 def sample(library: Library, size: int, count: int, *, pipelined: bool) -> tuple[float, float]:
     """Returns checkpoints per second, and the microseconds of CPU that each costs at both ends together."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     with tempfile.TemporaryDirectory() as directory:
         serve = [library.python, "-m", SERVERS[library.way], directory, "--host", "127.0.0.1", "--port", str(port)]
         options = json.dumps({"port": port, "size": size, "checkpoints": count, "pipelined": pipelined})

@@ -12,6 +12,7 @@ from examples.demo.client import Seen
 from examples.demo.ledger import read_journal
 from examples.demo.stage import Actor, Stage
 from examples.demo.takeover import Piece, Scene, play
+from sidecar.testing import free_port
 from sidecar.tools.demo.provider import STEPS
 
 TITLES: Final = {
@@ -62,7 +63,7 @@ def cast(stage: Stage, *, bill: Bill, recorded: bool) -> Cast:
 def _side(stage: Stage, group: str, letter: str, provider: Actor, *, recorded: bool) -> Side:
     urls, options = {"openai": f"{provider.url}/v1", "billing": provider.url}, []
     if recorded:
-        port = stage.port()
+        port = free_port()
         options = [f"--record-port={port}", *(f"--record={name}={url}" for name, url in urls.items())]
         urls = {name: f"http://127.0.0.1:{port}/{name}" for name in urls}
     variables = {"OPENAI_BASE_URL": urls["openai"], "BILLING_URL": urls["billing"]}

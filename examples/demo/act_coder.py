@@ -13,6 +13,7 @@ from examples.demo.coding_model import STEPS, CodingModel, create_repository, gi
 from examples.demo.ledger import read_journal
 from examples.demo.stage import Stage
 from examples.demo.takeover import Piece, Scene, play
+from sidecar.testing import free_port
 
 TITLE: Final = "Act 8 — coder: an unmodified coding agent is killed after it has edited a git repository"
 STORY: Final = (
@@ -41,7 +42,7 @@ def _repository(stage: Stage, letter: str) -> Path:
 
 
 def _side(stage: Stage, letter: str, model: CodingModel) -> Side:
-    port, directory = stage.port(), _repository(stage, letter)
+    port, directory = free_port(), _repository(stage, letter)
     settings = directory.with_suffix(".toml")  # keeps the demo out of the user's own state directory
     settings.write_text(f"[workspace]\nstate_directory = '{directory}.state'\n", encoding="utf-8")
     options = [

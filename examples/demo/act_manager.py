@@ -10,6 +10,7 @@ from examples.demo.client import Seen
 from examples.demo.ledger import read_journal
 from examples.demo.stage import Actor, Stage
 from examples.demo.takeover import Piece, Scene, play
+from sidecar.testing import free_port
 from sidecar.tools.demo.provider import STEPS
 
 TITLE: Final = "Act 7 — a tree: an orchestrator and its sidecar are killed while three child tasks work"
@@ -28,7 +29,7 @@ def cast(stage: Stage, *, bill: Bill) -> Cast:
 
 
 def _side(stage: Stage, letter: str, child: Actor) -> Side:
-    port = stage.port()
+    port = free_port()
     variables = {"CHILD_URL": f"http://127.0.0.1:{port}/accountant"}
     agent = stage.agent(f"tree agent {letter}", "manager", variables=variables)
     options = [f"--record-port={port}", f"--record=accountant={child.url}"]

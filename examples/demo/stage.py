@@ -12,17 +12,17 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import httpx
+
+from sidecar.testing import free_port
 
 ROOT: Final = Path(__file__).resolve().parent.parent.parent
 READY_S: Final = 60.0
@@ -150,7 +150,6 @@ class Stage:
         self.directory = directory
         self.store = f"sqlite:///{directory / 'journal.db'}"
         self.actors: list[Actor] = []
-        self._ports: set[int] = set()
 
     def example(
         self, name: str, module: str, probe: str, *arguments: str, variables: Mapping[str, str] = {}
@@ -164,7 +163,7 @@ class Stage:
             arguments: further command-line arguments.
             variables: further environment variables.
         """
-        port = self.port()
+        port = free_port()
         url = f"http://127.0.0.1:{port}"
         command = [sys.executable, "-m", f"examples.{module}", "--port", str(port), *arguments]
         settings = [f"{key}={value}" for key, value in variables.items()]
@@ -176,7 +175,7 @@ class Stage:
 
     def homes(self, *names: str, told: str = "--peers") -> list[Home]:
         """Creates one simulated host per name, each with its own directory, configured as peers or as a pair."""
-        ports = [self.port() for _ in names]
+        ports = [free_port() for _ in names]
         peers = ",".join(f"http://127.0.0.1:{port}" for port in ports)
         homes = [Home(self.directory / name, port, peers, told) for name, port in zip(names, ports, strict=True)]
         for home in homes:
@@ -187,7 +186,7 @@ class Stage:
         self, name: str, group: str, agent: Actor | None, home: Home | None = None, more: Sequence[str] = ()
     ) -> Actor:
         """Starts a sidecar for an agent, or a gateway if ``agent`` is None, on the shared store or in ``home``."""
-        port, control = self.port(), self.port()
+        port, control = free_port(), free_port()
         options = {
             "--port": str(port),
             "--control-port": str(control),
@@ -259,13 +258,3 @@ class Stage:
                 last = "no answer"
             await asyncio.sleep(POLL_S)
         raise NotReady(f"{actor.name} is not ready after {READY_S:.0f} s: {last} {actor.complaint()}")
-
-    def port(self) -> int:
-        """Returns a free port that no other process of the demo was given."""
-        while True:
-            with closing(socket.socket()) as probe:
-                probe.bind(("127.0.0.1", 0))
-                port: int = probe.getsockname()[1]
-            if port not in self._ports:
-                self._ports.add(port)
-                return port
