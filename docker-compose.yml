@@ -104,9 +104,9 @@ services:
     volumes: ["journal-single:/var/lib/dhp-sidecar"]
     ports: ["127.0.0.1:${SINGLE_PORT:-8470}:8470"]
 
-  # Makes the secrets and the client's key once, and one certificate for all sidecars, which it renews once that is a
-  # day old. Podman runs it again for each dependent service, while the others start and read these files, so a repeat
-  # must write nothing. On real hosts, each has its own certificate and gets only the files that it needs.
+  # Makes the secrets, the client's key and one certificate for all sidecars. A later start renews the certificate if
+  # it is over a day old, and writes nothing else: Podman repeats this service while the sidecars read its files.
+  # A real host has its own certificate and gets only the files that it needs.
   secret:
     <<: *sidecar
     restart: "no"
