@@ -13,6 +13,7 @@ from functools import partial
 
 import pytest
 
+from tests import runtimes
 from tests.container import engine
 from tests.frameworks import environments
 from tests.integration.support import old_sdk, typescript
@@ -24,6 +25,8 @@ STEPS = {
     "MCP client in Node": partial(typescript.installed, INTEGRATION / "proxy" / "stdio"),
     "TypeScript example": partial(typescript.installed, typescript.EXAMPLE),
     "agent in Node": environments.node_modules,
+    **{f"Node {major}": partial(runtimes.node, major) for major in runtimes.NODE_MAJORS},
+    **{f"Python {version}": partial(runtimes.python, version) for version in runtimes.PYTHON_VERSIONS},
     "SDK before 1.0": old_sdk.packages,
     "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
     **{pins.stem: partial(environments.python_of, pins.stem) for pins in sorted(environments.PINS.glob("*.in"))},

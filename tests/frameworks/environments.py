@@ -25,37 +25,42 @@ CACHE = Path(sys.prefix) / "frameworks"
 def python_of(name):
     """The interpreter of an environment, built if need be. Skips the test if the package index is out of reach."""
     pins = PINS / f"{name}.txt"
-    return _cached(pins, lambda target: _install_with_uv(pins, target)) / "bin" / "python"
+    return cached(pins.stem, pins.read_bytes(), lambda target: _install_with_uv(pins, target)) / "bin" / "python"
 
 
-def node_modules():
-    """The packages of the JavaScript agent, installed if need be. Skips the test without Node.js."""
+def node_modules(pins=PINS / "node"):
+    """The packages that a directory's lock file names, installed if need be. Skips the test without Node.js."""
     if not (shutil.which("node") and shutil.which("npm")):
-        pytest.skip("the JavaScript agent needs Node.js 20 or newer and npm")
+        pytest.skip("this test needs Node.js 20 or newer and npm")
 
-    def install(target):
-        shutil.copytree(PINS / "node", target)
-        _run("npm", "ci", "--no-audit", "--no-fund", cwd=target)
+    def build(target):
+        shutil.copytree(pins, target)
+        install("npm", "ci", "--no-audit", "--no-fund", cwd=target)
 
-    return _cached(PINS / "node" / "package-lock.json", install, "node") / "node_modules"
+    return cached(pins.name, (pins / "package-lock.json").read_bytes(), build) / "node_modules"
 
 
 def _uv():
     pins = PINS / "uv.txt"
     pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
-    return _cached(pins, lambda target: _run(*pip, "install", "--target", target, "-r", pins)) / "bin" / "uv"
+    return (
+        cached(
+            pins.stem, pins.read_bytes(), lambda target: install(*pip, "install", "--target", target, "-r", pins)
+        )
+        / "bin"
+        / "uv"
+    )
 
 
 def _install_with_uv(pins, target):
     uv = _uv()
-    _run(uv, "venv", "--quiet", "--python", sys.executable, target)
-    _run(uv, "pip", "install", "--quiet", "--python", target, "--no-deps", "-r", pins)
+    install(uv, "venv", "--quiet", "--python", sys.executable, target)
+    install(uv, "pip", "install", "--quiet", "--python", target, "--no-deps", "-r", pins)
 
 
-def _cached(pins, build, name=""):
+def cached(name, pins, build):
     """The directory for these pins. One process builds it while others wait; an interrupted build is redone."""
-    name = name or pins.stem
-    target = CACHE / f"{name}-{sha256(pins.read_bytes()).hexdigest()[:12]}"
+    target = CACHE / f"{name}-{sha256(pins).hexdigest()[:12]}"
     CACHE.mkdir(exist_ok=True)
     with (CACHE / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -67,7 +72,8 @@ def _cached(pins, build, name=""):
     return target
 
 
-def _run(*command, cwd=None):
+def install(*command, cwd=None):
+    """Runs an installer. Skips the test if it fails."""
     environment = {"UV_SYSTEM_CERTS": "true", **os.environ}
     if index := os.environ.get("PIP_INDEX_URL"):  # uv does not read pip's settings
         environment.setdefault("UV_DEFAULT_INDEX", index)
