@@ -190,6 +190,7 @@ class Frame(NamedTuple):
         fence: the fence number under which it was journalled, or 0.
         headers: the headers of the agent's response to the client's message. A frame with headers has no event,
             and is a batch of its own.
+        final: the agent flagged the status as final, which only A2A 0.3 can tell its clients.
     """
 
     seq: int
@@ -197,6 +198,7 @@ class Frame(NamedTuple):
     ends: bool
     fence: int = 0
     headers: HeaderPairs = ()
+    final: bool = False
 
 
 @dataclass(frozen=True, slots=True)

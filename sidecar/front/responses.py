@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from bridge.a2a.protocol.dialect import Operation
 from bridge.a2a.protocol.faults import error_details
+from sidecar import legacy
 from sidecar.errors import RpcError
 from sidecar.front.asgi import JSON, Headers, Receive, Scope, Send, respond
 from sidecar.front.errors import Failure, is_final_error, too_large
@@ -113,7 +114,7 @@ class ResponseFormat(NamedTuple):
 
     async def frames(self, batch: list[Frame]) -> list[Frame]:
         """Returns a stream's frames in the client's A2A version."""
-        return [each._replace(event=await self.converted(each.event)) for each in batch]
+        return [each._replace(event=await self.converted(legacy.event_of(each))) for each in batch]
 
 
 def marks(operations: Operations, observer: Observer) -> Headers:

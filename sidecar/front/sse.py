@@ -52,7 +52,7 @@ class EventStream(KeptAliveResponse):
             await self._write(b"".join([before[1:] + _one_line(event) + after for _, event, *_ in batch]))
             return
         await self._write(
-            b"".join([b"id: %d%b%b%b" % (seq, before, _one_line(event), after) for seq, event, _, _, _ in batch])
+            b"".join([b"id: %d%b%b%b" % (seq, before, _one_line(event), after) for seq, event, *_ in batch])
         )
 
     async def close(self) -> None:

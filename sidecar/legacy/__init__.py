@@ -15,6 +15,10 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, TypeVar
 
+from bridge.a2a.protocol.dialect import FINAL
+from bridge.jsontext import parse, write
+from sidecar.records import Frame
+
 T = TypeVar("T")
 
 LARGE_BYTES = 64 << 10
@@ -35,3 +39,12 @@ async def prepare() -> None:
 async def convert(size: int, function: Callable[..., T], *arguments: Any) -> T:
     """Runs the conversion of a value of ``size`` bytes; in a thread if it is large."""
     return function(*arguments) if size < LARGE_BYTES else await asyncio.to_thread(function, *arguments)
+
+
+def event_of(frame: Frame) -> bytes:
+    """Returns a frame's event for ``results``, with the ``final`` flag that its agent has sent."""
+    return (
+        write({"statusUpdate": {**parse(frame.event)["statusUpdate"], FINAL: True}})
+        if frame.final
+        else frame.event
+    )

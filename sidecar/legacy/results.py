@@ -14,7 +14,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.json_format import Error, MessageToDict, ParseDict
 from google.protobuf.message import Message
 
-from bridge.a2a.protocol.dialect import STREAM_KINDS, body_of
+from bridge.a2a.protocol.dialect import STREAM_KINDS, body_of, final_of
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.jsontext import parse, write
 from sidecar.legacy.numbers import with_exact_numbers
@@ -129,10 +129,14 @@ def for_rest(operation: str, value: bytes) -> bytes:
 
 def _older(row: _Row, value: bytes) -> Any:
     try:
-        return row.older(ParseDict(_with_content(parse(value)), row.newer(), ignore_unknown_fields=True))
+        source = _with_content(parse(value))
+        older = row.older(ParseDict(source, row.newer(), ignore_unknown_fields=True))
     except (Error, ValueError, TypeError, OverflowError) as fault:
         message = f"The request used A2A 0.3, which cannot carry the agent's result: {fault}"
         raise A2AFault("InvalidAgentResponse", message) from fault
+    if isinstance(older, old.TaskStatusUpdateEvent) and final_of(source):
+        older.final = True
+    return older
 
 
 def _with_content(value: Any) -> Any:

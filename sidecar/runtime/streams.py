@@ -33,6 +33,7 @@ from sidecar.responses import AgentResponse
 
 _EVENT_FIRST = b'{"event":'
 _ERROR_FIRST = b'{"error":'
+_FINAL_FIRST = b'{"final":true,'
 _EVENT_MARK = b'"event":'
 _UNKNOWN_OUTCOME: Json = {"code": -32603, "message": "The task ended without an answer from its agent."}
 
@@ -51,6 +52,7 @@ class StreamItem(NamedTuple):
         elsewhere: the task and position to continue from, if the message belonged to another task.
         fence: the fence number under which the entry was written.
         response: the agent's HTTP response to the input at ``answers``, encrypted.
+        final: see ``Frame``.
     """
 
     seq: int
@@ -63,6 +65,7 @@ class StreamItem(NamedTuple):
     input: str = ""
     fence: int = 0
     response: Json | None = None
+    final: bool = False
 
 
 def event_text(body: bytes) -> bytes | None:
@@ -92,7 +95,8 @@ def stream_items(entries: Iterable[Entry]) -> list[StreamItem]:
     for entry in entries:
         kind, body = entry.kind, entry.body or b"{}"
         if kind is Kind.EVENT:
-            notes.append(StreamItem(entry.seq, event_text(body), fence=entry.fence.n))
+            is_final = body.startswith(_FINAL_FIRST)
+            notes.append(StreamItem(entry.seq, event_text(body), fence=entry.fence.n, final=is_final))
         elif kind is Kind.INPUT:
             fields = parse(body)
             notes.append(
@@ -349,7 +353,7 @@ def _cost(read: tuple[Sequence[StreamItem], int]) -> int:
 
 
 def _frame(note: StreamItem, event: bytes) -> Frame:
-    return Frame(note.seq, event, note.ends, note.fence)
+    return Frame(note.seq, event, note.ends, note.fence, (), note.final)
 
 
 def _frames(
@@ -372,6 +376,8 @@ def _frames(
             if frames and not frames[-1].ends:
                 frames[-1] = frames[-1]._replace(ends=True)
             return frames, True, None
+        if note.pauses and not past_questions and frames:  # the question has its answer, so the stream goes on
+            frames[-1] = frames[-1]._replace(final=False)
     return frames, False, None
 
 

@@ -101,6 +101,10 @@ INTERRUPTED: frozenset[str] = frozenset({INPUT_REQUIRED, AUTH_REQUIRED})
 #: A stream closes after these: credentials may arrive out of band, so auth-required keeps it open.
 ENDS_STREAM: frozenset[str] = TERMINAL_STATES | {INPUT_REQUIRED}
 
+FINAL = "final"
+"""The A2A 0.3 flag that marks a status update as the last event of its stream. It is kept where the state does not
+imply it, and journalled beside the event, because A2A 1.0 has no such member."""
+
 #: The members of StreamResponse; an object has exactly one of them.
 STREAM_KINDS: tuple[str, ...] = ("artifactUpdate", "statusUpdate", "task", "message")
 #: The members of Part that hold its content; a part has at most one of them.
@@ -180,9 +184,22 @@ def status_event(task: str, context: str, status: Json) -> Json:
     return {"statusUpdate": {"taskId": task, "contextId": context, "status": status}}
 
 
+def final_of(event: Json) -> bool | None:
+    """Returns a status update's ``FINAL`` flag; None if it has none. False marks an interim input-required."""
+    final: bool | None = (event.get("statusUpdate") or {}).get(FINAL)
+    return final
+
+
+def without_final(event: Json) -> Json:
+    """Returns the event as A2A 1.0 has it. The argument is not changed."""
+    if final_of(event) is None:
+        return event
+    return {**event, "statusUpdate": {name: each for name, each in event["statusUpdate"].items() if name != FINAL}}
+
+
 def ends_stream(event: Json) -> bool:
     """Whether a client's stream closes after this event: terminal, input required, or a lone Message."""
-    return state_of(event) in ENDS_STREAM or event.get("message") is not None
+    return (state_of(event) in ENDS_STREAM and final_of(event) is not False) or event.get("message") is not None
 
 
 def message_of(params: Json) -> Json:

@@ -23,20 +23,19 @@ from bridge.a2a.protocol import shapes
 from bridge.a2a.protocol.dialect import (
     CANCELED,
     COMPLETED,
-    ENDS_STREAM,
     FAILED,
+    FINAL,
+    INPUT_REQUIRED,
     PART_KINDS,
     ROLES,
     SUBMITTED,
     TASK_STATES,
+    TERMINAL_STATES,
     UNSPECIFIED,
     WORKING,
     parse_timestamp,
 )
 from bridge.jsontext import Json, write
-
-FINAL = "final"
-"""The key kept on a status update that the agent flags as final although its state does not end the turn."""
 
 
 class Layout(Enum):
@@ -279,14 +278,17 @@ def _prepare_status_update(update: Json, layout: Layout) -> None:
         update["status"] = {"state": update.get("status")}
     if "message" in update and not update["status"].get("message"):
         update["status"]["message"] = update.pop("message")
+    if layout is Layout.V03_REST:  # ProtoJSON leaves out a flag that is false
+        update.setdefault(FINAL, False)
 
 
 def _finish_status_update(update: Json) -> None:
-    final, status = update.pop(FINAL, None) is True, update["status"]
+    final, status = update.pop(FINAL, None), update["status"]
     if status.get("state", UNSPECIFIED) == UNSPECIFIED:
-        status["state"] = COMPLETED if final else WORKING
-    if final and status["state"] not in ENDS_STREAM:
-        update[FINAL] = True
+        status["state"] = COMPLETED if final is True else WORKING
+    state = status["state"]
+    if (final is True and state not in TERMINAL_STATES) or (final is False and state == INPUT_REQUIRED):
+        update[FINAL] = final
 
 
 def _prepare_artifact_update(update: Json, layout: Layout) -> None:

@@ -89,6 +89,8 @@ class Notices:
         if run.fresh or INPUT_REQUIRED not in states:
             return False
         questions = run.shown.questions
+        if not any(each.answer and each.may_match(questions[-1].final) for each in questions):
+            return False
         numbers = [int(number) for number in self._all.get(ASKED_AGAIN, {}).get("questions", ())]
         explained = sum(questions[number - 1].answer is not None for number in numbers)
         past_the_old_ones = len(questions) - 1 > run.shown.earlier_questions and len(questions) - 1 not in numbers

@@ -4,6 +4,7 @@ The owner journals all drafts of one list of outcomes in a single append, so a r
 that follows it are committed together.
 
 In an ``event`` body the event is the last member, so that its bytes can be copied into a frame without parsing.
+The ``final`` flag of A2A 0.3, if there is one, is the first.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, assert_never
 
+from bridge.a2a.protocol.dialect import final_of, without_final
 from bridge.journal import Draft, Kind
 from bridge.jsontext import Json, write
 
@@ -129,9 +131,12 @@ def drafts(outcomes: Iterable[Outcome]) -> list[Draft]:
 
 
 def _event_body(shown: Show) -> bytes:
-    if shown.agent is None and shown.replaces is None and shown.stored is None:
+    final = final_of(shown.event)
+    if final is None and shown.agent is None and shown.replaces is None and shown.stored is None:
         return b'{"event":' + write(shown.event) + b"}"
-    return _body(shown.event, agent=shown.agent, replaces=shown.replaces, stored=shown.stored)
+    return _body(
+        without_final(shown.event), final=final, agent=shown.agent, replaces=shown.replaces, stored=shown.stored
+    )
 
 
 def _body(event: Json, **others: Any) -> bytes:

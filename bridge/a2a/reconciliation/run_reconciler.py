@@ -15,10 +15,12 @@ from __future__ import annotations
 from bridge.a2a.protocol.dialect import (
     COMPLETED,
     ENDS_STREAM,
+    FINAL,
     INPUT_REQUIRED,
     SUBMITTED,
     TERMINAL_KIND,
     WORKING,
+    final_of,
     state_of,
     status_event,
 )
@@ -41,7 +43,7 @@ from bridge.a2a.reconciliation.snapshot import ArtifactState, artifact_differenc
 from bridge.a2a.reconciliation.status_reconciler import StatusReconciler
 from bridge.a2a.reconciliation.stored_task import unstreamed
 from bridge.a2a.task.statuses import is_bare, same_message, same_status
-from bridge.a2a.turns.turn_end import INTERIM
+from bridge.a2a.turns.turn_end import CLOSING, INTERIM
 from bridge.jsontext import Json
 
 __all__ = [
@@ -94,6 +96,12 @@ class RunReconciler:
     def unused_answers(self) -> int:
         """The number of client answers from earlier runs that have not been replayed to this run."""
         return self._statuses.unused_answers
+
+    @property
+    def at_interim_question(self) -> bool:
+        """Whether the run's last status is an interim input-required (see ``turn_end``)."""
+        shown = self.shown
+        return shown.open and shown.questions[-1].final is False and self._statuses.cursor == len(shown.statuses)
 
     @property
     def can_unload(self) -> bool:
@@ -193,13 +201,17 @@ class RunReconciler:
         if not self.shown.begun:
             return self._first_task(task)
         outcomes: list[Outcome] = []
+        is_interim = self.at_interim_question
         for missed in self._statuses.missed_statuses(task):
             outcomes += self._status(self._status_event(missed))
         for event in artifact_differences(task, self._artifact_state):
             outcomes += self._artifact(event)
         status = task.get("status") or {}
         if not is_bare(status) and not self._is_answered(task) and not self._statuses.overtake(status):
-            outcomes += self._status(self._status_event(status))
+            event = self._status_event(status)
+            if is_interim and status.get("state") == INPUT_REQUIRED:  # a Task has no flag: its stream will tell
+                event["statusUpdate"][FINAL] = False
+            outcomes += self._status(event)
         return outcomes
 
     def stored_artifacts(self, task: Json) -> list[Outcome]:
@@ -303,7 +315,12 @@ class RunReconciler:
 
     def _status(self, event: Json) -> list[Outcome]:
         status = event["statusUpdate"].get("status") or {}
-        if self._statuses.repeats_question(status):
+        if event.get(CLOSING):
+            if not self.at_interim_question or status.get("state") != INPUT_REQUIRED:
+                return []  # it has been answered meanwhile
+            if "message" not in status or self.shown.questions[-1].status.get("message"):
+                return self._suspend(None)
+        elif self._statuses.repeats_question(status) and (final_of(event) is None or not self.at_interim_question):
             return [Suspend(INPUT_REQUIRED)]
         self._statuses.went_on()
         state = status.get("state") or ""
@@ -317,16 +334,22 @@ class RunReconciler:
         return [] if self._statuses.repeat(status) else self._statuses.show_status(event)
 
     def _question(self, event: Json, status: Json) -> list[Outcome]:
-        answer = self._statuses.take_recorded_answer(status)
+        final = final_of(event)
+        if final is False and (is_open := self._statuses.still_open(status)) is not None:
+            return self._suspend(None) if is_open and not self.at_interim_question else []
+        answer = self._statuses.take_recorded_answer(status, final)
         if answer is not None:
             return [Replay(answer)]
+        if final is False:
+            return self._statuses.show_question(event)
         still_open = self._statuses.still_open(status)
-        if still_open is False:
-            return []
+        return [] if still_open is False else self._suspend(None if still_open else event)
+
+    def _suspend(self, question: Json | None) -> list[Outcome]:
         # The answer may take long. Meanwhile the client should see exactly this run's output so far.
         outcomes = [] if self._artifacts is None else self._artifacts.align_shown()
-        if still_open is None:
-            outcomes += self._statuses.show_question(event)
+        if question is not None:
+            outcomes += self._statuses.show_question(question)
         return [
             *outcomes,
             Suspend(INPUT_REQUIRED, None if self._artifacts is None else self._artifacts.own_repeats()),

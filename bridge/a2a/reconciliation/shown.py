@@ -11,7 +11,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, INPUT_REQUIRED, TERMINAL_STATES, WORKING
+from bridge.a2a.protocol.dialect import (
+    AUTH_REQUIRED,
+    COMPLETED,
+    INPUT_REQUIRED,
+    TERMINAL_STATES,
+    WORKING,
+    final_of,
+)
 from bridge.a2a.reconciliation.cut import Cut, read_cut
 from bridge.a2a.reconciliation.outcomes import Finish, Receipts, Reply, Show, Step
 from bridge.a2a.task.artifact import Artifact
@@ -49,10 +56,16 @@ class Question:
 
     Attributes:
         answer: body of the ``input`` entry that answered it.
+        final: the agent's A2A 0.3 flag. If it is False, the status may only have reported progress.
     """
 
     status: Json
     answer: Json | None = None
+    final: bool | None = None
+
+    def may_match(self, final: bool | None) -> bool:
+        """Whether an input-required with this flag may repeat it: progress never repeats a definite question."""
+        return not (final is False and self.final is True)
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -124,7 +137,7 @@ class ShownOutput:
     def apply(self, kind: Kind, body: Json) -> None:
         """Applies one journal entry. Kinds that do not affect the shown output are ignored."""
         if kind is Kind.EVENT:
-            self.show(body["event"], body.get("agent"), body.get("replaces"))
+            self.show(body["event"], body.get("agent"), body.get("replaces"), final=body.get("final"))
         elif kind is Kind.REWOUND:
             self.rewind(body.get("status"))
         elif kind is Kind.INPUT:
@@ -149,7 +162,7 @@ class ShownOutput:
     def apply_outcome(self, outcome: Show | Step | Receipts | Finish | Reply) -> None:
         """Applies an outcome that is about to be journalled."""
         if isinstance(outcome, Show):
-            self.show(outcome.event, outcome.agent, outcome.replaces)
+            self.show(outcome.event, outcome.agent, outcome.replaces, final=final_of(outcome.event))
         elif isinstance(outcome, Step):
             self.receipts += outcome.receipts
             self.step(outcome.state, [*outcome.receipts], outcome.position)
@@ -160,19 +173,22 @@ class ShownOutput:
         else:
             self.apply(Kind.REPLY, {})
 
-    def show(self, event: Json, agent: str | None = None, replaces: int | None = None) -> None:
+    def show(
+        self, event: Json, agent: str | None = None, replaces: int | None = None, *, final: bool | None = None
+    ) -> None:
         """Records that clients have been shown a StreamResponse with public ids.
 
         Args:
             event: never changed, but references into it are kept.
             agent: the agent's id of the artifact, if it differs from the public id.
             replaces: the artifact's new replace count; None leaves it unchanged.
+            final: the A2A 0.3 flag of a status update.
         """
         update = event.get("artifactUpdate")
         if update is not None:
             self._show_artifact(update, agent, replaces)
         elif (update := event.get("statusUpdate")) is not None:
-            self._show_status(update.get("status") or {})
+            self._show_status(update.get("status") or {}, final)
         elif (task := event.get("task")) is not None:
             self._show_task(task)
         elif (message := event.get("message")) is not None:
@@ -325,7 +341,7 @@ class ShownOutput:
         if agent is not None and agent not in artifact.agents:
             artifact.agents.append(agent)
 
-    def _show_status(self, status: Json) -> None:
+    def _show_status(self, status: Json, final: bool | None = None) -> None:
         self.status = status
         self.statuses.append(status)
         self.run_showed_status = True
@@ -334,8 +350,9 @@ class ShownOutput:
             self.message_ids.add(message.get("messageId") or "")
         self.open = status.get("state") == INPUT_REQUIRED
         if self.open:
-            self.questions.append(Question(status))
-            self.unasked = []
+            self.questions.append(Question(status, final=final))
+            if final is not False:
+                self.unasked = []
 
     def _show_task(self, task: Json) -> None:
         self.begun = True

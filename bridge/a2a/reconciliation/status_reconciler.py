@@ -107,16 +107,17 @@ class StatusReconciler:
     def show_status(self, event: Json) -> list[Outcome]:
         """Shows a status, first rewinding any shown statuses beyond the cursor."""
         outcomes = [*self.rewind(), Show(event)]
-        self._shown.show(event)
+        self._shown.apply_outcome(Show(event))
         self._cursor += 1
         return outcomes
 
-    def take_recorded_answer(self, status: Json) -> Json | None:
+    def take_recorded_answer(self, status: Json, final: bool | None = None) -> Json | None:
         """Returns the unused answer to the oldest identical question, if any, and marks it as used."""
         if self._fresh:
             return None
         for number, question in enumerate(self._shown.questions):
-            if number not in self._used_questions and question.answer and same_status(question.status, status):
+            is_unused = number not in self._used_questions and question.answer
+            if is_unused and question.may_match(final) and same_status(question.status, status):
                 if self._repeats(status):  # which may move the cursor itself
                     self._cursor += 1
                 self._wait_at(number)

@@ -7,7 +7,16 @@ the agent's tasks has ended, so an earlier terminal status or question is shown 
 
 from __future__ import annotations
 
-from bridge.a2a.protocol.dialect import ENDS_STREAM, WORKING, state_of, status_event, status_of, task_id_of
+from bridge.a2a.protocol.dialect import (
+    ENDS_STREAM,
+    FINAL,
+    WORKING,
+    body_of,
+    state_of,
+    status_event,
+    status_of,
+    task_id_of,
+)
 from bridge.a2a.task.ids import IdMap
 from bridge.jsontext import Json
 
@@ -67,6 +76,7 @@ class SideResponse:
 def mark_working(event: Json) -> Json:
     """Changes a terminal or input-required status to working, in place, and returns the event."""
     status = status_of(event)
+    body_of(event).pop(FINAL, None)
     if status is not None and status.get("state") in ENDS_STREAM:
         status["state"] = WORKING
     return event

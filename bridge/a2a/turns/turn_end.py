@@ -3,6 +3,9 @@
 By the specification, a terminal status, a question or a Message is the last event of a stream. Some agents send
 more: the result after ``completed``, or one Message per sentence. A journal takes nothing after its terminal
 entry, so such an event is held back until the stream closes or falls silent, and later events go ahead of it.
+
+In A2A 0.3, input-required with ``final: false`` is interim. Some agents report progress that way, and others ask
+their questions that way. It ends the turn only if the agent then closes the stream.
 """
 
 from __future__ import annotations
@@ -15,16 +18,20 @@ from bridge.a2a.protocol.dialect import (
     TERMINAL_STATES,
     WORKING,
     body_of,
+    final_of,
     state_of,
     status_of,
     task_id_of,
+    without_final,
 )
-from bridge.a2a.protocol.lenient import FINAL
 from bridge.a2a.task.statuses import same_message
 from bridge.jsontext import Json
 
 INTERIM = "interim"
 """Marks a Message event that does not end the turn."""
+
+CLOSING = "closing"
+"""Marks the event that stands for the close of a stream after an interim input-required."""
 
 BRIEF_WAIT_S = 0.05
 """The wait for more events after a question or task-less Message: such streams often stay open as clients wait."""
@@ -33,6 +40,11 @@ WAIT_S = 1.0
 NO_RESULT_WAIT_S = 3.0
 MESSAGE_SILENCE_S = 300.0
 """A stream that has only carried Messages and never closes counts as complete after this much silence."""
+
+
+def closing_event(agent_task: str) -> Json:
+    """Returns the event that turns the interim input-required which clients see into the turn's question."""
+    return {"statusUpdate": {"taskId": agent_task, "status": {"state": INPUT_REQUIRED}}, CLOSING: True}
 
 
 class TurnEnd:
@@ -95,12 +107,15 @@ class TurnEnd:
         """Returns the event that was held back, if any.
 
         Args:
-            closed: the agent has closed the stream in an orderly way. Otherwise a Message does not end the turn.
+            closed: the agent has closed the stream in an orderly way. Otherwise neither a Message nor an interim
+                input-required ends the turn.
         """
         pending, self._held_event = self._held_event, None
-        return (
-            {**pending, INTERIM: True} if pending is not None and "message" in pending and not closed else pending
-        )
+        if pending is None:
+            return None
+        if closed:
+            return without_final(pending) if final_of(pending) is False else pending
+        return {**pending, INTERIM: True} if "message" in pending else pending
 
     def _is_foreign(self, event: Json) -> bool:
         task_id = task_id_of(event)
@@ -120,12 +135,13 @@ class TurnEnd:
             self.has_result = self.looks_complete = True
         else:
             self.has_task = True
-            self.looks_complete = bool(body.pop(FINAL, False))
+            self.looks_complete = final_of(event) is True and state not in ENDS_STREAM
             answers = state in ENDS_STREAM and "message" in body["status"]
             self._has_artifact = self._has_artifact or bool(body.get("artifacts"))
             self.has_result = self.has_result or answers or self._has_artifact
         pending = self._held_event
-        if pending is not None and (self.ended or ("task" in event and state == state_of(pending))):
+        restates = pending is not None and "task" in event and state == state_of(pending)
+        if pending is not None and (self.ended or (restates and final_of(pending) is not False)):
             self._held_event = self._merge(pending, event, ready)
             return
         if (released := self.release(closed=False)) is not None:

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, state_of
+from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, final_of, state_of
 from bridge.a2a.reconciliation.shown import history_contains
 from bridge.lifecycle.states import State
 from bridge.run import inputs as on
@@ -130,6 +130,6 @@ def _ending_states(batch: Sequence[Json]) -> set[str | None]:
     states = set[str | None]()
     for event in batch:
         with suppress(AttributeError, TypeError):  # not an A2A event: the relay drops it
-            if "artifactUpdate" not in event and (state := state_of(event)) in ENDS_STREAM:
-                states.add(state)
+            if "artifactUpdate" not in event and state_of(event) in ENDS_STREAM and final_of(event) is not False:
+                states.add(state_of(event))
     return states

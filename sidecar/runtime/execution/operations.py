@@ -230,7 +230,7 @@ class AgentOperations:
         """Follows the files of the agent's Task. Returns the input that starts a review if they are in doubt."""
         if self._workspace is None or self.relay.run.owes(task) is not None:
             return None
-        if state_of({"task": task}) in ENDS_STREAM:
+        if state_of({"task": task}) in (TERMINAL_STATES if self.relay.run.at_interim_question else ENDS_STREAM):
             return await self._files_stop_ending()
         try:
             await self._workspace.reattach()
@@ -391,8 +391,9 @@ class AgentOperations:
             relay.snapshot(task)
         if relay.entry_count > entries_before:
             self._note_progress()
+        waits = relay.run.shown.awaits(task) and not relay.run.at_interim_question
         return relay.outcome or on.TaskRead(
-            relay.entry_count > entries_before, relay.run.owes(task), missing, relay.run.shown.awaits(task)
+            relay.entry_count > entries_before, relay.run.owes(task), missing, waits
         )
 
     async def complete(self) -> on.Ended | on.Crashed:

@@ -17,6 +17,7 @@ from bridge.a2a.protocol.dialect import (
     INPUT_REQUIRED,
     TERMINAL_STATES,
     context_id_of,
+    final_of,
     status_of,
     task_id_of,
 )
@@ -113,7 +114,11 @@ class Rehearsal:
         agent_run = await link.start(params, headers)
         reader = TurnReader(agent_run, turn)
         try:
-            while not reader.done and (batch := await reader.read()) is not None:
+            while not reader.done:
+                if (batch := await reader.read()) is None:
+                    if final_of(turn.release(closed=False) or {}) is False:
+                        continue
+                    break
                 for event in batch:
                     if not named:
                         ids.agent_task = task_id_of(event) or ids.agent_task

@@ -17,11 +17,11 @@ from bridge.a2a.protocol.dialect import (
     INPUT_REQUIRED,
     body_of,
     context_id_of,
+    final_of,
     state_of,
     status_of,
     task_id_of,
 )
-from bridge.a2a.protocol.lenient import FINAL
 from bridge.a2a.protocol.shapes import normalise_task
 from bridge.a2a.reconciliation.aliases import PartIds
 from bridge.a2a.reconciliation.notices import ASKED_AGAIN_TEXT, UNPROTECTED_FILES_TEXT, Notices, describe_restored
@@ -195,6 +195,11 @@ class Relay:
         if not self.is_terminal:
             self._journal([], self.run.close_turn())
 
+    def suspend_at_question(self) -> None:
+        """Takes an interim input-required, if the run is at one, for the question that ends the turn."""
+        if self.journal.handoff.state is State.RUNNING and self.run.at_interim_question:
+            self._journal([], [Suspend(INPUT_REQUIRED)])
+
     def open_side_response(self) -> SideResponse:
         """Returns a ``SideResponse`` for a message sent during the run, to pass to ``take_side_response``."""
         self._side_responses.append(side := SideResponse(self.ids))
@@ -205,7 +210,6 @@ class Relay:
         outcomes: list[Outcome] = []
         for event in batch if not self.is_terminal else ():
             try:
-                body_of(event).pop(FINAL, None)
                 self._unnamed.name(event)
                 _, event = extension.take(event)  # noqa: PLW2901
                 converted = side.take(event)
@@ -312,7 +316,8 @@ class Relay:
     def _defer_ending(self, event: Json) -> Json:
         """Returns the event, marked as working if it must not end the turn."""
         # A later message may have been answered with another task, which is still at work when this one ends.
-        if self._side_responses and not self.journal.handoff.cancel_pending and state_of(event) in ENDS_STREAM:
+        is_ending = state_of(event) in ENDS_STREAM and final_of(event) is not False
+        if self._side_responses and not self.journal.handoff.cancel_pending and is_ending:
             self._continuation = next((each for each in self._side_responses if each.at_work), None)
         # If the run repeats a question that the client has already answered, that must not end the turn.
         repeats_question = self._answered and state_of(event) == INPUT_REQUIRED

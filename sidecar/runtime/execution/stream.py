@@ -6,11 +6,21 @@ import asyncio
 from contextlib import nullcontext, suppress
 from copy import deepcopy
 
-from bridge.a2a.protocol.dialect import CANCELED, COMPLETED, TERMINAL_STATES, state_of, status_of, task_id_of
+from bridge.a2a.protocol.dialect import (
+    CANCELED,
+    COMPLETED,
+    INPUT_REQUIRED,
+    TERMINAL_STATES,
+    final_of,
+    state_of,
+    status_of,
+    task_id_of,
+)
 from bridge.a2a.reconciliation.stored_task import take_status_message
 from bridge.a2a.turns.overlap import OverlapFilter
 from bridge.a2a.turns.side_response import mark_working
-from bridge.a2a.turns.turn_end import INTERIM, TurnEnd
+from bridge.a2a.turns.turn_end import INTERIM, TurnEnd, closing_event
+from bridge.lifecycle.states import State
 from bridge.run import inputs as on
 from bridge.run.state import Close, StreamEnd, TurnShape
 from sidecar.errors import (
@@ -75,7 +85,7 @@ class TurnStream:
         self._reader = TurnReader(run, self._turn)
         self._ready: list[Json] = []  # events that can be journalled now
         self.final_event: Json | None = None  # the event that ends the turn, until ``finish`` journals it
-        self._has_written = False
+        self._has_written = self._close_seen = False
 
     @property
     def subscribed(self) -> bool:
@@ -103,6 +113,8 @@ class TurnStream:
         await self._make_room()
         while not reader.done and not self._ready and self.final_event is None:
             await self._receive()
+        if not self._ready and self.final_event is None and self._closed_at_question():
+            self.final_event, self._close_seen = closing_event(relay.ids.agent_task), True
         if self.final_event is not None:
             if self.final_event.get(INTERIM):
                 return await self.finish(read_task=False)
@@ -157,8 +169,26 @@ class TurnStream:
         elif turn.holds:
             await reader.peek_for_end()
         if batch is None or reader.done:
-            self.final_event = turn.release(closed=reader.closed)
+            held = turn.release(closed=reader.closed)
+            if held is not None and self._is_interim(held):
+                self._ready.append(held)
+            else:
+                self.final_event = held
         (batch or []).clear()  # it may be large, and each generator between here and the agent refers to it
+
+    def _is_interim(self, event: Json) -> bool:
+        """Returns whether an event is an interim input-required, or a Task that follows one in that state."""
+        if "task" in event:
+            return state_of(event) == INPUT_REQUIRED and self._relay.run.at_interim_question
+        return final_of(event) is False
+
+    def _closed_at_question(self) -> bool:
+        """Returns whether the agent has no more events after an interim input-required."""
+        end, relay = self._run.end, self._relay
+        if self._close_seen or end is None or relay.outcome or self._journal.handoff.state is not State.RUNNING:
+            return False
+        has_no_stream = self.subscribed and end.error is not None and not end.busy
+        return (end.kind is EndKind.CLEAN or has_no_stream) and relay.run.at_interim_question
 
     async def _append_ready(self) -> None:
         ready, self._ready, self._has_written = self._ready, [], True

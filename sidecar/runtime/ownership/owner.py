@@ -216,6 +216,8 @@ class Owner:
             return await self._position_of_repeat(body, inbox)
         if self.is_terminal:
             raise notices.task_ended_error(self.task_id, self.viewer.fold.state)
+        if not already_delivered:
+            self._driver.agent.relay.suspend_at_question()
         was_suspended = self.journal.handoff.state is State.SUSPENDED
         earlier = next(iter(due_messages(self.journal.handoff)), None)
         position = self.write([Draft(Kind.INPUT, write(body))], [replace(key, generation=generation)], inbox)
@@ -298,6 +300,7 @@ class Owner:
         elif min(self.silent_s, self._driver.since_wait_s) <= limit_s:
             self._askings_in_vain = 0
         elif calls is None or not calls.has_child_at_work or self._askings_in_vain >= 2:
+            self._driver.agent.relay.suspend_at_question()
             self._driver.feed(on.Stalled())
         elif self._env.clock.monotonic() - self._asked_at > limit_s:
             self._asked_at = float("inf")

@@ -8,7 +8,14 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from functools import partial
 
-from bridge.a2a.protocol.dialect import TERMINAL_STATES, context_id_of, ends_stream, task_id_of
+from bridge.a2a.protocol.dialect import (
+    TERMINAL_STATES,
+    context_id_of,
+    ends_stream,
+    final_of,
+    task_id_of,
+    without_final,
+)
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.shapes import normalise_event, normalise_task
 from bridge.a2a.task.current_owner import NO_HOLDER, Holder
@@ -254,7 +261,7 @@ class UnjournalledTaskService:
                         del events[0]  # the caller already has the Task from ``snapshot``
                     subscribed = False
                     if events:
-                        yield [Frame(NOT_JOURNALLED, write(event), ends_stream(event)) for event in events]
+                        yield [_frame(event) for event in events]
         finally:
             await agent_run.close()
         _raise_for(agent_run.end)
@@ -310,6 +317,10 @@ class UnjournalledTaskService:
     async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:  # noqa: ARG002
         """Returns False: no journal can be created now."""
         return False
+
+
+def _frame(event: Json) -> Frame:
+    return Frame(NOT_JOURNALLED, write(without_final(event)), ends_stream(event), final=final_of(event) is True)
 
 
 def _raise_for(end: RunEnd | None) -> None:

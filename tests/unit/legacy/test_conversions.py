@@ -7,11 +7,13 @@ from typing import Any
 
 import pytest
 
+from bridge.a2a.protocol.dialect import without_final
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.lenient import Layout, read_events
 from sidecar.agent.dialects import LegacyHttpJson, LegacyJsonRpc
 from sidecar.agent.responses import UnsupportedRequest, run_end_for_error
-from sidecar.legacy import agents, requests, results
+from sidecar.legacy import agents, event_of, requests, results
+from sidecar.records import Frame
 
 STATUS = {
     "state": "TASK_STATE_INPUT_REQUIRED",
@@ -44,7 +46,16 @@ def test_events(event: dict[str, Any]) -> None:
     over_rpc = json.loads(results.for_rpc("SubscribeToTask", text))
     over_http = json.loads(results.for_rest("SubscribeToTask", text))
     assert over_rpc["kind"]
-    assert read_events(over_rpc, Layout.V03_RPC) == read_events(over_http, Layout.V03_REST) == [event]
+    read = read_events(over_rpc, Layout.V03_RPC)
+    assert read == read_events(over_http, Layout.V03_REST)
+    assert [*map(without_final, read)] == [event]
+
+
+def test_a_final_flag_is_passed_on_in_every_binding() -> None:
+    text = event_of(Frame(1, json.dumps(EVENTS[1]).encode(), True, final=True))
+    assert json.loads(results.for_rpc("SubscribeToTask", text))["final"]
+    assert json.loads(results.for_rest("SubscribeToTask", text))["statusUpdate"]["final"]
+    assert results.for_grpc("SubscribeToTask", text).status_update.final
 
 
 @pytest.mark.parametrize("immediately", [True, False])

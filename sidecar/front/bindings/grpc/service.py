@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 from grpc.aio import ServicerContext
 
 from bridge import jsontext
-from bridge.a2a.protocol.dialect import OPERATIONS, V10, VERSION_HEADER, Operation
+from bridge.a2a.protocol.dialect import OPERATIONS, V03, V10, VERSION_HEADER, Operation
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.shapes import normalise_request
 from sidecar.errors import RpcError
@@ -34,7 +34,7 @@ from sidecar.front.operations import Call, Operations
 from sidecar.front.request import call_of, check_version, extension_echo
 from sidecar.front.responses import DRAINED, marks
 from sidecar.front.settings import FrontSettings
-from sidecar.legacy import convert
+from sidecar.legacy import convert, event_of
 from sidecar.net.tls import grpc_client_certificate
 from sidecar.ports import Observer
 from sidecar.records import AcceptedMessage, Json
@@ -172,7 +172,8 @@ class Service:
                 await context.send_initial_metadata(self._initial_metadata(operations, call))
                 async for batch in operations.events(sent, call):
                     for frame in batch:
-                        await self._flow.write(context, await self._message(operation, frame.event))
+                        event = event_of(frame) if self.version == V03 else frame.event
+                        await self._flow.write(context, await self._message(operation, event))
             else:
                 answer = await self._message(operation, await operations.result(sent, call))
             context.set_trailing_metadata(metadata_of(call.response_headers.relayed))

@@ -98,7 +98,7 @@ def test_an_ending_without_a_result_is_held_longest(events, wait_s):
 )
 def test_a_stream_looks_complete_after_a_whole_result(last, complete):
     turn = TurnEnd(has_task=False)
-    assert "final" not in str(turn.feed([task(WORKING), last]))
+    turn.feed([task(WORKING), last])
     assert turn.looks_complete is complete
 
 
