@@ -86,6 +86,7 @@ SUITES = (
     Suite("model", 120, background=True),  # skipped where spin or a C compiler is missing
     Suite("container", 480),  # includes building the images; skipped where no engine runs
     Suite("frameworks", 540, BY_GROUP),  # includes building their environments
+    Suite("published", 300, BY_FILE),  # other people's agents and test suites; includes installing them
     Suite("kubernetes", 60, ("-n", "3", "--dist", "loadgroup")),  # skipped where Helm or the API server is missing
     Suite("package", 180, BY_GROUP),  # includes installing into two clean environments
 )
