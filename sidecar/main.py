@@ -671,7 +671,7 @@ def _launcher(
     env = proxy.agent_environment(os.environ) if proxy else os.environ
     launcher = Launcher(config, env, sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving)
     if proxy is not None:
-        proxy.agent_ports = launcher.ports
+        proxy.processes.members = launcher.processes
     return launcher
 
 

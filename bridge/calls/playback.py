@@ -234,6 +234,14 @@ class Playback:
         """The recordings that the run has not taken, by call."""
         return self._open
 
+    def has_recording_for(self, target: str) -> bool:
+        """Whether a call to a target may be answered from the journal, or held for a review."""
+        return any(
+            each.outcome is Outcome.ANSWERED or (each.run != self.run and each.outcome is not Outcome.FAILED)
+            for each in self._open.values()
+            if each.target == target or each.is_copied
+        )
+
     # --- loading ----------------------------------------------------------------------------------------------
 
     def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:

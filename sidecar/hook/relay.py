@@ -273,7 +273,8 @@ def _server_name(line: bytes) -> str:
 def _unrecorded(text: str, proxy: str) -> str:
     """Returns a value whose addresses of the proxy pass calls on unrecorded: they are part of a tool call."""
     root = f"http://{proxy.rpartition('@')[2]}/"
-    return text.replace(proxy, proxy.replace("//agent:", "//server:")).replace(root, f"{root}~direct/")
+    user = proxy.rpartition("@")[0]  # the program's own settings may follow the secret
+    return text.replace(user, user.replace("//agent:", "//server:")).replace(root, f"{root}~direct/")
 
 
 def main() -> None:

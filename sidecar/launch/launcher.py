@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+import psutil
+
 from bridge.lifecycle.restarts import Restarts
 from sidecar.agent import AgentSettings
 from sidecar.agent.address import without_queries
@@ -81,9 +83,9 @@ class Launcher:
             if reaper is not None:
                 reaper.cancel()
 
-    def ports(self) -> set[int]:
-        """Returns the ports on which the agent's processes listen. It blocks."""
-        return {port for _, port in self._process.tree.listeners()}
+    def processes(self) -> set[psutil.Process]:
+        """Returns the agent's processes. It blocks."""
+        return self._process.tree.members()
 
     def stop_restarting(self) -> None:
         """Leaves the agent down the next time that it ends."""

@@ -130,15 +130,14 @@ class Attribution:
         zombies = await self._zombies()
         return [*self._runs.active.values(), *(each for each in zombies if not each.ended)] or [*zombies]
 
-    def tasks_of(self, token: str) -> list[str]:
-        """Returns the task of the active run with this token, or else those of all active runs."""
+    def runs_of(self, token: str) -> list[Run]:
+        """Returns the active run with this token, or else all active runs."""
         active = self._runs.active
-        return [active[token].task] if token in active else [each.task for each in active.values()]
+        return [active[token]] if token in active else [*active.values()]
 
     def old_session(self, token: str, target: str, session: str) -> str:
         """Returns the MCP session that a re-run continues in place of its own, or "" if that is not certain."""
-        active = self._runs.active
-        runs = [active[token]] if token in active else active.values()
+        runs = self.runs_of(token)
         found = {each.playback.sessions.get((target, session)) for each in runs if each.playback}
         old = {each.id for each in found if each is not None}
         return old.pop() if len(old) == 1 else ""

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from http import HTTPStatus
 
 from bridge.calls.answers import AnswerReader
-from bridge.calls.keys import FUNCTIONS, Call
+from bridge.calls.keys import Call
 from bridge.calls.storage import stored_answer
 from bridge.jsontext import write
 from sidecar.proxy.messages import OMITTED_HEADER, Request, Response, without
@@ -76,7 +76,7 @@ class Capture:
         length = headers.get("content-length", "")
         self._length = 0 if is_empty else int(length) if length.isdecimal() else -1
         self.reader = resumed or AnswerReader(call.api, call.body, self._content_type)
-        self.ended, self.omitted = False, headers.get(OMITTED_HEADER, "") if call.target == FUNCTIONS else ""
+        self.ended, self.omitted = False, headers.get(OMITTED_HEADER, "")
         if self._length == 0:
             self.finish()
 

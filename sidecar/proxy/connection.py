@@ -33,6 +33,21 @@ class Connection:
         self._http = h11.Connection(h11.SERVER, HEAD_BYTES_MAX)
         self._method = b""
 
+    @property
+    def client_port(self) -> int:
+        """The port from which the agent has connected."""
+        return int((self._writer.get_extra_info("peername") or ("", 0))[1])
+
+    def close_if_idle(self) -> None:
+        """Closes the connection, unless a request has begun to arrive."""
+        if self._http.their_state is not h11.IDLE or self._http.trailing_data[0] or self._writer.is_closing():
+            return
+        with suppress(OSError), self._writer.get_extra_info("socket").dup() as duplicate:
+            if duplicate.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT):
+                return
+        if not self._reader._buffer:  # type: ignore[attr-defined]  # noqa: SLF001 - no public way tells this
+            self._writer.close()
+
     async def read_head(self) -> h11.Request | None:
         """Returns the head of the next request, or None if no other request follows.
 
@@ -125,10 +140,10 @@ class Connection:
 
     # --- tunnels ----------------------------------------------------------------------------------------------
 
-    async def accept_tunnel(self) -> None:
+    async def accept_tunnel(self, headers: Headers = ()) -> None:
         """Accepts a ``CONNECT``, and leaves the client's first bytes in the socket for ``peek``."""
         self._transport.pause_reading()
-        await self._send(_head(200, []))
+        await self._send(_head(200, headers))
 
     async def hand_over(self) -> Streams:
         """Accepts a request, and returns the connection for another protocol. The client must wait for that."""

@@ -108,14 +108,19 @@ class ProxyCredentials:
         """``USER:PASSWORD`` for the proxy's URL."""
         return f"{USER}:{self.secret}"
 
-    def user_of(self, proxy_authorization: str) -> str:
-        """Returns the user in the value of a ``Proxy-Authorization`` header if it holds the secret, or ""."""
+    def user_of(self, proxy_authorization: str) -> tuple[str, str]:
+        """Returns the user in a ``Proxy-Authorization`` header, and the settings that follow the secret.
+
+        Both are "" unless the header holds the secret.
+        """
         try:
-            user, _, secret = base64.b64decode(proxy_authorization.rpartition(" ")[2]).decode().partition(":")
+            user, _, password = base64.b64decode(proxy_authorization.rpartition(" ")[2]).decode().partition(":")
         except ValueError:
-            return ""
-        is_known = user in (USER, SERVER_USER) or FUNCTION_TOKEN.fullmatch(user)
-        return user if is_known and hmac.compare_digest(secret.encode(), self.secret.encode()) else ""
+            return "", ""
+        secret, settings = password[: len(self.secret)], password[len(self.secret) :]
+        is_known = (user in (USER, SERVER_USER) or FUNCTION_TOKEN.fullmatch(user)) and settings[:1] in ("", ".")
+        is_valid = is_known and hmac.compare_digest(secret.encode(), self.secret.encode())
+        return (user, settings[1:]) if is_valid else ("", "")
 
     def context(self, host: str) -> ssl.SSLContext:
         """Returns a server's TLS context with a certificate for ``host``, which is renewed daily."""

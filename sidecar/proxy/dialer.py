@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import copy
 import ipaddress
 import ssl
 import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import lru_cache
-from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import h11
@@ -19,11 +20,36 @@ from sidecar.config.options import is_loopback
 from sidecar.proxy.envelope import RawHeaders, Streams
 from sidecar.proxy.messages import UpstreamFailed
 from sidecar.proxy.routes import Origin, points_at
+from sidecar.proxy.trust import Trust
 
 CONNECT_WITHIN_S = 30.0
 READ_BYTES = 256 << 10
 CONTEXTS_MAX = 32
-VERIFY_NOTHING = "none"
+
+
+class UserProxy(NamedTuple):
+    """A proxy that the user has configured.
+
+    Attributes:
+        headers: those that the client sends to it, besides the credentials in the URL.
+        forwards_tls: the client sends it requests to ``https://`` addresses too, instead of ``CONNECT``.
+    """
+
+    url: SplitResult
+    headers: RawHeaders = ()
+    forwards_tls: bool = False
+
+    @classmethod
+    def parse(cls, url: str) -> UserProxy:
+        """Parses the value of a variable, which may lack its scheme."""
+        return cls(urlsplit(url if "://" in url else f"http://{url}"))
+
+    def request_headers(self) -> RawHeaders:
+        """Returns the headers that a request to it needs."""
+        if self.url.username is None or any(name.lower() == b"proxy-authorization" for name, _ in self.headers):
+            return self.headers
+        userinfo = f"{unquote(self.url.username)}:{unquote(self.url.password or '')}"
+        return [*self.headers, (b"Proxy-Authorization", b"Basic " + base64.b64encode(userinfo.encode()))]
 
 
 class Reader(asyncio.StreamReader):
@@ -51,58 +77,76 @@ class Dialer:
 
     Args:
         own_port: the recording proxy's port. A variable that names it is meant for the agent, and is ignored.
-        ca_files: CAs to trust besides the system's.
+        ca_files: CAs to trust besides the system's, where a client's own are not known.
 
     Attributes:
         permits: if set, no other server is connected to than those that it accepts, and no proxy.
+        trust: how servers are verified.
     """
 
     def __init__(self, own_port: int, ca_files: Sequence[str] = ()) -> None:
         found = urllib.request.getproxies()
         self._direct = found.get("no", "").replace(",", " ").split()
         self.proxies = {
-            scheme: urlsplit(url if "://" in url else f"http://{url}")
+            scheme: UserProxy.parse(url)
             for scheme in ("http", "https")
             if (url := found.get(scheme) or found.get("all")) and not points_at(url, own_port)
         }
-        self._ca_files = ca_files
+        self._own_port, self._has_exceptions, self._proxies_loopback = own_port, True, False
         self.permits: Callable[[Origin], Awaitable[bool]] | None = None
-        self.context = lru_cache(CONTEXTS_MAX)(self.new_context)
+        self.trust = self._usual_trust = Trust.usual(ca_files)
+        self._context = lru_cache(CONTEXTS_MAX)(Trust.new_context)
 
-    def new_context(self, trust: str) -> ssl.SSLContext:
-        """Returns a client's TLS context for a value of ``Envelope.trust``."""
-        context, own = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), Path(trust)
-        context.set_alpn_protocols(["http/1.1"])
-        if trust == VERIFY_NOTHING:
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        elif own.is_absolute() and own.exists():  # an agent under exec may be in another container
-            context.load_verify_locations(*((None, own) if own.is_dir() else (own,)))
-        else:
-            context.load_default_certs()
-            for each in self._ca_files:
-                with suppress(OSError):
-                    context.load_verify_locations(each)
-        return context
+    def trusting(self, trust: Trust | None) -> Dialer:
+        """Returns a dialer that verifies servers as one client does. None keeps this one's way."""
+        if trust is None:
+            return self
+        dialer = copy.copy(self)
+        dialer.trust = trust
+        return dialer
 
-    def proxy_for(self, origin: Origin) -> SplitResult | None:
+    def through(self, proxy: UserProxy | None, *, exceptions: bool = False) -> Dialer:
+        """Returns a dialer that uses one client's proxy, or none.
+
+        Args:
+            proxy: ignored if it is the recording proxy itself, or in a test.
+            exceptions: the sidecar's ``NO_PROXY`` applies, because the client has not seen it.
+        """
+        if self.permits is not None or (proxy is not None and points_at(proxy.url.geturl(), self._own_port)):
+            return self
+        dialer = copy.copy(self)
+        dialer.proxies = dict.fromkeys(("http", "https"), proxy) if proxy else {}
+        dialer._has_exceptions, dialer._proxies_loopback = exceptions, True  # noqa: SLF001
+        return dialer
+
+    def proxy_for(self, origin: Origin) -> UserProxy | None:
         """Returns the user's proxy for a server, or None if it is reached directly."""
         proxy = self.proxies.get(origin.scheme)
-        if proxy is None or is_loopback(origin.host) or urllib.request.proxy_bypass(origin.address):
+        if proxy is None or (is_loopback(origin.host) and not self._proxies_loopback):
             return None
-        return None if any(_in_network(origin.host, each) for each in self._direct) else proxy
+        is_excepted = self._has_exceptions and (
+            urllib.request.proxy_bypass(origin.address)
+            or any(_in_network(origin.host, each) for each in self._direct)
+        )
+        return None if is_excepted else proxy
 
-    async def open(self, origin: Origin, name: str, trust: str) -> Streams:
-        """Returns a connection for HTTP requests to a server. Without TLS, it may lead to ``proxy_for`` it.
+    def forwarder(self, origin: Origin) -> UserProxy | None:
+        """Returns the user's proxy if requests to a server are sent to it with their whole address."""
+        proxy = self.proxy_for(origin)
+        return proxy if proxy and (origin.scheme == "http" or proxy.forwards_tls) else None
+
+    async def open(self, origin: Origin, name: str, *, within_s: float | None = CONNECT_WITHIN_S) -> Streams:
+        """Returns a connection for HTTP requests to a server. It leads to the ``forwarder``, if there is one.
 
         Raises:
             UpstreamFailed: there is none. The text calls the server ``name``.
         """
-        async with _connect_errors(name):
+        async with _connect_errors(name, within_s):
+            if proxy := self.forwarder(origin):
+                return await self._open_proxy(proxy)
             if origin.scheme == "https":
-                return await self.handshake(origin, self.context(trust))
-            await self._check(origin)
-            proxy = self.proxy_for(origin)
-            return await (self._open_proxy(proxy) if proxy else _connect(origin.host, origin.port))
+                return await self.handshake(origin, self._context(self.trust))
+            return await self._reach(origin)
 
     async def tunnel(self, origin: Origin) -> Streams:
         """Returns a connection to a server for any protocol.
@@ -110,7 +154,7 @@ class Dialer:
         Raises:
             UpstreamFailed: there is none.
         """
-        async with _connect_errors(origin.authority):
+        async with _connect_errors(origin.authority, CONNECT_WITHIN_S):
             return await self._reach(origin)
 
     async def handshake(self, origin: Origin, context: ssl.SSLContext) -> Streams:
@@ -127,38 +171,30 @@ class Dialer:
             raise
         return reader, writer
 
-    async def _check(self, origin: Origin) -> None:
+    async def _reach(self, origin: Origin) -> Streams:
         if self.permits is not None and not await self.permits(origin):
             raise ConnectionRefusedError("no call leaves a test")
-
-    async def _reach(self, origin: Origin) -> Streams:
-        await self._check(origin)
         if (proxy := self.proxy_for(origin)) is None:
             return await _connect(origin.host, origin.port)
         reader, writer = await self._open_proxy(proxy)
         try:
-            headers = [(b"Host", origin.address.encode()), *authorization(proxy)]
+            headers = [each for each in proxy.request_headers() if each[0].lower() != b"host"]
+            headers.insert(0, (b"Host", origin.address.encode()))
             request = h11.Request(method="CONNECT", target=origin.address, headers=headers)
             writer.write(h11.Connection(h11.CLIENT).send(request) or b"")
-            await _accepted(reader, proxy)
+            await _accepted(reader, proxy.url)
         except BaseException:
             writer.transport.abort()
             raise
         return reader, writer
 
-    async def _open_proxy(self, proxy: SplitResult) -> Streams:
-        if proxy.scheme not in ("http", "https"):
-            raise ConnectionRefusedError(f"the sidecar cannot use a {proxy.scheme} proxy")
-        tls = self.context("") if proxy.scheme == "https" else None
-        return await _connect(proxy.hostname or "", proxy.port or (443 if tls else 80), tls)
-
-
-def authorization(proxy: SplitResult) -> RawHeaders:
-    """Returns the header with the credentials in a proxy's URL, if it has any."""
-    if proxy.username is None:
-        return []
-    userinfo = f"{unquote(proxy.username)}:{unquote(proxy.password or '')}"
-    return [(b"Proxy-Authorization", b"Basic " + base64.b64encode(userinfo.encode()))]
+    async def _open_proxy(self, proxy: UserProxy) -> Streams:
+        url = proxy.url
+        if url.scheme not in ("http", "https"):
+            raise ConnectionRefusedError(f"the sidecar cannot use a {url.scheme} proxy")
+        trust = self.trust if proxy.forwards_tls else self._usual_trust
+        tls = self._context(trust) if url.scheme == "https" else None
+        return await _connect(url.hostname or "", url.port or (443 if tls else 80), tls)
 
 
 async def _accepted(reader: asyncio.StreamReader, proxy: SplitResult) -> None:
@@ -180,9 +216,9 @@ async def _connect(host: str, port: int, tls: ssl.SSLContext | None = None) -> S
 
 
 @asynccontextmanager
-async def _connect_errors(name: str) -> AsyncIterator[None]:
+async def _connect_errors(name: str, within_s: float | None) -> AsyncIterator[None]:
     try:
-        async with asyncio.timeout(CONNECT_WITHIN_S):
+        async with asyncio.timeout(within_s):
             yield
     except (OSError, ValueError) as error:
         reason = str(error) or type(error).__name__

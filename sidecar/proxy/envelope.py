@@ -15,14 +15,14 @@ from http.client import responses
 import h11
 
 from sidecar.net.headers import end_to_end
-from sidecar.proxy.messages import Headers, Request, Response
+from sidecar.proxy.messages import OMITTED_HEADER, Headers, Request, Response
 from sidecar.proxy.routes import Origin, Refusal
 
 RawHeaders = Sequence[tuple[bytes, bytes]]
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 TRUST_HEADER = "dhp-trust"
-"""The hook sends it when it hands the proxy a call that its client would have verified with other CAs."""
+"""Names the CAs with which the client would have verified the server of an absolute ``https://`` target."""
 
 _UPGRADES = re.compile(r"websocket|spdy/|tcp\Z", re.IGNORECASE)
 
@@ -40,7 +40,7 @@ class Envelope:
         request_headers: those for ``Request.headers``.
         upgrade: the protocol that the agent wants to switch to, or "". An offer of HTTP/2 or TLS is ignored.
         upload: yields the body, if ``Request.body`` does not hold it.
-        trust: the path of the CAs that the agent's client trusts, ``none`` if it verifies nothing, or "".
+        closes: the agent's connection ends with this call, because the upstream's does.
         switched: the connection to the upstream, once that has agreed to the upgrade, and the bytes that came
             with its head.
     """
@@ -54,13 +54,18 @@ class Envelope:
         upgrade = self.by_name.get("upgrade", "")
         self.upgrade = upgrade if _UPGRADES.match(upgrade) else ""
         self.upload: Callable[[], AsyncIterator[bytes]] | None = None
-        self.trust = ""
+        self.closes = False
         self.switched: tuple[Streams, bytes] | None = None
 
     @property
     def declared_bytes(self) -> int | None:
         """The length of the request's body, or None if it is chunked."""
         return None if "transfer-encoding" in self.by_name else int(self.by_name.get("content-length", 0))
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the upstream has answered, and not a recording."""
+        return self._answer is not None
 
     def names(self, origin: Origin) -> bool:
         """Whether the request's ``Host`` names this server."""
@@ -89,7 +94,7 @@ class Envelope:
         self._answer, headers = head, decoded(head.headers)
         chunked = any(name == "transfer-encoding" for name, _ in headers)
         # With Alt-Svc, a client would take its next call to another port, past the proxy.
-        return end_to_end(headers, "alt-svc", *(["content-length"] if chunked else []))
+        return end_to_end(headers, "alt-svc", OMITTED_HEADER, *(["content-length"] if chunked else []))
 
     def response_head(self, response: Response) -> h11.Response | h11.InformationalResponse:
         """Returns the head of the response to the agent."""
@@ -98,7 +103,8 @@ class Envelope:
         live = self._answer if self._answer and self._answer.status_code == response.status else None
         headers = _as_written(response.headers, live.headers.raw_items() if live else ())
         reason = live.reason if live else responses.get(response.status, "")
-        return h11.Response(status_code=response.status, headers=[*headers], reason=reason)
+        closing = [(b"Connection", b"close")] if self.closes else []
+        return h11.Response(status_code=response.status, headers=[*headers, *closing], reason=reason)
 
 
 def _as_written(headers: Headers, original: RawHeaders) -> RawHeaders:

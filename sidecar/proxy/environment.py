@@ -60,6 +60,9 @@ TRUST_VARIABLES = (
     "GIT_SSL_CAINFO", "HTTPLIB2_CA_CERTS",
 )  # fmt: skip
 
+ADDED_CAS = "NODE_EXTRA_CA_CERTS"
+_WITH_OWN_ROOTS = ("REQUESTS_CA_BUNDLE", "AWS_CA_BUNDLE", "HTTPLIB2_CA_CERTS")
+"""The programs that read these bring Mozilla's CAs, and ignore the system's."""
 _VERTEX, _GEMINI = "GOOGLE_VERTEX_BASE_URL", "GOOGLE_GEMINI_BASE_URL"
 _DEFAULT_ADDRESSES = {
     "OPENAI_BASE_URL": ("OPENAI_API_KEY", "https://api.openai.com/v1"),
@@ -213,14 +216,20 @@ def proxy_of_hook(routes: Routes, credentials: ProxyCredentials) -> dict[str, st
     }
 
 
-def proxy_variables(routes: Routes, credentials: ProxyCredentials, env: Mapping[str, str]) -> dict[str, str]:
-    """Returns the variables that make HTTP clients use the proxy and trust its CA.
+def proxy_variables(
+    routes: Routes, credentials: ProxyCredentials, env: Mapping[str, str], *, offline: bool = False
+) -> dict[str, str]:
+    """Returns the variables that make programs without the hook use the proxy and trust its CA.
+
+    In a process with the hook, ``DHP_PROXY_HIDDEN`` brings the user's own values back.
 
     Raises:
         ConfigError: a file cannot be read or written.
     """
     proxy = f"http://{credentials.userinfo}@127.0.0.1:{routes.port}"
-    if EVERY_HOST in routes.hosts:  # the sidecar applies the user's NO_PROXY; some clients cannot parse IPv6 here
+    if offline:
+        direct = []
+    elif EVERY_HOST in routes.hosts:  # the sidecar applies the user's NO_PROXY; some clients cannot parse IPv6
         direct = [str(each) for each in _credential_hosts(env) if ":" not in each.name]
     else:
         listed = f"{env.get('no_proxy', '')},{env.get('NO_PROXY', '')},localhost,127.0.0.1,::1"
@@ -228,11 +237,22 @@ def proxy_variables(routes: Routes, credentials: ProxyCredentials, env: Mapping[
         direct = [each for each in items if not any(_exempts(each, host) for host in routes.hosts)]
     found = {"HTTP_PROXY": proxy, "HTTPS_PROXY": proxy, "NO_PROXY": ",".join(direct)}
     found |= {name.lower(): value for name, value in found.items()}
-    own_files = {variable: env.get(variable) or env.get("SSL_CERT_FILE") for variable in TRUST_VARIABLES}
-    bundles = {each: str(_trust_bundle(credentials, each)) for each in set(own_files.values())}
-    found |= {variable: bundles[each] for variable, each in own_files.items()}
-    # Otherwise Node ignores the proxy, and git sends the secret only after a challenge.
-    return found | {"NODE_USE_ENV_PROXY": "1", "GIT_HTTP_PROXY_AUTHMETHOD": "basic"}
+    sources = {variable: ca_files(variable, env) for variable in TRUST_VARIABLES}
+    # Node and Bun add this file to their own CAs, and a long one slows their start.
+    sources[ADDED_CAS] = (env[ADDED_CAS],) if Path(env.get(ADDED_CAS, "")).is_file() else ()
+    bundles = {each: str(_trust_bundle(credentials, each)) for each in set(sources.values())}
+    found |= {variable: bundles[each] for variable, each in sources.items()}
+    found["GIT_HTTP_PROXY_AUTHMETHOD"] = "basic"  # otherwise git sends the secret only after a challenge
+    if offline:  # a library that the hook does not know must not get past the proxy
+        return found
+    hidden = {name: [value, env.get(name), env.get(name)] for name, value in found.items()}
+    return found | {"DHP_PROXY_HIDDEN": json.dumps(hidden, separators=(",", ":"))}
+
+
+def ca_files(variable: str, env: Mapping[str, str]) -> tuple[str, ...]:
+    """Returns the files of the CAs that a program trusts if it reads this variable."""
+    system = None if variable in _WITH_OWN_ROOTS else ssl.get_default_verify_paths().cafile
+    return (env.get(variable) or env.get("SSL_CERT_FILE") or system or certifi.where(),)
 
 
 def trusted_files(env: Mapping[str, str]) -> Sequence[str]:
@@ -250,11 +270,10 @@ def _exempts(entry: str, host: RecordedHost) -> bool:
     return f".{host.name}".endswith(f".{domain}") or host.covers(domain, host.port or 0)
 
 
-def _trust_bundle(credentials: ProxyCredentials, own_file: str | None) -> Path:
-    """Writes a file with the proxy's CA and the CAs trusted so far: those in ``own_file``, or the public ones."""
-    sources = [own_file] if own_file else [ssl.get_default_verify_paths().cafile, certifi.where()]
+def _trust_bundle(credentials: ProxyCredentials, sources: Sequence[str]) -> Path:
+    """Writes a file with the proxy's CA and the CAs in other files."""
     try:
-        text = b"".join([*(Path(each).read_bytes() for each in sources if each), credentials.certificate])
+        text = b"".join([*(Path(each).read_bytes() for each in sources), credentials.certificate])
         # Each client parses the file when it starts, so a CA is listed once.
         content = b"\n".join(dict.fromkeys(_CERTIFICATE.findall(text))) + b"\n"
         path = credentials.directory / f"trust-{sha256(content).hexdigest()[:16]}.pem"

@@ -17,7 +17,7 @@ Headers = Sequence[tuple[str, str]]
 OWN_HEADERS = ("dhp-run", "dhp-fresh")
 """The request headers that are meant for the recorder. They never reach an upstream."""
 OMITTED_HEADER = "dhp-omitted"
-"""On the outcome of a ``@recorded`` function: the reason why it cannot be stored."""
+"""On an answer that the sidecar has made or marked: the reason why it cannot be stored."""
 FUNCTION_TOKEN = re.compile(r"fn[0-9a-f]{32}")
 """The token of a running function. It stands in place of the run's, and of the user in the proxy's URL."""
 
@@ -115,6 +115,9 @@ class Recorder(Protocol):
             UpstreamFailed: the server passes the failure on to the agent.
             ConnectionError: the agent has hung up.
         """
+
+    async def may_replay(self, token: str, target: str) -> bool:
+        """Whether a call of this run, or else of any, may be answered although its target cannot be reached."""
 
     async def is_idle(self) -> bool:
         """Whether no run is open or may still be at the agent, so that an upload may stream past the recorder."""

@@ -130,6 +130,17 @@ class JournalRecorder:
             elif run is not None:
                 await CallJournal(run, self._store, self._sealer).note_local_change(change)
 
+    async def may_replay(self, token: str, target: str) -> bool:
+        """Returns whether a call may need no connection to its target; see ``Recorder.may_replay``."""
+        try:
+            for run in self._attribution.runs_of(self.functions.get(token, token).removesuffix("?")):
+                playback = await CallJournal(run, self._store, self._sealer).playback()
+                if run.recorded_only or playback.has_recording_for(target):
+                    return True
+        except (CallRefused, StoreError):  # the call itself will meet this
+            return True
+        return False
+
     async def is_idle(self) -> bool:
         """Returns whether no run is open or may still be at work at the agent."""
         with suppress(StoreError):
@@ -138,7 +149,8 @@ class JournalRecorder:
 
     def tasks_of(self, token: str) -> list[str]:
         """Returns the task of the run with this token, or else those of all active runs."""
-        return self._attribution.tasks_of(self.functions.get(token, token).removesuffix("?"))
+        runs = self._attribution.runs_of(self.functions.get(token, token).removesuffix("?"))
+        return [each.task for each in runs]
 
     async def is_open(self, task: str) -> bool:
         """Returns whether a task may still run. True while the store is down."""

@@ -6,8 +6,8 @@ import asyncio
 import hmac
 import logging
 import socket
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
-from contextlib import AbstractAsyncContextManager, ExitStack, suppress
+from collections.abc import AsyncIterator, Mapping
+from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -22,26 +22,42 @@ from sidecar.config import Config
 from sidecar.config.options import is_loopback
 from sidecar.errors import ConfigError
 from sidecar.net.server import ClientLimits, bind
-from sidecar.proxy import environment
+from sidecar.proxy import environment, handshake
 from sidecar.proxy.addresses import Addresses
+from sidecar.proxy.client import Client
 from sidecar.proxy.connection import READ_BYTES, Connection
-from sidecar.proxy.credentials import SERVER_USER, ProxyCredentials
+from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.dialer import Dialer
 from sidecar.proxy.envelope import TRUST_HEADER, Envelope
 from sidecar.proxy.functions import FunctionCall
-from sidecar.proxy.messages import FUNCTION_TOKEN, Recorder, Request, Response, Send, UpstreamFailed, forward
+from sidecar.proxy.messages import (
+    OMITTED_HEADER,
+    Recorder,
+    Request,
+    Response,
+    Send,
+    UpstreamFailed,
+    forward,
+    without,
+)
+from sidecar.proxy.processes import AgentProcesses, Listener
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, Routes, refuse_web_pages, split_target
 from sidecar.proxy.stdio import StdioServers
+from sidecar.proxy.trust import Trust
 from sidecar.proxy.tunnels import Tunnels, UnprotectedWarnings
 from sidecar.proxy.uploads import read_body
 from sidecar.proxy.upstream import UpstreamClient
 from sidecar.resources import memory
-from sidecar.util.background import cancel_and_wait, spawn
+from sidecar.util.background import cancel_and_wait, finishes_before, spawn
 
 log = logging.getLogger(__name__)
 
 _JSON = ("content-type", "application/json")
-_DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function")
+_DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", "/.dhp/local", "/.dhp/note")
+_ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
+"""Refusals that clients answer by themselves."""
+NOTE_CHARACTERS_MAX = 500
+_UNRECORDED = (Listener.AGENT, Listener.SAME_COMMAND)
 
 
 class ProxyServer:
@@ -51,9 +67,8 @@ class ProxyServer:
     that have its secret.
 
     Attributes:
-        agent_ports: returns the loopback ports on which the agent's own processes listen. Those servers end with
-            the agent, so calls to them are not recorded.
-        answered_ports: the loopback ports at which a recorded call has been answered.
+        processes: those of an agent that the sidecar has started.
+        env: the user's variables.
 
     Raises:
         ConfigError: the port, the CA's files or the user's own proxy cannot be used.
@@ -61,9 +76,7 @@ class ProxyServer:
 
     def __init__(self, config: Config, env: Mapping[str, str]) -> None:
         self.config, self.private = config, bool(config.command)
-        self.agent_ports: Callable[[], Collection[int]] = tuple
-        self.answered_ports: set[int] = set()
-        self._foreign_ports: set[int] = set()
+        self.env, self.processes, self.cas = env, AgentProcesses(), handshake.UploadedCas()
         self.credentials = ProxyCredentials(config.record, env, private=self.private)
         self._listener = _listen(config)
         self.record = record = replace(config.record, port=self._listener.getsockname()[1])
@@ -75,12 +88,12 @@ class ProxyServer:
         dialer = Dialer(record.port, environment.trusted_files(env) if self.private else ())
         if config.offline:
             dialer.proxies, dialer.permits = {}, self._is_agents_server
-        if self.private and any(each.scheme not in ("http", "https") for each in dialer.proxies.values()):
+        if self.private and any(each.url.scheme not in ("http", "https") for each in dialer.proxies.values()):
             self._listener.close()
             hint = "set HTTP_PROXY and HTTPS_PROXY to an HTTP proxy, or give --no-record"
             raise ConfigError("the agent's calls cannot be recorded through a SOCKS proxy", hint)
         self.dialer, self.addresses, self.unprotected = dialer, Addresses(self.routes), UnprotectedWarnings()
-        self.tunnels = Tunnels(dialer, self.credentials, self.unprotected, discovers=self.private)
+        self.tunnels = Tunnels(self.credentials, self.unprotected, discovers=self.private)
         self._connections: set[asyncio.Task[None]] = set()
         self._limits = ClientLimits(config.front.connections_max, config.front.body_timeout_s)
 
@@ -107,24 +120,14 @@ class ProxyServer:
             **env,
             **named,
             **environment.restorable(others, env),
-            **environment.proxy_variables(routes, credentials, env),
+            **environment.proxy_variables(routes, credentials, env, offline=self.config.offline),
             **hook.environment(env),
             **environment.proxy_of_hook(routes, credentials),
-            **({"DHP_PROXY_OFFLINE": "1", "NO_PROXY": "", "no_proxy": ""} if self.config.offline else {}),
+            **({"DHP_PROXY_OFFLINE": "1"} if self.config.offline else {}),
         }
 
     async def _is_agents_server(self, origin: Origin) -> bool:
-        return is_loopback(origin.host) and await self.agent_listens_on(origin.port)
-
-    async def agent_listens_on(self, port: int) -> bool:
-        """Whether a loopback port is one of ``agent_ports``, which is slow to ask."""
-        if port in self._foreign_ports:
-            return False
-        has_server = port in self.answered_ports  # otherwise a process of the agent may be about to listen
-        own = port in await asyncio.to_thread(self.agent_ports)
-        if has_server and not own:
-            self._foreign_ports.add(port)
-        return own
+        return is_loopback(origin.host) and await self.processes.listener(origin.port) is not Listener.FOREIGN
 
     async def run_forever(self, recorder: Recorder) -> None:
         """Serves until it is cancelled. ``recorder`` answers the calls."""
@@ -172,10 +175,14 @@ class _Session:
     ) -> None:
         self._proxy, self._routes, self._connection, self._recorder = proxy, proxy.routes, connection, recorder
         self._tunnel: Origin | None = None
-        self._stdio, self._client = stdio, UpstreamClient(proxy.dialer)
-        self._admitted = self._direct = False
-        self._function = ""
-        self._agent_ports: dict[int, bool] = {}
+        self._stdio, self._upstream = stdio, UpstreamClient()
+        processes = proxy.processes if proxy.private else None
+        self._client = Client(connection.client_port, proxy.dialer, proxy.credentials, processes, proxy.env)
+
+    @property
+    def _is_hooked(self) -> bool:
+        """Whether the connection stands for one connection of a client with the hook."""
+        return self._upstream.on_closed is not None
 
     async def serve(self, *, busy: bool) -> None:
         try:
@@ -198,17 +205,13 @@ class _Session:
             log.exception("the recording proxy failed to answer a call")
             await self._refuse(Refusal(500, "proxy_failed", "internal error; see the sidecar's log"))
         finally:
-            self._client.close()
+            self._upstream.close()
 
     async def _refuse(self, refusal: Refusal) -> None:
         """Sends an error in the shape that model clients display. A response that has begun stays cut off."""
         challenge = refusal.status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED  # some clients wait for one
-        log.log(
-            logging.DEBUG if challenge else logging.WARNING,
-            "recording proxy: %s",
-            refusal,
-            extra={"why": refusal.code},
-        )
+        level = logging.DEBUG if challenge or refusal.code in _ROUTINE else logging.WARNING
+        log.log(level, "recording proxy: %s", refusal, extra={"why": refusal.code})
         if self._connection.may_respond:
             error = {"type": refusal.code, "code": refusal.code, "message": f"dhp-sidecar: {refusal}"}
             headers = [_JSON] if refusal.status in (502, 503) else [_JSON, ("x-should-retry", "false")]
@@ -222,50 +225,62 @@ class _Session:
         envelope, method, target = Envelope(head), head.method.decode().upper(), head.target.decode()
         headers = envelope.by_name
         if self._tunnel is None:
-            user = self._proxy.credentials.user_of(headers.get("proxy-authorization", ""))
-            self._admitted, self._direct = bool(user), user == SERVER_USER
-            self._function = user if FUNCTION_TOKEN.fullmatch(user) else ""
-        if self._function and "dhp-run" not in headers:  # a program without the hook, which that function started
-            envelope.request_headers.append(("dhp-run", self._function))
+            self._client.identify(headers.get("proxy-authorization", ""))
+        if (
+            self._client.function and "dhp-run" not in headers
+        ):  # a program without the hook, which that function started
+            envelope.request_headers.append(("dhp-run", self._client.function))
         if method == "CONNECT":
             await self._connect(Origin.parse("https", target), headers)
+            return
+        if self._tunnel is not None and self._is_hooked:
+            await self._answer_hooked(self._tunnel, method, target, envelope)
             return
         named, path = split_target(target, headers.get("host", ""))
         if self._tunnel is None and (target.startswith("/") or self._routes.is_own(named)):
             refuse_web_pages(named, headers)
-            self._direct = path.startswith(f"{DIRECT}/")
-            path = self._without_secret(path.removeprefix(DIRECT) if self._direct else path)
-            if (
-                method == "GET"
-                and (path in _DOCUMENTS or path.startswith("/.dhp/local?"))
-                and (path != "/ca.pem" or self._proxy.credentials.certificate)
-            ):
+            self._client.direct = path.startswith(f"{DIRECT}/")
+            path = self._without_secret(path.removeprefix(DIRECT) if self._client.direct else path)
+            if (method, path) == ("POST", "/.dhp/cas") and self._client.admitted:
+                chunks = self._connection.body()
+                self._proxy.cas.add(await read_body(chunks, envelope, handshake.CA_BYTES_MAX, None))
+                await self._connection.finish(200, [_JSON], b"{}")
+                return
+            is_missing = path == "/ca.pem" and not self._proxy.credentials.certificate
+            if method == "GET" and path.partition("?")[0] in _DOCUMENTS and not is_missing:
                 await self._describe(path, headers)
                 return
-            destination = self._routes.route(named, path, direct=self._direct)
+            destination = self._routes.route(named, path, direct=self._client.direct)
         else:
             destination = self._proxied(self._tunnel or named, path, envelope)
-        await self._call(method, replace(destination, recorded=False) if self._direct else destination, envelope)
+        trust = Trust.of_header(headers.get(TRUST_HEADER, "")) if self._client.admitted else None
+        await self._call(method, destination, envelope, self._client.dialer.trusting(trust))
+
+    async def _answer_hooked(self, server: Origin, method: str, target: str, envelope: Envelope) -> None:
+        named, path, dialer = server, target, self._client.dialer
+        if not target.startswith("/"):
+            named, path = split_target(target, "")
+            dialer = self._client.forwarding(server, named, envelope.by_name.get("proxy-authorization", ""))
+        await self._call(method, self._proxied(named, path, envelope), envelope, dialer)
 
     def _without_secret(self, path: str) -> str:
         """Returns a path without the routes' prefix, which admits a client as the header does."""
         prefix = self._routes.prefix
         if prefix and hmac.compare_digest(path[: len(prefix) + 1].encode(), f"{prefix}/".encode()):
-            self._admitted = True
+            self._client.admitted = True
             return path.removeprefix(prefix)
         self._require_secret(HTTPStatus.FORBIDDEN)
         return path
 
     def _require_secret(self, status: int) -> None:
-        if self._proxy.private and not self._admitted:
+        if self._proxy.private and not self._client.admitted:
             raise Refusal(status, "proxy_secret_required", "this proxy serves only the sidecar's own agent")
 
     def _proxied(self, origin: Origin, path: str, envelope: Envelope) -> Destination:
         self._require_secret(HTTPStatus.PROXY_AUTHENTICATION_REQUIRED)
-        destination = self._routes.proxied(origin, path, may_pass=self._admitted)
+        destination = self._routes.proxied(origin, path, may_pass=self._client.admitted)
         host = envelope.by_name.get("host")
-        if self._admitted:
-            envelope.trust = envelope.by_name.get(TRUST_HEADER, "")
+        if self._client.admitted:
             if host and not envelope.names(origin) and host != f"127.0.0.1:{self._routes.port}":
                 envelope.request_headers.append(("host", host))  # it tells virtual hosts apart
         elif self._tunnel and (named := Origin.parse("http", host or origin.authority)).host != origin.host:
@@ -273,14 +288,10 @@ class _Session:
             raise Refusal(403, "proxy_foreign_host", text)
         return destination
 
-    async def _is_agents_own(self, origin: Origin) -> bool:
-        if not (self._proxy.private and is_loopback(origin.host)):
-            return False
-        if origin.port not in self._agent_ports:
-            self._agent_ports[origin.port] = await self._proxy.agent_listens_on(origin.port)
-        if self._agent_ports[origin.port]:
+    async def _listener(self, origin: Origin, *, is_open: bool = False) -> Listener:
+        if (found := await self._client.listener(origin, is_open=is_open)) is Listener.AGENT:
             self._proxy.unprotected.note(origin, "the server is one of the agent's own processes")
-        return self._agent_ports[origin.port]
+        return found
 
     # --- answering --------------------------------------------------------------------------------------------
 
@@ -301,13 +312,17 @@ class _Session:
                 "directory": str(credentials.directory),
             }  # fmt: skip
             await self._connection.finish(200, [_JSON], write({"record": options}))
-        elif not self._admitted:
+        elif not self._client.admitted:
             raise Refusal(403, "proxy_secret_required", "send the proxy's secret in Proxy-Authorization")
         elif path == "/.dhp/ids":
             ids = await self._recorder.recorded_ids(headers.get("dhp-run", "").strip().lower())
             await self._connection.finish(200, [_JSON], write({"ids": ids}))
         elif path == "/.dhp/local":
             await self._recorder.note_local_change(headers.get("dhp-run", ""), dict(parse_qsl(query)))
+            await self._connection.finish(200, [_JSON], b"{}")
+        elif path == "/.dhp/note":
+            text = dict(parse_qsl(query)).get("text", "")[:NOTE_CHARACTERS_MAX]
+            self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
             await self._connection.finish(200, [_JSON], b"{}")
         elif path == "/.dhp/function":
             streams = await self._connection.hand_over()
@@ -320,33 +335,66 @@ class _Session:
             raise Refusal(501, "proxy_upgrade_unsupported", "a tunnel in a tunnel cannot be recorded")
         self._require_secret(HTTPStatus.PROXY_AUTHENTICATION_REQUIRED)
         await self._connection.skip_body()
-        recorded = self._routes.proxied(origin, "", may_pass=self._admitted).recorded and not self._direct
-        if recorded and self._admitted and "dhp-tunnel" in headers:  # from the hook
+        if self._client.admitted and handshake.CONNECT_HEADER in headers:
+            settings = handshake.decode(headers[handshake.CONNECT_HEADER], handshake.Handshake)
+            await self._connect_hooked(origin, settings)
+            return
+        await self._client.inspect()
+        recorded = (
+            self._routes.proxied(origin, "", may_pass=self._client.admitted).recorded and not self._client.direct
+        )
+        tunnels = self._proxy.tunnels
+        if recorded and self._client.admitted and "dhp-tunnel" in headers:
             self._proxy.unprotected.note(origin, "their client has its own certificate, CAs or pins")
-        elif recorded and not await self._is_agents_own(origin):
-            self._tunnel = await self._proxy.tunnels.intercept(self._connection, origin)
+        elif recorded and await self._listener(origin) not in _UNRECORDED:
+            self._tunnel = await tunnels.intercept(
+                self._connection, origin, self._client.dialer, own_cas=self._client.own_cas
+            )
             return
         try:
-            await self._proxy.tunnels.copy(self._connection, origin)
+            await tunnels.copy(self._connection, origin, self._client.dialer)
         except UpstreamFailed as error:  # clients raise a connection error for this
             raise Refusal(502, "proxy_upstream_failed", str(error)) from None
 
-    async def _call(self, method: str, destination: Destination, envelope: Envelope) -> None:
+    async def _connect_hooked(self, origin: Origin, settings: handshake.Handshake) -> None:
+        """Connects for a client with the hook, which then speaks plain HTTP. A replay needs no server."""
         proxy, connection = self._proxy, self._connection
+        origin = origin._replace(scheme="https" if settings.tls else "http")
+        dialer = proxy.dialer.trusting(proxy.cas.trust_of(settings.tls) if settings.tls else None)
+        if settings.proxy or proxy.private:  # beside the agent, the sidecar may have a proxy of its own
+            dialer = dialer.through(settings.proxy.parsed() if settings.proxy else None)
+        self._upstream.on_closed = connection.close_if_idle
+        listener = await self._listener(origin)
+        if listener is not Listener.SAME_COMMAND and not (
+            proxy.config.offline or await self._recorder.may_replay(settings.run, origin.authority)
+        ):
+            try:
+                if not await finishes_before(
+                    self._upstream.connect(dialer, origin), connection.on_hang_up(_ignore)
+                ):
+                    raise ConnectionResetError("the agent has closed the connection")
+            except UpstreamFailed as error:
+                proxy.processes.note_closed(origin.port)
+                raise Refusal(502, "proxy_not_connected", str(error)) from None
+            listener = await self._listener(origin, is_open=True)
+        if listener is Listener.SAME_COMMAND:
+            raise Refusal(421, "proxy_connect_directly", "the server belongs to the client's own command")
+        await connection.accept_tunnel([handshake.CONNECTED])
+        await connection.intercept(None)
+        self._tunnel, self._client.dialer = origin, dialer
+
+    async def _call(self, method: str, destination: Destination, envelope: Envelope, dialer: Dialer) -> None:
+        proxy, connection, origin = self._proxy, self._connection, destination.origin
         request = Request(
             destination.target, method, destination.path, destination.url, envelope.request_headers, b""
         )
-        send: Send = partial(self._client.send, envelope=envelope)
-        if destination.recorded and await self._is_agents_own(destination.origin):
-            # The hook in that process takes the run from our headers, so they stay.
-            destination, send = replace(destination, recorded=False), partial(_send_whole, send, request)
+        send: Send = partial(self._upstream.send, envelope=envelope, dialer=dialer)
+        listener = await self._listener(origin) if destination.recorded and not self._client.direct else None
+        send = _adapted(send, request, listener)
+        destination = replace(destination, recorded=listener not in (None, *_UNRECORDED))
         recorded = destination.recorded and await self._can_record(destination, envelope)
 
-        async def reply(response: Response) -> None:
-            if self._agent_ports.get(port := destination.origin.port) is False:
-                proxy.answered_ports.add(port)
-            async with proxy.addresses.answer(request, destination, response) as translated:
-                await connection.stream(translated, envelope)
+        reply = partial(self._reply, request, destination, envelope, listener)
 
         async def upload() -> AsyncIterator[bytes]:
             async for chunk in connection.body():
@@ -378,6 +426,16 @@ class _Session:
             finally:
                 await cancel_and_wait(watcher)
 
+    async def _reply(
+        self, request: Request, to: Destination, envelope: Envelope, listener: Listener | None, response: Response
+    ) -> None:
+        if listener is Listener.OTHER_COMMAND:
+            response = replace(response, headers=without(response.headers, OMITTED_HEADER))
+        elif listener is Listener.FOREIGN and envelope.is_answered:
+            await self._listener(to.origin, is_open=True)  # later connections need no lookup
+        async with self._proxy.addresses.answer(request, to, response) as translated:
+            await self._connection.stream(translated, envelope)
+
     async def _can_record(self, destination: Destination, envelope: Envelope) -> bool:
         """Whether the recorder gets a call to a recorded server, and so whether its body is read first."""
         if envelope.upgrade:
@@ -390,5 +448,24 @@ class _Session:
         return not await self._recorder.is_idle()
 
 
-def _send_whole(send: Send, request: Request, _stripped: Request) -> AbstractAsyncContextManager[Response]:
-    return send(request)
+def _adapted(send: Send, request: Request, listener: Listener | None) -> Send:
+    """Returns how a call is sent to a server among the agent's processes."""
+    if listener is Listener.AGENT:  # the hook in that process takes the run from our headers, so they stay
+        return lambda _stripped: send(request)
+    return partial(_send_to_command, send) if listener is Listener.OTHER_COMMAND else send
+
+
+@asynccontextmanager
+async def _send_to_command(send: Send, request: Request) -> AsyncIterator[Response]:
+    """Calls a server that another tool command has started. A re-run that meets such an effect needs a review.
+
+    Sending it again would repeat it if the server is a tunnel. Replaying it would lose it otherwise, because the
+    re-run starts a new server.
+    """
+    async with send(request) as response:
+        marks = [(OMITTED_HEADER, "a tool command has started its server")] if request.effect else []
+        yield replace(response, headers=[*response.headers, *marks])
+
+
+def _ignore() -> None:
+    pass

@@ -13,14 +13,15 @@ import ssl
 import weakref
 from collections.abc import Iterator
 from contextlib import closing
-from functools import cached_property
+from functools import lru_cache
 from typing import NamedTuple
 
 from sidecar.proxy.connection import PEEK_BYTES, Connection
 from sidecar.proxy.credentials import ProxyCredentials
-from sidecar.proxy.dialer import Dialer
+from sidecar.proxy.dialer import CONTEXTS_MAX, Dialer
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.routes import Origin
+from sidecar.proxy.trust import Trust
 
 log = logging.getLogger(__name__)
 
@@ -36,16 +37,17 @@ class UnprotectedWarnings:
     """Logs once for each server and reason that its calls are not recorded."""
 
     def __init__(self) -> None:
-        self._noted: set[tuple[str, str]] = set()
+        self._noted: set[str] = set()
 
     def note(self, origin: Origin, reason: str) -> None:
         """Logs a warning, unless it has been logged."""
-        if (origin.authority, reason) not in self._noted and len(self._noted) < NOTED_MAX:
-            self._noted.add((origin.authority, reason))
-            log.warning(
-                "calls to %s are not protected, because %s; after a crash they are made again", origin.authority,
-                reason, extra={"why": "proxy_unprotected"},
-            )  # fmt: skip
+        self.log(f"calls to {origin.authority} are not protected, because {reason}; a re-run makes them again")
+
+    def log(self, text: str) -> None:
+        """Logs a line, unless it has been logged. The hook's lines pass here, to stay out of a tool's output."""
+        if text not in self._noted and len(self._noted) < NOTED_MAX:
+            self._noted.add(text)
+            log.warning("%s", text, extra={"why": "proxy_unprotected"})
 
 
 class Hello(NamedTuple):
@@ -89,34 +91,42 @@ class Tunnels:
     """Opens the agent's tunnels.
 
     Args:
-        dialer: connects to servers.
         credentials: issues the certificates.
         unprotected: notes the tunnels that cannot be read.
         discovers: hosts are recorded without being listed, so interception may break their clients.
     """
 
     def __init__(
-        self, dialer: Dialer, credentials: ProxyCredentials, unprotected: UnprotectedWarnings, *, discovers: bool
+        self, credentials: ProxyCredentials, unprotected: UnprotectedWarnings, *, discovers: bool
     ) -> None:
-        self._dialer, self._credentials, self._unprotected = dialer, credentials, unprotected
-        self._discovers = discovers
-        self._ordinary: set[Origin] = set()
+        self._credentials, self._unprotected, self._discovers = credentials, unprotected, discovers
+        self._ordinary: set[tuple[Origin, Trust]] = set()
+        self._probe_context = lru_cache(CONTEXTS_MAX)(self._new_probe_context)
         self._distrusting: set[tuple[Origin, Hello]] = set()
         self._certificate_requested: weakref.WeakSet[ssl.SSLObject] = weakref.WeakSet()
 
-    async def copy(self, connection: Connection, origin: Origin) -> None:
+    async def copy(self, connection: Connection, origin: Origin, dialer: Dialer) -> None:
         """Connects the agent with a server that is not recorded.
 
         Raises:
             UpstreamFailed: the server cannot be reached, and the ``CONNECT`` has no answer yet.
         """
-        server = await self._dialer.tunnel(origin)
+        server = await dialer.tunnel(origin)
         with closing(server[1]):
             await connection.accept_tunnel()
             await connection.splice(server)
 
-    async def intercept(self, connection: Connection, origin: Origin) -> Origin | None:
-        """Takes the place of a recorded server, and returns it. Returns None after copying the tunnel instead."""
+    async def intercept(
+        self, connection: Connection, origin: Origin, dialer: Dialer, *, own_cas: bool = False
+    ) -> Origin | None:
+        """Takes the place of a recorded server, and returns it. Returns None after copying the tunnel instead.
+
+        Args:
+            connection: has sent the ``CONNECT``.
+            origin: the server that it names.
+            dialer: connects as this client would.
+            own_cas: the client is known not to trust the proxy's CA.
+        """
         await connection.accept_tunnel()
         first = await connection.peek(_shows_protocol)
         if not first:
@@ -125,9 +135,9 @@ class Tunnels:
             await connection.intercept(None)
             return origin._replace(scheme="http")
         hello = Hello.parse(first) if first[0] == _HANDSHAKE else None
-        if obstacle := await self._obstacle(origin, hello):
+        if obstacle := await self._obstacle(origin, hello, dialer, own_cas=own_cas):
             self._unprotected.note(origin, obstacle)
-            server: Streams = await self._dialer.tunnel(origin)
+            server: Streams = await dialer.tunnel(origin)
             with closing(server[1]):
                 await connection.splice(server)
             return None
@@ -145,17 +155,17 @@ class Tunnels:
             raise
         return origin
 
-    async def _obstacle(self, origin: Origin, hello: Hello | None) -> str:
+    async def _obstacle(self, origin: Origin, hello: Hello | None, dialer: Dialer, *, own_cas: bool) -> str:
         """Returns the reason why a tunnel cannot be read, or ""."""
         if hello is None or (hello.protocols and b"http/1.1" not in hello.protocols):
             return "they use gRPC or another protocol than HTTP/1.1"
-        if (origin, hello) in self._distrusting:
+        if own_cas or (origin, hello) in self._distrusting:
             return "their client has its own CAs or pins"
-        if not self._discovers or origin in self._ordinary:
+        if not self._discovers or (origin, dialer.trust) in self._ordinary:
             return ""
         try:
             async with asyncio.timeout(PROBE_WITHIN_S):
-                wants_certificate = await self._asks_for_certificate(origin)
+                wants_certificate = await self._asks_for_certificate(origin, dialer)
         except ssl.SSLCertVerificationError:
             return "the sidecar cannot verify the server's certificate (name its CA in SSL_CERT_FILE)"
         except ssl.SSLError:  # with TLS 1.2, this is how a server refuses a client without a certificate
@@ -164,23 +174,22 @@ class Tunnels:
             return ""
         if wants_certificate:
             return "the server asks for a client certificate"
-        self._ordinary.add(origin)
+        self._ordinary.add((origin, dialer.trust))
         return ""
 
-    async def _asks_for_certificate(self, origin: Origin) -> bool:
-        _, writer = await self._dialer.handshake(origin, self._probe_context)
+    async def _asks_for_certificate(self, origin: Origin, dialer: Dialer) -> bool:
+        _, writer = await dialer.handshake(origin, self._probe_context(dialer.trust))
         with closing(writer):
             return writer.get_extra_info("ssl_object") in self._certificate_requested
 
-    @cached_property
-    def _probe_context(self) -> ssl.SSLContext:
+    def _new_probe_context(self, trust: Trust) -> ssl.SSLContext:
         def on_message(
             session: ssl.SSLObject, _direction: str, _version: int, content: int, kind: int, _: bytes
         ) -> None:
             if (content, kind) == (_HANDSHAKE, _CERTIFICATE_REQUEST):
                 self._certificate_requested.add(session)
 
-        context = self._dialer.new_context("")
+        context = trust.new_context()
         # The ssl module has no public way to see a handshake's messages.
         context._msg_callback = on_message  # type: ignore[attr-defined]  # noqa: SLF001
         return context

@@ -6,24 +6,26 @@ It uses h11 directly, because HTTP clients add, reorder or re-encode headers.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+import time
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 
 import h11
 
-from sidecar.proxy.dialer import READ_BYTES, Dialer, authorization
+from sidecar.proxy.dialer import READ_BYTES, Dialer, UserProxy
 from sidecar.proxy.envelope import Envelope, Streams
 from sidecar.proxy.messages import Request, Response, UpstreamFailed
 from sidecar.proxy.routes import Origin, Refusal, split_target
+from sidecar.proxy.trust import Trust
 from sidecar.util.background import cancel_and_wait, spawn
 
 KEEP_ALIVE_S = 4.0
 """Below the 5 s after which uvicorn and Node close an idle connection, so that no request races that close."""
 HEAD_BYTES_MAX = 256 << 10
 
-_Server = tuple[Origin, str]
-"""An upstream, and the CAs with which it was verified."""
+_Server = tuple[Origin, Trust, UserProxy | None]
+"""An upstream, how it was verified, and the proxy through which it was reached."""
 
 
 class _Link:
@@ -33,6 +35,7 @@ class _Link:
         self.reader, self.writer = streams
         self.http = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX)
         self.expiry: asyncio.Task[None] | None = None
+        self.used_at: float | None = None
 
     def write(self, *events: h11.Event) -> None:
         if self.writer.is_closing():
@@ -78,19 +81,35 @@ class UpstreamClient:
 
     It keeps a connection open between calls only as long as the agent does. A client that opens a new one for each
     call must not meet a server that is closing an old one.
+
+    Attributes:
+        on_closed: set if the agent's connection stands for one connection to one server. It is called when the
+            server closes that, so that the client connects again, and fails there if the server is gone.
     """
 
-    def __init__(self, dialer: Dialer) -> None:
-        self._dialer = dialer
+    def __init__(self) -> None:
         self._idle: dict[_Link, _Server] = {}
+        self.on_closed: Callable[[], None] | None = None
+
+    async def connect(self, dialer: Dialer, origin: Origin) -> None:
+        """Opens the connection for the first call. The client applies its own time limit.
+
+        Raises:
+            UpstreamFailed: there is none.
+        """
+        link = _Link(await dialer.open(origin, origin.authority, within_s=None))
+        self._keep((origin, dialer.trust, dialer.proxy_for(origin)), link)
 
     def close(self) -> None:
         """Closes the idle connections."""
         for each in self._idle:
             each.writer.transport.abort()
+            assert each.expiry is not None
+            each.expiry.cancel()
+        self._idle.clear()
 
     @asynccontextmanager
-    async def send(self, request: Request, envelope: Envelope) -> AsyncIterator[Response]:
+    async def send(self, request: Request, envelope: Envelope, dialer: Dialer) -> AsyncIterator[Response]:
         """Sends a request, and yields the answer as soon as its head has arrived (``messages.Send``).
 
         Raises:
@@ -98,12 +117,12 @@ class UpstreamClient:
         """
         origin, target = split_target(request.url, "")
         headers = [*envelope.for_upstream(origin, request)]
-        if origin.scheme == "http" and (proxy := self._dialer.proxy_for(origin)):
-            target, headers = origin.url + target, [*headers, *authorization(proxy)]
+        if proxy := dialer.forwarder(origin):
+            target, headers = origin.url + target, [*headers, *proxy.request_headers()]
         head = h11.Request(method=request.method, target=target, headers=headers)
-        server, uploading = (origin, envelope.trust), None
-        link = None if request.effect else await self._take_idle(server)
-        link = link or _Link(await self._dialer.open(origin, request.target, envelope.trust))
+        server, uploading = (origin, dialer.trust, dialer.proxy_for(origin)), None
+        link = await self._take_idle(server, is_effect=request.effect)
+        link = link or _Link(await dialer.open(origin, request.target))
         try:
             try:
                 if envelope.upload is None:
@@ -117,6 +136,7 @@ class UpstreamClient:
                 raise UpstreamFailed(text, sent=True) from None
             if answer.status_code == HTTPStatus.SWITCHING_PROTOCOLS:
                 envelope.switched = (link.reader, link.writer), link.http.trailing_data[0]
+            envelope.closes = self.on_closed is not None and _is_last(answer)
             yield Response(answer.status_code, envelope.answered(answer), link.body(request.target))
         finally:
             self._release(server, link)
@@ -131,23 +151,38 @@ class UpstreamClient:
             link.writer.transport.abort()
         else:
             link.http.start_next_cycle()
-            self._idle[link], link.expiry = server, spawn(self._expire(link))
+            link.used_at = time.monotonic()
+            self._keep(server, link)
+
+    def _keep(self, server: _Server, link: _Link) -> None:
+        self._idle[link], link.expiry = server, spawn(self._expire(link))
 
     async def _expire(self, link: _Link) -> None:
         """Closes an idle connection after a while, or as soon as its server closes it or writes to it."""
         with suppress(OSError):
-            async with asyncio.timeout(KEEP_ALIVE_S):
+            async with asyncio.timeout(None if self.on_closed else KEEP_ALIVE_S):
                 await link.reader.read(1)
         link.writer.transport.abort()
-        self._idle.pop(link, None)
+        if self._idle.pop(link, None) and self.on_closed:
+            self.on_closed()
 
-    async def _take_idle(self, server: _Server) -> _Link | None:
+    async def _take_idle(self, server: _Server, *, is_effect: bool) -> _Link | None:
+        """Returns a connection that the request may use. An effect needs one that has not been used."""
         while link := next((each for each in reversed(self._idle) if self._idle[each] == server), None):
             del self._idle[link]
             assert link.expiry is not None
             link.expiry.cancel()
             await asyncio.wait([link.expiry])  # the stream allows one reader at a time
-            if not (link.reader.at_eof() or link.writer.is_closing()):
+            is_usable = link.used_at is None or (not is_effect and time.monotonic() - link.used_at < KEEP_ALIVE_S)
+            if is_usable and not (link.reader.at_eof() or link.writer.is_closing()):
                 return link
             link.writer.transport.abort()
+        if self.on_closed:  # some servers serve one connection at a time
+            self.close()
         return None
+
+
+def _is_last(answer: h11.Response | h11.InformationalResponse) -> bool:
+    """Whether the server closes the connection after an answer."""
+    options = b",".join(value for name, value in answer.headers if name == b"connection")
+    return answer.http_version < b"1.1" or b"close" in options.lower()

@@ -21,6 +21,7 @@ from types import SimpleNamespace
 
 import grpc
 import httpx
+import psutil
 import pytest
 import uvloop
 
@@ -72,11 +73,14 @@ class CompanyProxy(Handler):
 
 class Notes:
     def __init__(self):
-        self.calls, self.idle = [], False
+        self.calls, self.idle, self.replays = [], False, False
 
     async def handle(self, request, send, reply):
         self.calls.append(request)
         await forward(request, send, reply)
+
+    async def may_replay(self, token, target):
+        return self.replays
 
     async def is_idle(self):
         return self.idle
@@ -179,7 +183,7 @@ def test_a_providers_variable_leads_an_agent_in_any_language_to_the_proxy(server
 def test_a_companys_proxy_and_cas_are_used(servers):
     with origin(CompanyProxy) as company:
         address = company.url.replace("//", "//ann:p%40ss@")
-        env = {"HTTPS_PROXY": address, "HTTP_PROXY": address, "REQUESTS_CA_BUNDLE": f"{servers.trusted}/ca.pem"}
+        env = {"HTTPS_PROXY": address, "HTTP_PROXY": address, "SSL_CERT_FILE": f"{servers.trusted}/ca.pem"}
         with serving(env) as proxy, client(proxy) as web:
             assert web.post(f"https://tool.test:{servers.secure.server_port}").text == "hello"
             assert web.post("http://tool.test/a").text == "from the company's proxy"
@@ -254,7 +258,7 @@ def test_exceptions_and_credential_endpoints_are_not_recorded(servers):
 
 
 def test_a_server_in_the_agents_own_processes_is_not_recorded_and_learns_the_run(proxy, servers):
-    proxy.server.agent_ports = lambda: [servers.plain.server_port]
+    proxy.server.processes.members = lambda: [psutil.Process()]
     with client(proxy) as web:
         assert web.post(servers.plain.url, headers={"DHP-Run": "1"}).text == "hello"
     assert (servers.plain.seen[-1][2]["dhp-run"], proxy.notes.calls) == ("1", [])

@@ -100,7 +100,7 @@ def test_exec_and_the_sidecar_share_one_ca_and_public_cas_stay_trusted(tmp_path)
     credentials = ProxyCredentials(record, env)
     assert found["https_proxy"] == found["HTTP_PROXY"] == f"http://{credentials.userinfo}@127.0.0.1:8475"
     assert found["NO_PROXY"] == "c.example,10.0.0.0/8,localhost,127.0.0.1,::1"
-    bundle = Path(found["SSL_CERT_FILE"])
+    bundle = Path(found["REQUESTS_CA_BUNDLE"])
     assert credentials.certificate in bundle.read_bytes()
     public, trusted = (
         ssl.create_default_context(cafile=each).get_ca_certs(True) for each in (certifi.where(), bundle)

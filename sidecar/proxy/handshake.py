@@ -1,0 +1,124 @@
+"""The settings with which a client would have connected alone, as the hook reports them.
+
+A client with the hook opens each connection with ``CONNECT`` and a ``DHP-Connect`` header. The proxy connects to
+the server at once, with the client's CAs and through the client's proxy. So a failure reaches the client while it
+connects, as it does alone. ``docs/internals/hook.md`` describes the exchange.
+"""
+
+from __future__ import annotations
+
+import base64
+from hashlib import sha256
+from typing import Annotated, Literal, TypeVar
+from urllib.parse import urlsplit
+
+import msgspec
+
+from sidecar.proxy.dialer import UserProxy
+from sidecar.proxy.routes import Refusal
+from sidecar.proxy.trust import Trust
+from sidecar.util.caches import BoundedDict
+
+CONNECT_HEADER = "dhp-connect"
+CONNECTED = ("DHP-Connected", "1")
+CA_TEXTS_MAX = 256
+CA_BYTES_MAX = 4 << 20
+
+_Settings = TypeVar("_Settings")
+_HeaderName = Annotated[str, msgspec.Meta(pattern=r"\A[!#-'*+.^-`|~0-9A-Za-z-]+\Z")]
+_HeaderValue = Annotated[str, msgspec.Meta(pattern=r"\A[\t\x20-\x7e\x80-\xff]*\Z")]
+
+
+class Tls(msgspec.Struct, frozen=True):
+    """How the client verifies the server; see ``Trust``.
+
+    Attributes:
+        digests: those of PEM texts that the hook has uploaded.
+    """
+
+    verify: bool = True
+    files: tuple[str, ...] = ()
+    pem: str = ""
+    digests: tuple[str, ...] = ()
+    check_name: bool = True
+    partial_chain: bool = False
+    strict: bool = False
+    common_name: bool = True
+    system: bool = False
+    minimum_version: Literal[0, 771, 772] = 0
+
+
+class Proxy(msgspec.Struct, frozen=True):
+    """The client's own proxy, and the headers that the client sends to it."""
+
+    url: str
+    headers: tuple[tuple[_HeaderName, _HeaderValue], ...] = ()
+
+    def parsed(self) -> UserProxy:
+        """Returns it for the dialer."""
+        headers = tuple((name.encode(), value.strip().encode("latin-1")) for name, value in self.headers)
+        return UserProxy(urlsplit(self.url), headers)
+
+
+class Handshake(msgspec.Struct, frozen=True):
+    """The value of ``DHP-Connect``.
+
+    Attributes:
+        tls: None for plain HTTP.
+        run: the token of the run that connects, or "".
+        timeout: the seconds for which the client would wait for its connection.
+    """
+
+    tls: Tls | None = None
+    proxy: Proxy | None = None
+    run: str = ""
+    timeout: Annotated[float, msgspec.Meta(ge=0)] | None = None
+
+
+class ChangedSettings(msgspec.Struct, frozen=True):
+    """Follows the secret in the proxy's URL if the agent has changed a network variable of a program.
+
+    Attributes:
+        proxy: the URL that the program would have had in place of ours, or "" for none.
+        own_cas: the program trusts other CAs than ours.
+    """
+
+    proxy: str = ""
+    own_cas: bool = False
+
+
+def decode(value: str, kind: type[_Settings]) -> _Settings:
+    """Parses unpadded base64url of JSON.
+
+    Raises:
+        Refusal: it is malformed. The text never repeats it, since it may hold a proxy's password.
+    """
+    try:
+        return msgspec.json.decode(base64.urlsafe_b64decode(value + "=="), type=kind)
+    except (ValueError, msgspec.MsgspecError):
+        raise Refusal(400, "proxy_bad_request", "the client's connection settings are malformed") from None
+
+
+class UploadedCas:
+    """The CAs that hooks have sent as text. The agent's files may be in another container."""
+
+    def __init__(self) -> None:
+        self._texts = BoundedDict[str, bytes](CA_TEXTS_MAX)
+
+    def add(self, text: bytes) -> None:
+        """Stores a PEM text under its digest."""
+        self._texts[sha256(text).hexdigest()] = text
+
+    def trust_of(self, tls: Tls) -> Trust:
+        """Returns a client's trust.
+
+        Raises:
+            Refusal: one of its texts has not been uploaded.
+        """
+        if any(each not in self._texts for each in tls.digests):
+            raise Refusal(428, "proxy_cas_required", "send the client's CAs to /.dhp/cas, and connect again")
+        texts = (*(self._texts[each] for each in tls.digests), *([tls.pem.encode()] if tls.pem else []))
+        return Trust(
+            tls.files, texts, verify=tls.verify, check_name=tls.check_name, partial_chain=tls.partial_chain,
+            strict=tls.strict, common_name=tls.common_name, system=tls.system, minimum_version=tls.minimum_version,
+        )  # fmt: skip

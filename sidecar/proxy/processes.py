@@ -1,0 +1,113 @@
+"""Tells which of a launched agent's processes are at the two ends of a loopback connection."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from enum import Enum, auto
+from typing import NamedTuple
+
+import psutil
+
+COMMAND, RUN = "DHP_HOOK_COMMAND", "DHP_HOOK_RUN"
+"""The hook sets the first for each program that a task starts, and the second unless it can get work later."""
+
+
+class Listener(Enum):
+    """Whose server listens on a loopback port."""
+
+    FOREIGN = auto()  # or there is none
+    AGENT = auto()  # it starts and ends with the agent
+    SAME_COMMAND = auto()  # the tool command that calls it has started it, as a test does
+    OTHER_COMMAND = auto()  # another tool command has started it, and it may be a tunnel
+
+
+class Program(NamedTuple):
+    """A process of the agent, with the arguments and variables that it was started with."""
+
+    name: str
+    arguments: list[str]
+    env: Mapping[str, str]
+
+
+class AgentProcesses:
+    """Looks sockets up among the agent's processes. That takes milliseconds, so it runs in a thread.
+
+    Attributes:
+        members: returns the processes. It blocks.
+    """
+
+    def __init__(self) -> None:
+        self.members: Callable[[], Collection[psutil.Process]] = tuple
+        self._foreign_ports: set[int] = set()
+
+    async def listener(self, port: int, client_port: int = 0, *, is_open: bool = False) -> Listener:
+        """Returns whose server is at a port, as seen from the process that calls the proxy from ``client_port``.
+
+        Args:
+            port: the server's.
+            client_port: the client's, or 0.
+            is_open: a server has accepted a connection there, so none of the agent's can be about to listen.
+        """
+        if port in self._foreign_ports:
+            return Listener.FOREIGN
+        found = await asyncio.to_thread(self._listener, port, client_port)
+        if is_open and found is Listener.FOREIGN:
+            self._foreign_ports.add(port)
+        return found
+
+    def note_closed(self, port: int) -> None:
+        """Notes that a port has no server, so that the next one may be the agent's."""
+        self._foreign_ports.discard(port)
+
+    async def client(self, client_port: int) -> Program | None:
+        """Returns the program that calls the proxy from a port, if it is one of the agent's."""
+        return await asyncio.to_thread(self._client, client_port)
+
+    def _client(self, client_port: int) -> Program | None:
+        with suppress(psutil.Error, OSError):
+            if process := _with_socket(self.members(), client_port, psutil.CONN_ESTABLISHED):
+                return Program(process.name(), process.cmdline(), process.environ())
+        return None
+
+    def _listener(self, port: int, client_port: int) -> Listener:
+        members = self.members()
+        if (server := _with_socket(members, port, psutil.CONN_LISTEN)) is None:
+            return Listener.FOREIGN
+        if not _variable(server, COMMAND):
+            return Listener.AGENT
+        with suppress(psutil.Error, OSError):
+            client = _with_socket(members, client_port, psutil.CONN_ESTABLISHED)
+            if client is not None and _share_command(client, server):
+                return Listener.SAME_COMMAND
+        return Listener.OTHER_COMMAND
+
+
+def _share_command(client: psutil.Process, server: psutil.Process) -> bool:
+    command = _variable(server, COMMAND)
+    if _variable(client, COMMAND) != command:
+        return False
+    if _variable(server, RUN):
+        return True
+    # The program that the task started is a shell or a coding agent, and each of its children is a command.
+    lines = [[process, *process.parents()] for process in (client, server)]
+    shared = [each for each in lines[0] if each in lines[1] and _variable(each, COMMAND) == command]
+    is_related = client in lines[1] or server in lines[0] or os.getsid(client.pid) == os.getsid(server.pid)
+    return len(shared) > 1 and is_related
+
+
+def _with_socket(processes: Collection[psutil.Process], port: int, status: str) -> psutil.Process | None:
+    for process in sorted(processes, key=lambda each: each.pid, reverse=True):  # tools are newer than the agent
+        with suppress(psutil.Error):
+            if any((each.laddr.port, each.status) == (port, status) for each in process.net_connections("tcp")):
+                return process
+    return None
+
+
+def _variable(process: psutil.Process, name: str) -> str:
+    try:
+        return process.environ().get(name, "")
+    except (psutil.Error, OSError):
+        return ""
