@@ -69,8 +69,10 @@ class Client:
         self.function = user if FUNCTION_TOKEN.fullmatch(user) else ""
         if settings:
             changed = decode(settings, ChangedSettings)
-            proxy = UserProxy.parse(changed.proxy) if changed.proxy else None
-            self.dialer, self.own_cas = self.dialer.through(proxy, exceptions=True), changed.own_cas
+            self.own_cas = changed.own_cas
+            if changed.proxy is not None:
+                proxy = UserProxy.parse(changed.proxy) if changed.proxy else None
+                self.dialer = self.dialer.through(proxy, exceptions=True)
 
     async def inspect(self) -> None:
         """Takes the settings for HTTPS from the client's process."""
@@ -82,11 +84,12 @@ class Client:
         if name in _UNVERIFIED and any(re.fullmatch(_UNVERIFIED[name], each) for each in program.arguments):
             trust = Trust(verify=False)
         else:
-            added = [self._env[ADDED_CAS]] if name in _ADDS_CAS and ADDED_CAS in self._env else []
-            trust = Trust((*ca_files(variable, self._env), *added), partial_chain=True)
-            trust = trust._replace(system=not (self._env.get(variable) or self._env.get("SSL_CERT_FILE")))
-            files = filter(None, map(program.env.get, (variable, "SSL_CERT_FILE")))
-            self.own_cas |= any(not each.startswith(str(self._credentials.directory)) for each in files)
+            names = (variable, *([ADDED_CAS] if name in _ADDS_CAS else []))
+            # These hold the user's CAs, and ours. The hook makes new ones if the agent changes a variable.
+            files = [*filter(None, map(program.env.get, names))]
+            ours, given = str(self._credentials.directory), map(program.env.get, (*names, "SSL_CERT_FILE"))
+            self.own_cas |= any(not each.startswith(ours) for each in given if each)
+            trust = Trust((*files,) or ca_files(variable, self._env), partial_chain=True)
             self.own_cas |= any(map(_OWN_CAS.match, program.arguments))
         # A shell may have set one of these, and the program has preferred ours in another.
         urls = (url for each in _PROXY_VARIABLES if (url := program.env.get(each)) and url != self._env.get(each))

@@ -92,7 +92,7 @@ class Dialer:
             for scheme in ("http", "https")
             if (url := found.get(scheme) or found.get("all")) and not points_at(url, own_port)
         }
-        self._own_port, self._has_exceptions, self._proxies_loopback = own_port, True, False
+        self._own_port, self._has_exceptions, self._is_clients = own_port, True, False
         self.permits: Callable[[Origin], Awaitable[bool]] | None = None
         self.trust = self._usual_trust = Trust.usual(ca_files)
         self._context = lru_cache(CONTEXTS_MAX)(Trust.new_context)
@@ -116,13 +116,15 @@ class Dialer:
             return self
         dialer = copy.copy(self)
         dialer.proxies = dict.fromkeys(("http", "https"), proxy) if proxy else {}
-        dialer._has_exceptions, dialer._proxies_loopback = exceptions, True  # noqa: SLF001
+        dialer._has_exceptions, dialer._is_clients = exceptions, True  # noqa: SLF001
         return dialer
 
     def proxy_for(self, origin: Origin) -> UserProxy | None:
         """Returns the user's proxy for a server, or None if it is reached directly."""
         proxy = self.proxies.get(origin.scheme)
-        if proxy is None or (is_loopback(origin.host) and not self._proxies_loopback):
+        # Without the hook's word, a plain call to loopback goes direct: curl ignores HTTP_PROXY in upper case.
+        proxies_loopback = self._is_clients and (origin.scheme == "https" or not self._has_exceptions)
+        if proxy is None or (is_loopback(origin.host) and not proxies_loopback):
             return None
         is_excepted = self._has_exceptions and (
             urllib.request.proxy_bypass(origin.address)

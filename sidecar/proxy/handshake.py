@@ -79,11 +79,11 @@ class ChangedSettings(msgspec.Struct, frozen=True):
     """Follows the secret in the proxy's URL if the agent has changed a network variable of a program.
 
     Attributes:
-        proxy: the URL that the program would have had in place of ours, or "" for none.
+        proxy: the URL that the program would have had in place of ours, "" for none, or None if it is the same.
         own_cas: the program trusts other CAs than ours.
     """
 
-    proxy: str = ""
+    proxy: str | None = None
     own_cas: bool = False
 
 

@@ -368,20 +368,25 @@ class _Session:
         if listener is not Listener.SAME_COMMAND and not (
             proxy.config.offline or await self._recorder.may_replay(settings.run, origin.authority)
         ):
-            try:
-                if not await finishes_before(
-                    self._upstream.connect(dialer, origin), connection.on_hang_up(_ignore)
-                ):
-                    raise ConnectionResetError("the agent has closed the connection")
-            except UpstreamFailed as error:
-                proxy.processes.note_closed(origin.port)
-                raise Refusal(502, "proxy_not_connected", str(error)) from None
+            await self._dial(dialer, origin, settings.timeout)
             listener = await self._listener(origin, is_open=True)
         if listener is Listener.SAME_COMMAND:
             raise Refusal(421, "proxy_connect_directly", "the server belongs to the client's own command")
         await connection.accept_tunnel([handshake.CONNECTED])
         await connection.intercept(None)
         self._tunnel, self._client.dialer = origin, dialer
+
+    async def _dial(self, dialer: Dialer, origin: Origin, within_s: float | None) -> None:
+        hung_up = self._connection.on_hang_up(lambda: None)
+        try:
+            async with asyncio.timeout(within_s):
+                if not await finishes_before(self._upstream.connect(dialer, origin), hung_up):
+                    raise ConnectionResetError("the agent has closed the connection")
+        except TimeoutError:
+            raise Refusal(504, "proxy_not_connected", f"{origin.authority} has not answered in time") from None
+        except UpstreamFailed as error:
+            self._proxy.processes.note_closed(origin.port)
+            raise Refusal(502, "proxy_not_connected", str(error)) from None
 
     async def _call(self, method: str, destination: Destination, envelope: Envelope, dialer: Dialer) -> None:
         proxy, connection, origin = self._proxy, self._connection, destination.origin
@@ -465,7 +470,3 @@ async def _send_to_command(send: Send, request: Request) -> AsyncIterator[Respon
     async with send(request) as response:
         marks = [(OMITTED_HEADER, "a tool command has started its server")] if request.effect else []
         yield replace(response, headers=[*response.headers, *marks])
-
-
-def _ignore() -> None:
-    pass

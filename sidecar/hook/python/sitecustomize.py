@@ -14,7 +14,8 @@ def _start():  # type: ignore[no-untyped-def]  # any Python, however old, must b
                     os.environ.update(__import__("json").load(file), DHP_RELAY_PYTHON=sys.executable)
             __import__("_dhp_hook").install()
         except Exception as error:
-            sys.stderr.write("dhp-sidecar: the hook could not be loaded: " + repr(error) + "\n")
+            if "DHP_HOOK_COMMAND" not in os.environ:  # a tool's output must stay as it is
+                sys.stderr.write("dhp-sidecar: the hook could not be loaded: " + repr(error) + "\n")
     sys.path[:] = [each for each in sys.path if os.path.abspath(each) != here]
     own = sys.modules.pop("sitecustomize")
     try:

@@ -16,6 +16,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from textwrap import dedent
 from typing import NamedTuple
+from urllib.parse import unquote_plus
 
 import httpx
 import pytest
@@ -40,6 +41,7 @@ class Seen(NamedTuple):
     target: str
     headers: dict
     body: bytes
+    settings: dict
 
     @property
     def run(self):
@@ -58,7 +60,7 @@ class Server(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
-        self.port, self.seen = self.server_port, []
+        self.port, self.seen, self.notes = self.server_port, [], []
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def __exit__(self, *_):
@@ -73,6 +75,7 @@ class Server(ThreadingHTTPServer):
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
+    origin, settings = "", None
 
     def log_message(self, *arguments):
         pass
@@ -88,8 +91,11 @@ class Handler(BaseHTTPRequestHandler):
         if self.path == "/.dhp/ids":
             ids = {key: each for seen in self.server.seen for key, each in seen.fresh["ids"].items()}
             answer = json.dumps({"ids": ids}).encode()
-        elif not self.path.startswith("/.dhp/local?"):
-            self.server.seen.append(Seen(self.path, headers, body))
+        elif self.path.startswith("/.dhp/note?"):
+            self.server.notes.append(unquote_plus(self.path.partition("=")[2]))
+        elif not self.path.startswith("/.dhp/"):
+            target = self.origin + self.path if self.path.startswith("/") else self.path
+            self.server.seen.append(Seen(target, headers, body, self.settings))
         if self.path.endswith("/mcp") and "id" in (request := json.loads(body or "{}")):
             answer = json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": MCP_RESULT}).encode()
         location = self.path.partition("redirect=")[2]
@@ -100,7 +106,17 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(answer)
 
-    do_GET = do_PUT = do_CONNECT = do_POST
+    def do_CONNECT(self):
+        if "DHP-Connect" not in self.headers:
+            self.do_POST()
+            return
+        assert self.headers["Proxy-Authorization"].startswith("Basic YWdlbnQ6")
+        self.settings = json.loads(base64.urlsafe_b64decode(self.headers["DHP-Connect"] + "=="))
+        scheme, port = ("http", ":80") if self.settings.get("tls") is None else ("https", ":443")
+        self.origin = f"{scheme}://{self.path.removesuffix(port)}"
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nDHP-Connected: 1\r\n\r\n")
+
+    do_GET = do_PUT = do_POST
 
 
 @pytest.fixture
@@ -122,14 +138,16 @@ def hooked(proxy):
     def hooked(**variables):
         url = f"http://agent:secret@127.0.0.1:{proxy.port}"
         env = {"PATH": os.environ["PATH"], "DHP_PROXY": url, "DHP_PROXY_HOSTS": "*.test", **variables}
-        env |= {"HTTP_PROXY": url, "HTTPS_PROXY": url, "NO_PROXY": env.get("NO_PROXY", "127.0.0.1")}
-        return env | hook.environment(env) | {"NODE_USE_ENV_PROXY": "1"}
+        ours = dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"), url)
+        ours |= dict.fromkeys(("NO_PROXY", "no_proxy"), "127.0.0.1")
+        hidden = {name: [value, env.get(name), env.get(name)] for name, value in ours.items()}
+        return env | ours | hook.environment(env) | {"DHP_PROXY_HIDDEN": json.dumps(hidden)}
 
     return hooked
 
 
 @pytest.fixture
-def agent_of(hooked, tmp_path):
+def agent_of(hooked, proxy, tmp_path):
     """Returns a function that starts a scripted agent. The agent is a function that runs code in a run."""
     with ExitStack() as stack:
         web = stack.enter_context(httpx.Client(trust_env=False, timeout=60, verify=False))
@@ -155,7 +173,7 @@ def agent_of(hooked, tmp_path):
                 assert "error" not in answer, answer["error"]
                 return answer["result"]
 
-            agent.log = log.read_text
+            agent.log = lambda: "\n".join([log.read_text(), *proxy.notes])
             return agent
 
         yield start

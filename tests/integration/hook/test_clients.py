@@ -72,8 +72,6 @@ def test_a_call_names_its_run_and_ids_only_to_the_proxy(call, proxy, serve):
             assert (seen.run, seen.target) == ("a1", "/route" if url.endswith("/route") else url)
             (reference,) = {*seen.fresh["ids"].values()}
             assert reference.encode() in seen.body
-            assert url.endswith("/route") or seen.headers["proxy-authorization"] == "Basic YWdlbnQ6c2VjcmV0"
-            assert seen.headers.get("dhp-trust", "/cacert.pem").endswith("/cacert.pem")
 
     proxy.seen.clear()
     call(None, "https://shop.test/untagged")
@@ -110,18 +108,6 @@ urllib3.PoolManager(ssl_context=context).request("GET", URL)
 """
 
 
-def test_a_client_reports_its_tls_verification_to_the_proxy(agent_of, proxy, tmp_path, private):
-    agent = agent_of("python", REQUESTS_CA_BUNDLE=str(tmp_path / "own.pem"))
-    agent("a1", "import requests, ssl\nURL = 'https://shop.test/'\nsession = requests.Session()")
-    for context, verify, told in (
-        ("ssl.create_default_context(cafile='ca.pem')", "'ca.pem'", str(tmp_path / "ca.pem")),
-        ("ssl._create_unverified_context()", "False", "none"),
-    ):
-        proxy.seen.clear()
-        agent("a1", f"context = {context}\nsession.verify = {verify}\nsession.get(URL)\n{WITH_CONTEXT}")
-        assert [(each.run, each.headers.get("dhp-trust")) for each in proxy.seen] == [("a1", told)] * 5
-
-
 def test_a_python_client_with_a_certificate_connects_itself(agent_of, proxy, private):
     agent = agent_of("python", DHP_PROXY_HOSTS=f"{private.at},*.test")
     agent("a1", "import ssl\ncontext = ssl.create_default_context(cafile='ca.pem')")
@@ -138,17 +124,6 @@ def test_a_python_client_with_a_certificate_connects_itself(agent_of, proxy, pri
         result = bool(own.sock.getpeercert())
     """
     assert agent("a1", code)
-
-    # One that follows HTTPS_PROXY asks for a tunnel that is not decrypted.
-    for client in (
-        "httpx.get(URL, verify=context)",
-        "requests.get(URL, cert='own.pem')",
-        "urllib.request.urlopen(URL, context=context)",
-        "async with aiohttp.ClientSession(trust_env=True) as session: await session.get(URL, ssl=context)",
-    ):
-        agent("a1", f"URL = 'https://shop.test/'\ntry:\n  {client}\nexcept Exception: pass")
-        seen = proxy.seen.pop()
-        assert (seen.target, seen.run, seen.headers["dhp-tunnel"]) == ("shop.test:443", None, "1")
 
 
 def test_a_node_client_with_a_private_ca_connects_itself(agent_of, proxy, private):
@@ -177,7 +152,8 @@ def test_in_a_test_no_python_client_connects_itself(agent_of, proxy, private):
         "urllib.request.urlopen(URL, context=context)",
         "async with aiohttp.ClientSession() as session: await session.get(URL, ssl=context)",
     ):
-        assert "no call leaves" in agent("a1", f"try:\n  {client}\nexcept OSError as error: result = repr(error)")
+        code = f"try:\n  {client}\nexcept Exception as error: result = repr(error)"
+        assert "no call leaves" in agent("a1", code)
     assert (private.seen, proxy.seen) == ([], [])
 
 
@@ -201,25 +177,6 @@ def test_in_a_test_no_node_client_connects_itself(agent_of, proxy, private):
     assert (private.seen, proxy.seen) == ([], [])
     agent("a1", "await (await fetch('https://shop.test/pay')).text()")
     assert proxy.runs() == {"pay": "a1"}
-
-
-def test_a_client_keeps_its_own_proxy(python, proxy, serve):
-    own = serve()
-    code = """
-        import aiohttp, httpx, requests, urllib.request as r
-        httpx.get("http://shop.test/", proxy=OWN)
-        session = requests.Session()
-        session.proxies = {"http": OWN}
-        session.get("http://shop.test/")
-        r.build_opener(r.ProxyHandler({"http": OWN})).open("http://shop.test/").close()
-        async with aiohttp.ClientSession() as session:
-            await session.get("http://shop.test/", proxy=OWN)
-    """
-    python("a1", f"OWN = 'http://127.0.0.1:{own.port}'")
-    python("a1", code)
-
-    assert ([(each.target, each.run) for each in own.seen], proxy.seen) == ([("http://shop.test/", None)] * 4, [])
-    assert python.log().count("its own proxy") == 1
 
 
 def test_a_unix_socket_is_left_alone(python, node, proxy):

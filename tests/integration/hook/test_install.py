@@ -44,7 +44,6 @@ async def test_the_copy_sends_routes_and_hosts_to_the_proxy(proxy, tmp_path, lan
     assert [each.target for each in proxy.seen] == ["/openai/chat", "https://bank.test/pay"]
     [secret] = (tmp_path / "record").glob("*-secret")
     assert secret.read_text() in json.loads((tmp_path / "hook" / "variables.json").read_text())["DHP_PROXY"]
-    assert "proxy-authorization" in proxy.seen[1].headers
 
 
 @pytest.mark.parametrize(

@@ -386,10 +386,10 @@ def test_a_launcher_that_puts_its_own_sitecustomize_first_does_not_hide_the_hook
     assert proxy.runs() == {"call": "a1"}
 
 
-def test_a_library_that_the_hook_does_not_know_still_loads(hooked, tmp_path):
+def test_a_library_that_the_hook_does_not_know_still_loads(hooked, proxy, tmp_path):
     (tmp_path / "httpcore.py").write_text("VERSION = 99")
     command = [sys.executable, "-c", "import httpcore; print(httpcore.VERSION)"]
     done = subprocess.run(command, env=hooked(), cwd=tmp_path, capture_output=True, text=True, check=True)
 
-    assert done.stdout == "99\n"
-    assert "this version of httpcore is not supported" in done.stderr
+    assert (done.stdout, done.stderr) == ("99\n", "")
+    assert ["this version of httpcore is not supported" in each for each in proxy.notes] == [True]

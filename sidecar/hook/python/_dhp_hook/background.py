@@ -16,7 +16,7 @@ from types import CoroutineType, FunctionType, MethodType
 from weakref import ref
 
 from . import runs
-from .patching import caller, wrap
+from .patching import Harmless, caller, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -46,6 +46,7 @@ _STANDARD_LIBRARY = os.path.dirname(os.__file__)
 _latest: dict[object, tuple[str, list[int], ref[Start]]] = {}
 """By function: the run, the identity of the inputs, and the start of its latest execution."""
 _per_task: set[object] = set()
+_harmless = Harmless("a call's task may not be known")
 
 
 class Start:
@@ -83,21 +84,38 @@ class Start:
         return not frames or any(each.f_lineno in _lines_in_loops(each.f_code) for each in own)
 
 
-def is_in_doubt() -> bool:
-    """Returns whether the calling code may be working for another run than the one that it has inherited."""
-    return any(each.may_serve_others() for each in runs.work.get().starts)
+def process_may_serve_others(producers: int) -> bool:
+    """Like ``Start.may_serve_others``, for this process.
 
+    In a tool command, the hook does not see threads, tasks and timers start. So any of them may be the worker.
+    """
+    import threading
 
-def token_of(run: runs.Run) -> str:
-    """Returns the value of ``DHP-Run`` for a call that is being made now."""
-    return run.token + "?" * is_in_doubt()
+    main, start = threading.main_thread().ident or 0, Start()
+    start.frames, start.producers = functools.partial(frames_of_thread, main), range(producers)
+    starts = [start]
+    if runs.IS_COMMAND:
+        asyncio: Any = sys.modules.get("asyncio")
+        loop = asyncio and asyncio._get_running_loop()
+        if get_ident() != main or (loop and asyncio.current_task() is None):
+            return True
+        for task in asyncio.all_tasks() if loop else ():
+            starts.append(start := Start())
+            start.frames = functools.partial(_frames_of_task, ref(task), main)
+        starts = [each for each in starts if each is starts[0] or not all(map(_is_plumbing, each.frames()))]
+    return any(each.may_serve_others() for each in starts)
 
 
 def start_of(function: object, inputs: Iterable[object]) -> Start | None:
     """Returns a ``Start`` for code that the caller is about to start, or None if it serves the caller alone."""
-    run = runs.current()
-    if run is None or _is_started_for_one_run():
-        return None
+    if (run := runs.current()) is not None:
+        with _harmless:
+            return None if _is_started_for_one_run() else _new_start(run, function, inputs)
+        return Start()
+    return None
+
+
+def _new_start(run: runs.Run, function: object, inputs: Iterable[object]) -> Start:
     inputs = [*inputs]
     # A helper or a decorator may start a task's own work at one time, and a worker at another.
     function = (function, *filter(None, map(_code_of, inputs)))
@@ -114,7 +132,7 @@ def start_of(function: object, inputs: Iterable[object]) -> Start | None:
 
 def start_of_call(function: Any, arguments: Iterable[object]) -> Start | None:
     """Like ``start_of``, for a function and its arguments."""
-    inputs = [*arguments]
+    inputs = [*arguments] if type(arguments) in (list, tuple) else []
     while type(function) is functools.partial:
         function, inputs = function.func, [*inputs, *function.args, *function.keywords.values()]
     if type(function) is MethodType:
@@ -231,11 +249,12 @@ def _frames_of_task(task: ref[Any], ident: int) -> list[Any]:
 def _patch_loop(kind: Any) -> None:
     @wrap(kind, "create_task")
     def create_task(original: Function, loop: Any, coro: Any, **kwargs: Any) -> Any:
-        frame = getattr(coro, "cr_frame", None) if runs.current() else None
+        frame = coro.cr_frame if runs.current() and type(coro) is CoroutineType else None
         if frame is None or (start := start_of(frame.f_code, frame.f_locals.values())) is None:
             return original(loop, coro, **kwargs)
         task = _call_within(start, original, loop, coro, **kwargs)
-        start.frames = functools.partial(_frames_of_task, ref(task), get_ident())
+        with _harmless:
+            start.frames = functools.partial(_frames_of_task, ref(task), get_ident())
         return task
 
     @wrap(kind, "call_later")

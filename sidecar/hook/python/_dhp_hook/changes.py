@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from typing import Any
 
 REMEMBERED_MAX = 4096
-TIMEOUT_S = 10
 
 _PROGRAMS = {"subprocess.Popen": 0, "os.exec": 0, "os.posix_spawn": 0, "os.spawn": 1, "os.system": 0}
 _FILES = {
@@ -34,13 +33,16 @@ _HARMLESS_CALLERS = (
 _FRAMES_MAX = 6
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
+_watching: list[bool] = []
 _reported: dict[str, None] = {}
 _temporary: dict[str, None] = {}
 
 
 def watch() -> None:
-    """Begins to watch. It is called at a process's first run, so that the audit hook does not slow the start."""
-    sys.addaudithook(_audit)
+    """Begins to watch. A tool command need not, because its start has been reported."""
+    if not _watching:
+        _watching.append(True)
+        sys.addaudithook(_audit)
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
@@ -101,17 +103,10 @@ def _remember(table: dict[str, None], key: str) -> None:
 
 def _report(action: str, name: str) -> None:
     run = runs.current()
-    if run is None or run.token in _reported:
+    if run is None or run.token in _reported or not _watching:
         return
     _remember(_reported, run.token)
-    with runs.using(None):
-        import socket
-        from urllib.parse import quote
-
-        path = f"/.dhp/local?{action}={quote(os.fsencode(name[-200:]))}"
-        try:
-            with socket.create_connection((proxy.HOST, proxy.PORT), TIMEOUT_S) as connection:
-                connection.sendall(proxy.request(path, run.token))
-                connection.recv(4096)
-        except OSError:
-            _reported.pop(run.token, None)  # the sidecar may be back for the next change
+    try:
+        proxy.notify("local", action, name[-200:], run.token)
+    except OSError:
+        _reported.pop(run.token, None)  # the sidecar may be back for the next change

@@ -1,14 +1,10 @@
 """Notes the clock readings of a run and their renderings. Every function returns what it did before."""
 
-from __future__ import annotations
-
-import functools
-import gc
 import os
 import sys
 
 from . import runs
-from .patching import caller
+from .patching import StandIn, before_import, without_own_frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,91 +13,94 @@ if TYPE_CHECKING:
 
     from .patching import Function
 
-    Observer = Callable[[runs.Run, Any, tuple[Any, ...]], None]
+    Observer = Callable[[runs.Run, Any, tuple[Any, ...], dict[str, Any]], None]
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
-_originals: list[tuple[dict[str, Any], str, object]] = []
+_originals: "list[tuple[dict[str, Any], str, object]]" = []
+_origins: "dict[str, str]" = {}
+_work, _getframe = runs.work.get, sys._getframe
 
 
 def _origin() -> str:
-    """Returns whose code reads the clock: the ``agent``'s, a ``library``'s or ``python``'s."""
-    frame = caller()
-    file = frame.f_code.co_filename if frame else _STANDARD_LIBRARY
-    if "site-packages" in file or "dist-packages" in file:
-        return "library"
-    return "python" if file.startswith((_STANDARD_LIBRARY, "<frozen")) else "agent"
+    """Returns whose code has called the patched function: the ``agent``'s, a ``library``'s or ``python``'s."""
+    file = _getframe(3).f_code.co_filename
+    if (origin := _origins.get(file)) is None:
+        is_library = "site-packages" in file or "dist-packages" in file
+        is_standard = file.startswith((_STANDARD_LIBRARY, "<frozen"))
+        origin = _origins[file] = "library" if is_library else "python" if is_standard else "agent"
+    return origin
 
 
-def note_text(run: runs.Run, text: str) -> None:
-    """Notes a rendering, unless it is so short that other text may equal it: a year, a weekday."""
-    import re
-
-    text = text.strip()
-    if text not in run.texts and (digits := re.findall(r"[0-9]+", text)):  # noqa: SIM102
-        if len(text) >= 8 or re.search(r"\d:\d\d", text):
-            run.remember(run.texts, text, max(reversed(digits), key=len))
+def _note_text(run: runs.Run, text: str) -> None:
+    if (text := text.strip()) not in run.texts:
+        run.remember(run.texts, text, None)
 
 
-def _reading(run: runs.Run, value: Any, _args: tuple[Any, ...] = ()) -> None:
+def _reading(run: runs.Run, value: "Any", *_: "Any") -> None:
     run.remember(run.dates, id(value), value)
     # Serialisers written in C or Rust call none of the object's methods.
-    if (isoformat := getattr(value, "isoformat", None)) is not None:
-        text = isoformat()
-        if getattr(value, "tzinfo", None) is not None and text.endswith("+00:00"):
-            note_text(run, text[:-6] + "Z")
+    if (isoformat := _ISOFORMAT.get(type(value))) or (isoformat := _isoformat_of(type(value))):
+        _note_text(run, text := isoformat(value))
+        if text.endswith("+00:00"):
+            _note_text(run, text[:-6] + "Z")
 
 
-def _derived(run: runs.Run, value: Any, args: tuple[Any, ...]) -> None:
+_ISOFORMAT: "dict[type, Function]" = {}
+
+
+def _isoformat_of(kind: type) -> "Function | None":
+    return next(filter(None, map(_ISOFORMAT.get, kind.__mro__)), None)
+
+
+def _derived(run: runs.Run, value: "Any", args: "tuple[Any, ...]", kwargs: "dict[str, Any]") -> None:
     if id(args[0]) in run.dates:
-        _reading(run, value)
+        _reading(run, value, args, kwargs)
 
 
-def _rendered(run: runs.Run, text: str, args: tuple[Any, ...]) -> None:
+def _replaced(run: runs.Run, value: "Any", args: "tuple[Any, ...]", kwargs: "dict[str, Any]") -> None:
+    """A reading stays one when it is rounded or given a zone, but not when data replaces a field."""
+    if len(args) == 1 and not any(each for name, each in kwargs.items() if name != "tzinfo"):
+        _derived(run, value, args, kwargs)
+
+
+def _rendered(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> None:
     if id(args[0]) in run.dates:
-        note_text(run, text)
+        _note_text(run, text)
 
 
-def _seconds(run: runs.Run, value: float, _args: tuple[Any, ...]) -> None:
+def _seconds(run: runs.Run, value: float, *_: "Any") -> None:
     if (origin := _origin()) != "python":
-        run.remember(run.seconds, value / 1e9 if isinstance(value, int) else value, origin == "library")
+        run.remember(run.seconds, value / 1e9 if type(value) is int else value, origin == "library")
 
 
-def _is_now(run: runs.Run, seconds: tuple[Any, ...]) -> bool:
+def _timestamp(run: runs.Run, value: float, args: "tuple[Any, ...]", _: object) -> None:
+    if id(args[0]) in run.dates and (origin := _origin()) != "python":
+        run.remember(run.seconds, value, origin == "library")
+
+
+def _is_now(run: runs.Run, seconds: "tuple[Any, ...]") -> bool:
     """Whether an optional number of seconds is absent, or is a reading."""
     return not seconds or seconds[0] is None or (type(seconds[0]) is float and seconds[0] in run.seconds)
 
 
-def _observed(original: Function, observer: Observer) -> Function:
-    def call(*args: Any, **kwargs: Any) -> Any:
-        value = original(*args, **kwargs)
-        if (run := runs.work.get().run) is not None:
-            observer(run, value, args)
+def _observed(original: "Function", observer: "Observer") -> "Function":
+    def call(*args: "Any", **kwargs: "Any") -> "Any":
+        try:
+            value = original(*args, **kwargs)
+        except BaseException as error:
+            without_own_frames(error)
+            raise
+        if (run := _work().run) is not None:
+            try:  # noqa: SIM105
+                observer(run, value, args, kwargs)
+            except Exception:  # noqa: S110 - the reading counts as data, which at worst costs a review
+                pass
         return value
 
     return call
 
 
-class _Builtin:
-    """Stands in for a built-in function. Unlike a Python function, it does not become a method in a class."""
-
-    def __init__(self, original: Function, observer: Observer) -> None:
-        functools.update_wrapper(self, original)
-        self._original, self._observer = original, observer
-
-    def __call__(self, *args: Any) -> Any:
-        value = self._original(*args)
-        if (run := runs.work.get().run) is not None:
-            self._observer(run, value, args)
-        return value
-
-    def __reduce__(self) -> str:
-        return self._original.__name__
-
-    def __repr__(self) -> str:
-        return repr(self._original)
-
-
-def _replace(namespace: dict[str, Any], name: str, replacement: object) -> None:
+def _replace(namespace: "dict[str, Any]", name: str, replacement: object) -> None:
     _originals.append((namespace, name, namespace[name]))
     namespace[name] = replacement
 
@@ -110,87 +109,97 @@ def _clear_method_cache() -> None:
     (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()
 
 
-def patch_time(module: Any) -> None:
+def patch_time(module: "Any") -> None:
     """Covers the ``time`` module."""
 
-    def split(run: runs.Run, value: Any, args: tuple[Any, ...]) -> None:
+    def split(run: runs.Run, value: "Any", args: "tuple[Any, ...]", _: object) -> None:
         if _is_now(run, args) and _origin() != "python":
-            _reading(run, value)
+            run.remember(run.dates, id(value), value)
 
-    def ctime(run: runs.Run, text: str, args: tuple[Any, ...]) -> None:
+    def ctime(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> None:
         if _is_now(run, args):
-            note_text(run, text)
+            _note_text(run, text)
 
-    def asctime(run: runs.Run, text: str, args: tuple[Any, ...]) -> None:
+    def asctime(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> None:
         if not args or id(args[0]) in run.dates:
-            note_text(run, text)
+            _note_text(run, text)
 
     observers: dict[str, Observer] = {
         "time": _seconds, "time_ns": _seconds, "localtime": split, "gmtime": split, "ctime": ctime,
-        "asctime": asctime, "strftime": lambda run, text, args: asctime(run, text, args[1:]),
+        "asctime": asctime, "strftime": lambda run, text, args, _: asctime(run, text, args[1:], _),
     }  # fmt: skip
-    for name, observer in observers.items():
-        _replace(vars(module), name, _Builtin(getattr(module, name), observer))
+    before_import["_time_machine"] = _restore
+    for name, observer in () if _is_left_alone() else observers.items():
+        if type(original := getattr(module, name)) is type(len):
+            _replace(vars(module), name, StandIn(original, _observed(original, observer)))
 
 
-def patch_datetime(module: Any) -> None:
+class _Method(StandIn):
+    """Replaces a method of a class in ``datetime``. An object that is no reading gets the original."""
+
+    __slots__ = ()
+
+    def __get__(self, instance: "Any", owner: "Any" = None) -> "Any":
+        if instance is None:
+            return self
+        bound = self._original.__get__(instance, owner)
+        if (run := _work().run) is None or id(instance) not in run.dates:
+            return bound
+        return StandIn(bound, _Bound(self._call, instance))
+
+
+class _Constructor(StandIn):
+    """Replaces a class method in ``datetime``. Its ``_call`` is the observer."""
+
+    __slots__ = ()
+
+    def __get__(self, instance: "Any", owner: "Any" = None) -> "Any":
+        bound, observer = self._original.__get__(instance, owner), self._call
+        if bound.__name__ != "utcnow":
+            return StandIn(bound, _observed(bound, observer))
+        # Python warns of this one. With no frame of ours below it, the warning names the program's line.
+        return StandIn(bound, map(_observed(lambda value: value, observer), iter(bound, None)).__next__)
+
+
+_Bound: "Any" = type(runs.Run("").remember)
+
+
+def patch_datetime(module: "Any") -> None:
     """Covers ``datetime``. Its classes stay the same objects: only entries of their dictionaries are replaced."""
-    if sys.implementation.name != "cpython" or "time_machine" in sys.modules:
+    import gc
+
+    is_native = type(vars(module.date).get("isoformat")) is type(str.join)
+    if sys.implementation.name != "cpython" or not is_native or _is_left_alone():
         return
 
-    def from_seconds(run: runs.Run, value: Any, args: tuple[Any, ...]) -> None:
-        if len(args) > 1 and _is_now(run, args[1:]):
+    def from_seconds(run: runs.Run, value: "Any", args: "tuple[Any, ...]", _: object) -> None:
+        if args and _is_now(run, args):
             _reading(run, value)
 
-    def timestamp(run: runs.Run, value: float, args: tuple[Any, ...]) -> None:
-        if id(args[0]) in run.dates:
-            _seconds(run, value, args)
-
-    constructors: dict[str, Observer] = {
-        "now": _reading, "utcnow": _reading, "today": _reading, "fromtimestamp": from_seconds,
-        "utcfromtimestamp": from_seconds,
-    }  # fmt: skip
-    methods: dict[str, Observer] = {"timestamp": timestamp}
+    constructors: dict[str, Observer] = dict.fromkeys(("now", "utcnow", "today"), _reading)
+    constructors["fromtimestamp"] = from_seconds
+    if sys.version_info < (3, 12):  # later ones warn of it
+        constructors["utcfromtimestamp"] = from_seconds
+    methods: dict[str, Observer] = {"timestamp": _timestamp, "replace": _replaced}
     methods |= dict.fromkeys(("isoformat", "strftime", "ctime"), _rendered)  # str() and format() call these
     methods |= dict.fromkeys(("astimezone", "date", "time", "timetz", "timetuple"), _derived)
     for kind in (module.date, module.datetime, module.time):
         (namespace,) = gc.get_referents(vars(kind))
-        for name, observer in constructors.items():
-            if (original := namespace.get(name)) is not None:
-                call = _observed(_unbound(original), observer)
-                _replace(namespace, name, classmethod(_named(call, kind, name)))
-        for name, observer in methods.items():
-            if name in namespace:
-                _replace(namespace, name, _named(_observed(namespace[name], observer), kind, name))
-        _replace(namespace, "replace", _named(_replacing(namespace["replace"]), kind, "replace"))
+        _ISOFORMAT[kind] = namespace["isoformat"]
+        for name in filter(namespace.__contains__, constructors):
+            _replace(namespace, name, _Constructor(namespace[name], constructors[name]))
+        for name in filter(namespace.__contains__, methods):
+            _replace(namespace, name, _Method(namespace[name], _observed(namespace[name], methods[name])))
     _clear_method_cache()
 
 
-def _unbound(constructor: Any) -> Function:
-    return lambda kind, *args, **kwargs: constructor.__get__(None, kind)(*args, **kwargs)
+def _is_left_alone() -> bool:
+    return "time_machine" in sys.modules or "_time_machine" in sys.modules
 
 
-def _named(function: Function, kind: type, name: str) -> Function:
-    function.__name__, function.__qualname__ = name, f"{kind.__name__}.{name}"
-    function.__doc__ = getattr(kind, name).__doc__
-    return function
-
-
-def _replacing(original: Function) -> Function:
-    """A reading stays one when it is rounded or given a zone, but not when data replaces a field."""
-
-    def replace(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        value = original(self, *args, **kwargs)
-        run = runs.work.get().run
-        if run is not None and not args and not any(each for name, each in kwargs.items() if name != "tzinfo"):
-            _derived(run, value, (self,))
-        return value
-
-    return replace
-
-
-def restore(_module: Any) -> None:
+def _restore() -> None:
     """Removes the patches. ``time_machine`` rewrites these functions in C, and would crash on ours."""
-    for namespace, name, original in _originals:
+    while _originals:
+        namespace, name, original = _originals.pop()
         namespace[name] = original
     _clear_method_cache()

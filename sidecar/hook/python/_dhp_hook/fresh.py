@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .clocks import note_text
+from . import proxy
 from .runs import BY_SITE
 
 TYPE_CHECKING = False
@@ -13,18 +13,17 @@ if TYPE_CHECKING:
 
 HEADER_BYTES_MAX = 24_000
 BODY_BYTES_MAX = 16 << 20
+_TOO_SHORT = "-"
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 
 
 def header(run: Run, url: str, body: bytes, headers: str = "") -> str:
     """Returns the header's value for a call, or "" if the call has no fresh value."""
-    import base64
+    if not (run.ids or run.texts or run.seconds):
+        return ""
     import json
 
-    with run.lock:
-        ids, texts, seconds = [*run.ids.items()], [*run.texts.items()], [*run.seconds.items()]
-    if not (ids or texts or seconds):
-        return ""
+    ids, texts, seconds = [*run.ids.copy().items()], _texts_of(run), [*run.seconds.copy().items()]
     text = _decoded(url, body)
     found = _ids_in(text, ids)
     varying, rest = _texts_in(text, texts)
@@ -48,7 +47,20 @@ def header(run: Run, url: str, body: bytes, headers: str = "") -> str:
     run.sent.update(listed["ids"], listed["varying"])
     if not (listed["ids"] or listed["varying"]):
         return ""
-    return base64.urlsafe_b64encode(json.dumps(listed, separators=(",", ":")).encode()).decode().rstrip("=")
+    return proxy.encoded(listed)
+
+
+def _texts_of(run: Run) -> list[tuple[str, str]]:
+    """Returns a run's texts, except those so short that other text may equal them: a year, a weekday."""
+    import re
+
+    found = []
+    for text, known in run.texts.copy().items():
+        if (longest := known) is None:
+            digits = re.findall(r"[0-9]+", text) if len(text) >= 8 or re.search(r"\d:\d\d", text) else []
+            longest = run.texts[text] = max(reversed(digits), key=len, default=_TOO_SHORT)
+        found.append((text, longest))
+    return found
 
 
 def adopt(run: Run, value: str) -> None:
@@ -59,8 +71,7 @@ def adopt(run: Run, value: str) -> None:
 
         listed = json.loads(base64.urlsafe_b64decode(value + "=="))
         run.ids.update(listed["ids"])
-        for text in listed["varying"]:
-            note_text(run, text)
+        run.texts.update(dict.fromkeys(listed["varying"]))
 
 
 def _decoded(url: str, body: bytes) -> str:

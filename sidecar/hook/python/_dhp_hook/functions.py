@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
-from . import background, fresh, proxy, runs, values
+from . import fresh, proxy, runs, values
 from .patching import log_once
 
 RECONNECT_S = 30.0
@@ -176,7 +176,7 @@ class _Call:
     def __init__(self, function: Recorded, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         self._function, self._raw_arguments = function, (args, kwargs)
         self._run, self._deadline = runs.of_call(), time.monotonic() + RECONNECT_S
-        self._run_token = background.token_of(self._run) if self._run else ""
+        self._run_token = runs.token_of(self._run) if self._run else ""
         self._arguments = function.arguments(args, kwargs)
         self._write: Callable[[bytes], object] = len
         self._status, self._token, self._is_accepted, self._has_begun = b"", "", False, False

@@ -6,7 +6,7 @@ import os
 from itertools import islice
 
 from . import runs
-from .patching import caller, log_once, wrap
+from .patching import Harmless, caller, load, wrap
 from .runs import BY_SITE
 
 TYPE_CHECKING = False
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from .patching import Function
 
 FRAMES_MAX = 4
+_urandom = os.urandom
 _SERVERS = ("a2a.server.", "fasta2a.task_manager", "fasta2a.storage", "langgraph_api.", "langgraph_runtime")
 """The modules that name an A2A server's own tasks and contexts. A second task must not get the same id."""
 _SCHEDULERS = ("asyncio.", "concurrent.", "threading", "anyio.", "multiprocessing.", "runpy")
@@ -74,8 +75,7 @@ def _callers() -> Iterator[Any]:
 
 def _sites(frames: list[Any], directory: str) -> list[object]:
     """Returns each frame's call site, with the values of its loop variables and arguments."""
-    from . import sites
-
+    sites = load("sites")
     found: list[object] = []
     inner: list[Any] = []
     for frame in frames:
@@ -109,7 +109,7 @@ def next_keys(run: runs.Run) -> list[str]:
         BY_SITE + digest([moved, *_sites(frames, directory)]),
         digest([old, *lines]),
     ]
-    with run.lock:
+    with runs.lock:
         run.counters.update({each: run.counters.get(each, -1) + 1 for each in places})
         return [f"{each}-{run.counters[each]}" for each in places]
 
@@ -124,7 +124,7 @@ def _replayed(run: runs.Run, new: str) -> str:
     keys = next_keys(run)
     if run.rerun and run.recorded is None:  # in a child process
         run.fetch_ids()
-    with run.lock:
+    with runs.lock:
         found = ((run.recorded or {}).get(each) for each in keys)
         chosen = next((each for each in found if each and each not in run.given), new)
         if chosen != new:
@@ -141,8 +141,8 @@ def patch_uuid(module: Any) -> None:
     def uuid4(original: Function) -> Any:
         new = original()
         if (run := runs.current()) is not None:
-            try:
-                return module.UUID(_replayed(run, str(new)))
-            except Exception as error:
-                log_once(f"an id cannot be replayed: {error!r}")
+            # A test may have seeded or replaced the source of randomness, and then expects its own ids.
+            with Harmless("an id cannot be replayed"):
+                if os.urandom is _urandom and (chosen := _replayed(run, text := str(new))) != text:
+                    return module.UUID(chosen)
         return new

@@ -1,56 +1,169 @@
-"""Patches modules as they are imported. A patch that fails is logged, and the agent goes on without it."""
+"""Patches modules as they are imported. A patch that fails is logged, and the program goes on without it.
 
-from __future__ import annotations
+A replacement looks like its original to ``inspect``, ``pickle`` and tracebacks.
+"""
 
-import functools
-import os
 import sys
 from _thread import get_ident
 
-TYPE_CHECKING = False  # importing typing would slow every process down
+TYPE_CHECKING = False  # importing typing, or even __future__, would slow every process down
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
     Function = Callable[..., Any]
-    Patch = Callable[[Any], None]
 
-_logged: set[str] = set()
+_COROUTINE = 0x80
+_Builtin, _Function = type(len), type(lambda: None)
+_logged: "set[str]" = set()
+_unsigned: "list[Any]" = []
+before_import: "dict[str, Callable[[], None]]" = {}
+"""By module: a function to call before that is imported."""
+
+
+def load(name: str) -> "Any":
+    """Returns one of the hook's modules. Its bytecode is cached even where the program's is not."""
+    name = f"{__package__}.{name}"
+    if getattr(getattr(sys.modules.get(name), "__spec__", None), "_initializing", True):
+        before, sys.dont_write_bytecode = sys.dont_write_bytecode, False
+        try:
+            _import(name)
+        finally:
+            sys.dont_write_bytecode = before
+    return sys.modules[name]
+
+
+_import = __import__
 
 
 def log_once(text: str) -> None:
-    """Writes a line to the agent's standard error, unless this process has written it before."""
+    """Has the sidecar log a line. The program's own output may be a tool's result, so nothing is written there."""
     if text not in _logged and len(_logged) < 100:
         _logged.add(text)
         try:  # noqa: SIM105
-            _write(2, f"dhp-sidecar: {text}\n".encode(errors="replace"))
-        except OSError:
+            load("proxy").notify("note", "text", text)
+        except Exception:  # noqa: S110 - there is nowhere else to report it
             pass
 
 
-_write = os.write
+class Harmless:
+    """Logs an error in the hook's own work, which must not reach the program.
+
+    Args:
+        consequence: what is lost, for the log.
+    """
+
+    def __init__(self, consequence: str) -> None:
+        self._consequence = consequence
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: "type[BaseException] | None", *_: object) -> bool:
+        if kind is None or not issubclass(kind, Exception):
+            return False
+        log_once(f"{self._consequence}, because the hook has met a {kind.__name__}")
+        return True
 
 
-def wrap(owner: Any, name: str) -> Callable[[Function], None]:
+def without_own_frames(error: BaseException) -> None:
+    """Removes the hook's frames from the top of a traceback."""
+    trace = error.__traceback__
+    while trace is not None and trace.tb_frame.f_globals.get("__package__") == __package__:
+        trace = trace.tb_next
+    BaseException.with_traceback(error, trace)
+
+
+class StandIn:
+    """Replaces a built-in function or method. It passes for that, and does not become a method in a class."""
+
+    __slots__ = ("__weakref__", "_call", "_original")
+
+    def __init__(self, original: "Any", call: "Function") -> None:
+        self._original, self._call = original, call
+
+    @property
+    def __call__(self) -> "Function":  # this saves a frame
+        return self._call
+
+    def __getattribute__(self, name: str) -> "Any":
+        if name in ("_original", "_call", "__call__", "__get__", "__reduce__", "__reduce_ex__"):
+            return object.__getattribute__(self, name)
+        return getattr(object.__getattribute__(self, "_original"), name)
+
+    def __reduce__(self) -> "Any":
+        return self._original.__reduce__()
+
+    def __repr__(self) -> str:
+        return repr(self._original)
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self._original == (other._original if isinstance(other, StandIn) else other))
+
+    def __hash__(self) -> int:
+        return hash(self._original)
+
+
+def wrap(owner: "Any", name: str) -> "Callable[[Function], None]":
     """Returns a decorator that replaces a function or method. The replacement gets the original first."""
 
-    def replace(replacement: Function) -> None:
+    def replace(replacement: "Function") -> None:
         original = getattr(owner, name)
 
-        def call(*args: Any, **kwargs: Any) -> Any:
-            return replacement(original, *args, **kwargs)
+        def call(*args: "Any", **kwargs: "Any") -> "Any":
+            try:
+                return replacement(original, *args, **kwargs)
+            except BaseException as error:
+                without_own_frames(error)
+                raise
 
-        async def call_async(*args: Any, **kwargs: Any) -> Any:
-            return await replacement(original, *args, **kwargs)
+        async def call_async(*args: "Any", **kwargs: "Any") -> "Any":
+            try:
+                return await replacement(original, *args, **kwargs)
+            except BaseException as error:
+                without_own_frames(error)
+                raise
 
-        # Frameworks inspect whether a callable is a coroutine function.
-        is_async = replacement.__code__.co_flags & 0x80
-        setattr(owner, name, functools.wraps(original)(call_async if is_async else call))
+        if type(original) is _Builtin:
+            stand_in = StandIn(original, call)
+            if (home := sys.modules.get(original.__module__)) and vars(home).get(name) is original:
+                setattr(home, name, stand_in)  # pickle looks for it there
+            setattr(owner, name, stand_in)
+        else:  # frameworks inspect whether a callable is a coroutine function
+            setattr(
+                owner, name, like(original, call_async if replacement.__code__.co_flags & _COROUTINE else call)
+            )
 
     return replace
 
 
-def caller() -> Any:
+def like(original: "Any", function: "Any") -> "Any":
+    """Gives a function the name, the attributes and the signature of the one that it replaces."""
+    for name in ("__module__", "__name__", "__qualname__", "__doc__"):
+        setattr(function, name, getattr(original, name, getattr(function, name)))
+    if sys.version_info >= (3, 14):
+        function.__annotate__ = getattr(original, "__annotate__", None)
+    else:
+        function.__annotations__ = getattr(original, "__annotations__", {})
+    vars(function).update(getattr(original, "__dict__", {}), __wrapped__=original)
+    _unsigned.append(function)
+    if hasattr(inspect := sys.modules.get("inspect"), "signature"):
+        sign(inspect)
+    return function
+
+
+def sign(inspect: "Any") -> None:
+    """Stores the replacements' signatures, because ``getfullargspec`` does not follow ``__wrapped__``."""
+    while _unsigned:
+        function = _unsigned.pop()
+        if type(function.__wrapped__) is _Function:
+            try:  # noqa: SIM105
+                function.__signature__ = inspect.signature(function.__wrapped__)
+            except Exception:  # noqa: S110 - an annotation names something that does not exist
+                pass
+
+
+def caller() -> "Any":
     """Returns the innermost frame that is not the hook's, or None."""
     frame: Any = sys._getframe(1)
     while frame is not None and frame.f_globals.get("__package__") == __package__:
@@ -58,30 +171,38 @@ def caller() -> Any:
     return frame
 
 
-def on_import(patches: dict[str, Patch]) -> None:
-    """Applies each patch to the module of its name, now or as soon as that has been imported."""
-    loaded = [name for name in patches if name in sys.modules]
-    sys.meta_path.insert(0, _Finder(patches))
+def on_import(patches: "dict[str, str]") -> None:
+    """Applies each patch to the module of its name, now or as soon as that has been imported.
+
+    Args:
+        patches: each is named ``MODULE.FUNCTION``.
+    """
+    loaded = [name for name in patches if sys.modules.get(name) is not None]
+    _finder.patches.update(patches)
+    if _finder not in sys.meta_path:
+        sys.meta_path.insert(0, _finder)
     for name in loaded:
         _apply(patches[name], sys.modules[name])
 
 
-def _apply(patch: Patch, module: Any) -> None:
+def _apply(patch: str, module: "Any") -> None:
     try:
-        patch(module)
+        home, _, function = patch.partition(".")
+        getattr(load(home), function)(module)
     except Exception as error:
-        log_once(
-            f"this version of {module.__name__} is not supported, so its calls may not be protected: {error!r}"
-        )
+        name = getattr(module, "__name__", "a library")
+        log_once(f"this version of {name} is not supported, so its calls may not be protected: {error!r}")
 
 
 class _Finder:
-    def __init__(self, patches: dict[str, Patch]) -> None:
-        self._patches = patches
+    def __init__(self) -> None:
+        self.patches = {"inspect": "patching.sign"}
         self._searching: set[tuple[int, str]] = set()
 
-    def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
-        if name not in self._patches or (search := (get_ident(), name)) in self._searching:
+    def find_spec(self, name: str, path: "Any" = None, target: "Any" = None) -> "Any":
+        if name in before_import:
+            before_import.pop(name)()
+        if name not in self.patches or (search := (get_ident(), name)) in self._searching:
             return None
         self._searching.add(search)  # other import hooks also ask every finder
         try:
@@ -90,19 +211,26 @@ class _Finder:
         finally:
             self._searching.discard(search)
         if spec is not None and hasattr(spec.loader, "exec_module"):
-            spec.loader = _Loader(spec, self._patches[name])  # type: ignore[assignment]
+            spec.loader = _Loader(spec, self.patches[name])  # type: ignore[assignment]
         return spec
 
 
 class _Loader:
-    def __init__(self, spec: Any, patch: Patch) -> None:
+    def __init__(self, spec: "Any", patch: str) -> None:
         self._spec, self._loader, self._patch = spec, spec.loader, patch
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> "Any":
         return getattr(object.__getattribute__(self, "_loader"), name)
 
-    def exec_module(self, module: Any) -> None:
+    def exec_module(self, module: "Any") -> None:
         if self._spec.loader is self:
             self._spec.loader = module.__loader__ = self._loader
-        self._loader.exec_module(module)
+        try:
+            self._loader.exec_module(module)
+        except BaseException as error:
+            without_own_frames(error)
+            raise
         _apply(self._patch, module)
+
+
+_finder = _Finder()

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import os
 import sys
-from _thread import get_ident
-from functools import partial
 
-from . import background, changes, fresh, ids, proxy, runs
-from .patching import caller, wrap
+from . import runs, variables
+from .patching import Harmless, caller, load, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,65 +18,50 @@ if TYPE_CHECKING:
 
     from .patching import Function
 
-VARIABLE = "DHP_HOOK_RUN"
-"""``TOKEN.RERUN.TRUST.SCOPE.FRESH``, where the last part lists the fresh values in the child's arguments.
-
-TRUST is ``doubtful`` if the parent's own run is in doubt, ``own`` if it waits for the child, and else
-``background``.
-"""
+    Call = tuple[Function, tuple[Any, ...]]
 
 _DIRECTORY = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _PIPE = -1
-_PROXY_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy")
-_inherited: list[runs.Run] = []
+_harmless = Harmless("a child process may not be protected")
 
 
 def _describe(run: runs.Run, arguments: object, *, waits: bool = True) -> str:
-    trust = "doubtful" if background.is_in_doubt() else "own" if waits else "background"
-    values = fresh.header(run, "", repr(arguments).encode())
-    return f"{run.token}.{int(run.rerun)}.{trust}.{'_'.join(ids.next_keys(run))}.{values}"
+    trust = "doubtful" if runs.is_in_doubt() else "own" if waits else "background"
+    values = load("fresh").header(run, "", repr(_simple(arguments)).encode(errors="replace"))
+    return f"{run.token}.{int(run.rerun)}.{trust}.{'_'.join(load('ids').next_keys(run))}.{values}"
 
 
-def _work_of(description: str) -> tuple[runs.Run, tuple[background.Start, ...]]:
-    token, rerun, trust, scope, values = description.split(".")
-    run, start = runs.Run(token, scope, rerun=rerun == "1"), background.Start()
-    fresh.adopt(run, values)
-    if trust == "background":
-        start.frames = partial(background.frames_of_thread, get_ident())
-    return run, () if trust == "own" else (start,)
+def _simple(value: Any, depth: int = 2) -> object:
+    """Returns the plain values in a child's arguments. It runs none of the agent's code."""
+    if depth and type(value) in (list, tuple):
+        return [_simple(each, depth - 1) for each in value[:1000]]
+    is_plain = type(value) in (str, bytes, int, float) or type(value).__module__.startswith(("uuid", "pathlib"))
+    return value if is_plain else None
 
 
-def _enter(description: str) -> None:
-    run, starts = _work_of(description)
-    _inherited[:] = [run]
-    runs.enter(run, starts)
-
-
-def inherit() -> None:
-    """Makes this process work for the run that started it."""
-    if description := os.environ.pop(VARIABLE, ""):
-        _enter(description)
+def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[str, str]:
+    """Returns the variables to add for a child. If the agent has removed the proxy, there are none."""
+    if env is getattr(os, "environb", None) or env.get("DHP_PROXY") != variables.HOOK["DHP_PROXY"]:
+        return {}
+    run = runs.current()
+    function = run.token if run is not None and run.token.startswith("fn") else ""
+    added: dict[str, str] = _hook_first(env) | load("children").network_variables(env, function)
+    if run is not None and runs.COMMAND not in env:
+        added[runs.COMMAND] = os.urandom(8).hex()
+    if run is not None and not serves and runs.VARIABLE not in env:
+        added[runs.VARIABLE] = _describe(run, arguments, waits=waits)
+    return added
 
 
 def _environment(original: Any, arguments: object, *, serves: bool, waits: bool = False) -> Any:
-    """Returns a child's environment. One from which the agent has removed the proxy stays as it is."""
-    env = os.environ if original is None else original
-    if env is getattr(os, "environb", None) or env.get("DHP_PROXY") != proxy.URL:
-        return original
-    changed = _hook_first(env)
-    if not serves and (run := runs.current()) is not None:
-        changed[VARIABLE] = _describe(run, arguments, waits=waits)
-    changed.update(_within_function(env))
-    return {**env, **changed} if changed else original
-
-
-def _within_function(env: Any) -> dict[str, str]:
-    """Inside a ``@recorded`` function, returns proxy variables with its token, for programs without the hook."""
-    run = runs.current()
-    if run is None or not run.token.startswith("fn"):
-        return {}
-    url = proxy.URL.replace("//agent:", f"//{run.token}:")
-    return {name: url for name in _PROXY_VARIABLES if env.get(name) == proxy.URL}
+    """Returns a child's environment, or None if it can inherit this process's."""
+    with _harmless:
+        env = os.environ if original is None else original
+        if original is None and runs.current() is None and not _hook_first(env):
+            return None
+        if added := _added(env, arguments, serves=serves, waits=waits):
+            return {**env, **added}
+    return original
 
 
 def _hook_first(env: Any) -> dict[str, str]:
@@ -93,23 +76,26 @@ def patch_subprocess(module: Any) -> None:
     """Covers ``subprocess``."""
 
     @wrap(module.Popen, "__init__")
-    def start(original: Function, process: Any, *args: Any, **kwargs: Any) -> None:
-        if len(args) <= 3:  # stdin and env are not among them
-            arguments, frame = args[0] if args else kwargs.get("args"), caller()
-            serves = kwargs.get("stdin") == _PIPE
-            waits = frame.f_globals is vars(module) and frame.f_code.co_name in ("run", "call")
-            if serves and waits:
-                arguments, serves = (arguments, frame.f_locals.get("input")), False
-            kwargs["env"] = _environment(kwargs.get("env"), arguments, serves=serves, waits=waits)
+    def start(original: Function, process: Any, /, *args: Any, **kwargs: Any) -> None:
+        with _harmless:
+            if len(args) <= 3:  # stdin and env are not among them
+                arguments, frame = args[0] if args else kwargs.get("args"), caller()
+                serves = kwargs.get("stdin") == _PIPE
+                waits = frame.f_globals is vars(module) and frame.f_code.co_name in ("run", "call")
+                if serves and waits:
+                    arguments, serves = (arguments, frame.f_locals.get("input")), False
+                kwargs["env"] = _environment(kwargs.get("env"), arguments, serves=serves, waits=waits)
         original(process, *args, **kwargs)
 
 
 def patch_asyncio(module: Any) -> None:
     """Covers asyncio's subprocesses, which uvloop starts without ``subprocess``."""
 
-    async def start(original: Function, *args: Any, **kwargs: Any) -> Any:
-        changes.note_program(args[0] if args and original.__name__.endswith("exec") else "sh")
-        kwargs["env"] = _environment(kwargs.get("env"), args, serves=kwargs.get("stdin") == _PIPE)
+    async def start(original: Function, /, *args: Any, **kwargs: Any) -> Any:
+        with _harmless:
+            load("changes").note_program(args[0] if args and original.__name__.endswith("exec") else "sh")
+        if (env := _environment(kwargs.get("env"), args, serves=kwargs.get("stdin") == _PIPE)) is not None:
+            kwargs["env"] = env
         with runs.using(None):
             return await original(*args, **kwargs)
 
@@ -117,30 +103,39 @@ def patch_asyncio(module: Any) -> None:
     wrap(module, "create_subprocess_shell")(start)
 
 
-def patch_os(module: Any) -> None:
-    """Covers ``os.system`` and the ``exec`` family. A bare ``fork`` may start any kind of worker."""
-    execve = module.execve
+# Each of these returns the function of ``os`` to call in place of one that starts a program, and its arguments.
 
-    @wrap(module, "execv")
-    def execv(original: Function, path: Any, arguments: Any) -> None:
-        env = _environment(None, arguments, serves=False)
-        original(path, arguments) if env is None else execve(path, arguments, env)
 
-    @wrap(module, "execve")
-    def with_environment(original: Function, path: Any, argv: Any, env: Any) -> None:
-        original(path, argv, _environment(env, argv, serves=False))
+def prepare_execv(original: Function, /, *args: Any) -> Call:
+    """For ``os.execv``."""
+    env = _environment(None, args[1:], serves=False)
+    return (original, args) if env is None or len(args) != 2 else (os.execve, (*args, env))
 
-    if execve in module.supports_fd:
-        module.supports_fd.add(module.execve)
 
-    @wrap(module, "system")
-    def system(original: Function, command: Any) -> Any:
-        if (run := runs.current()) is not None and isinstance(command, str):
-            added = {VARIABLE: _describe(run, command), **_within_function(os.environ)}
-            command = f"export {' '.join(map('='.join, added.items()))}; {command}"
-        return original(command)
+def prepare_execve(original: Function, /, *args: Any, **_: Any) -> Call:
+    """For ``os.execve`` and ``os.posix_spawn``. If ``subprocess`` calls them, it has chosen the child's run."""
+    if len(args) != 3 or not hasattr(args[2], "get"):
+        return original, args
+    return original, (
+        *args[:2],
+        _environment(args[2], args[1], serves=caller().f_globals.get("__name__") == "subprocess"),
+    )
 
-    module.register_at_fork(after_in_child=lambda: runs.enter(None))
+
+prepare_posix_spawn = prepare_posix_spawnp = prepare_execve
+
+
+def prepare_system(original: Function, /, *args: Any, **_: Any) -> Call:
+    """For ``os.system``."""
+    if runs.current() is not None and len(args) == 1 and type(args[0]) is str:
+        from shlex import quote
+
+        added = _added(os.environ, args[0], serves=False, waits=True)
+        if names := [
+            name for name, value in added.items() if variables.native.get(name, os.environ.get(name)) != value
+        ]:
+            return original, (f"export {' '.join(f'{each}={quote(added[each])}' for each in names)}; {args[0]}",)
+    return original, args
 
 
 def patch_multiprocessing(module: Any) -> None:
@@ -149,14 +144,18 @@ def patch_multiprocessing(module: Any) -> None:
     @wrap(module.BaseProcess, "start")
     def start(original: Function, process: Any) -> None:
         if (run := runs.current()) is not None:
-            process._dhp_run = _describe(run, _simple(getattr(process, "_args", ())), waits=False)
+            with _harmless:
+                process._dhp_run = _describe(run, getattr(process, "_args", ()), waits=False)
         with runs.using(None):
             original(process)
 
     @wrap(module.BaseProcess, "_bootstrap")
     def bootstrap(original: Function, process: Any, *args: Any, **kwargs: Any) -> Any:
         if hasattr(process, "_dhp_run"):
-            _enter(process._dhp_run)
+            with _harmless:
+                runs.enter_process(process._dhp_run)
+                if not runs.IS_COMMAND:
+                    load("changes").watch()
         return original(process, *args, **kwargs)
 
 
@@ -164,16 +163,12 @@ def patch_connection(module: Any) -> None:
     """Ends a child's work for its first run when it receives anything."""
 
     def receive(original: Function, *args: Any, **kwargs: Any) -> Any:
-        if runs.current() in _inherited and sys.modules["multiprocessing"].parent_process() is not None:
-            runs.enter(None)
+        if runs.current() in runs.inherited and sys.modules["multiprocessing"].parent_process() is not None:
+            runs.enter_process("")
         return original(*args, **kwargs)
 
     wrap(module._ConnectionBase, "recv")(receive)
     wrap(module._ConnectionBase, "recv_bytes")(receive)
-
-
-def _simple(values: Any) -> list[object]:
-    return [each for each in values if type(each) in (str, int, float) or type(each).__name__ == "UUID"]
 
 
 class _Job:
@@ -182,10 +177,15 @@ class _Job:
     def __init__(self, function: Function, description: str) -> None:
         self._function, self._description = function, description
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        run, starts = _work_of(self._description)
-        job = ids.digest(ids.stable(args))  # a map sends one job with many arguments
-        run.scope = "_".join(each + job for each in run.scope.split("_"))
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        run, starts = None, ()
+        with _harmless:
+            ids = load("ids")
+            job = ids.digest(ids.stable(args))  # a map sends one job with many arguments
+            run, starts = runs.described(self._description)
+            run.scope = "_".join(each + job for each in run.scope.split("_"))
+            if not runs.IS_COMMAND:
+                load("changes").watch()
         with runs.using(run, starts):
             return self._function(*args, **kwargs)
 
@@ -195,8 +195,10 @@ def portable(function: Function, arguments: tuple[object, ...]) -> Function:
     run = runs.current()
     if (
         run is None
-        or os.environ.get("DHP_PROXY") != proxy.URL
+        or os.environ.get("DHP_PROXY") != variables.HOOK["DHP_PROXY"]
         or _DIRECTORY not in os.environ.get("PYTHONPATH", "")
     ):
         return function  # a new process could not unpickle the job
-    return _Job(function, _describe(run, _simple(arguments)))
+    with _harmless:
+        return _Job(function, _describe(run, arguments))
+    return function

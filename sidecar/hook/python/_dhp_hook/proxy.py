@@ -2,8 +2,32 @@
 
 from __future__ import annotations
 
-import os
+import _socket
 from binascii import b2a_base64
+
+from . import variables
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+TIMEOUT_S = 30
+Socket = _socket.socket
+"""Tests replace the class in the ``socket`` module."""
+CERTIFICATE = rb"-----BEGIN [A-Z ]*CERTIFICATE-----[^-]+-----END [A-Z ]*CERTIFICATE-----"
+
+
+def basic(userinfo: str) -> str:
+    """Returns the value of an authorization header."""
+    return "Basic " + b2a_base64(userinfo.encode(), newline=False).decode()
+
+
+def encoded(value: Any) -> str:
+    """Returns unpadded base64url of JSON."""
+    import json
+
+    text = b2a_base64(json.dumps(value, separators=(",", ":")).encode(), newline=False).decode()
+    return text.rstrip("=").replace("+", "-").replace("/", "_")
 
 
 def split_authority(text: str) -> tuple[str, int | None]:
@@ -15,15 +39,17 @@ def split_authority(text: str) -> tuple[str, int | None]:
 
 
 def _listed(variable: str) -> list[tuple[str, int | None]]:
-    return [split_authority(each.strip()) for each in os.environ.get(variable, "").split(",") if each.strip()]
+    return [split_authority(each.strip()) for each in variables.HOOK[variable].split(",") if each.strip()]
 
 
-URL = os.environ.get("DHP_PROXY", "")
+URL = variables.HOOK["DHP_PROXY"]
 _userinfo, _, _authority = URL.partition("://")[2].rstrip("/").rpartition("@")
 HOST, PORT = split_authority(_authority)[0], split_authority(_authority)[1] or 80
-AUTHORIZATION = "Basic " + b2a_base64(_userinfo.encode(), newline=False).decode()
-OFFLINE = "DHP_PROXY_OFFLINE" in os.environ
+AUTHORIZATION = basic(_userinfo)
+OFFLINE = bool(variables.HOOK["DHP_PROXY_OFFLINE"])
 """No call may leave, not even one that the proxy cannot carry."""
+IS_PRIVATE = variables.HOOK["DHP_PROXY_HOSTS"] == "*"
+"""The sidecar has started the agent."""
 _RECORDED, _EXCEPTED = _listed("DHP_PROXY_HOSTS"), _listed("DHP_PROXY_EXCEPT")
 
 
@@ -56,23 +82,38 @@ def default_port(scheme: str) -> int:
     return 443 if scheme in ("https", "wss") else 80
 
 
-def request(path: str, token: str, version: str = "1.0") -> bytes:
-    """Returns a run's request for one of the proxy's own paths."""
+def request(path: str, token: str = "", version: str = "1.0", body: bytes = b"") -> bytes:
+    """Returns a request for one of the proxy's own paths."""
+    method, length = ("POST", f"Content-Length: {len(body)}\r\n") if body else ("GET", "")
     return (
-        f"GET {path} HTTP/{version}\r\nHost: {HOST}:{PORT}\r\n"
+        f"{method} {path} HTTP/{version}\r\nHost: {HOST}:{PORT}\r\n{length}"
         f"DHP-Run: {token}\r\nProxy-Authorization: {AUTHORIZATION}\r\n\r\n"
-    ).encode()
+    ).encode() + body
 
 
-def recorded_ids(token: str) -> dict[str, str]:
-    """Returns the ids that earlier runs of a task sent, by key. It blocks.
+def ask(path: str, token: str = "", body: bytes = b"") -> bytes:
+    """Returns the body of the proxy's answer at one of its own paths. It blocks.
 
     Raises:
-        OSError, ValueError, LookupError: the proxy did not give them.
+        OSError: the proxy has not answered.
     """
-    import json
-    import socket
+    connection, answer = Socket(), b""
+    try:
+        connection.settimeout(TIMEOUT_S)
+        connection.connect((HOST, PORT))
+        connection.sendall(request(path, token, body=body))
+        while more := connection.recv(1 << 16):
+            answer += more
+    finally:
+        connection.close()
+    return answer.partition(b"\r\n\r\n")[2]
 
-    with socket.create_connection((HOST, PORT), timeout=30) as connection, connection.makefile("rb") as answer:
-        connection.sendall(request("/.dhp/ids", token))
-        return dict(json.loads(answer.read().partition(b"\r\n\r\n")[2])["ids"])
+
+def notify(path: str, name: str, text: str, token: str = "") -> None:
+    """Sends a text to one of the proxy's own paths. It blocks.
+
+    Raises:
+        OSError: the proxy has not answered.
+    """
+    quoted = "".join(f"%{each:02x}" for each in text.encode(errors="replace"))
+    ask(f"/.dhp/{path}?{name}={quoted}", token)

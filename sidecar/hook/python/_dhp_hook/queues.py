@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import functools
 import sys
-from _thread import RLock, get_ident
+from _thread import get_ident
 from contextvars import Context
-from types import MethodType
+from types import BuiltinMethodType, MethodType
 from weakref import WeakSet, WeakValueDictionary
 
 from . import runs
-from .patching import caller, wrap
+from .patching import Harmless, caller, like, without_own_frames, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ ITEMS_MAX = 65536
 """How many items a queue remembers. The oldest may have been removed in a way that the hook does not see."""
 
 _blocking_gets: list[Function] = []
+_harmless = Harmless("a call's task may not be known")
 
 
 class _Channel:
@@ -36,7 +37,6 @@ class _Channel:
 
     def __init__(self, creator: runs.Run | None) -> None:
         self._creator = creator and creator.token
-        self._lock = RLock()
         # By id: the item, its run, whether it was put back, its count, and its producer's starts.
         self._items: dict[int, list[Any]] = {}
         self._producers: WeakSet[runs.Run] = WeakSet()
@@ -54,7 +54,7 @@ class _Channel:
         self._used = True
         if work.suspended[0] is self.mark:  # it was a pool
             work.run, work.suspended = work.suspended[1], (None, None)
-        with self._lock:
+        with _harmless, runs.lock:
             entry = self._items.get(id(item))
             if entry is not None:
                 entry[1], entry[3] = work.run if entry[1] is work.run else None, entry[3] + 1
@@ -68,7 +68,7 @@ class _Channel:
 
     def remove(self, item: object) -> list[Any]:
         """Forgets an item that has left the queue, and returns its entry."""
-        with self._lock:
+        with runs.lock:
             entry = self._items.get(id(item)) or [item, None, False, 1, ()]
             entry[3] -= 1
             if not entry[3]:
@@ -93,7 +93,8 @@ class _Channel:
         collects = before.holds[0] is self.mark and (not waits or before.holds[1] != place)
 
         def got(item: object) -> None:
-            self._assign(work, item)
+            with _harmless:
+                self._assign(work, item)
             work.holds = before.holds if collects else (self.mark, place)
             if collects and self.mark in work.serves and work.run is not before.run:
                 work.run = None
@@ -125,8 +126,9 @@ def _with(marks: tuple[object, ...], mark: object) -> tuple[object, ...]:
 
 
 def _channel(queue: Any, creator: runs.Run | None = None) -> _Channel:
-    shared = vars(queue).get("_state")  # by both ends of an anyio stream
-    holder = vars(shared if type(shared).__module__.startswith("anyio.") else queue)
+    members = getattr(queue, "__dict__", {})
+    shared = members.get("_state")  # by both ends of an anyio stream
+    holder = getattr(shared, "__dict__", members) if type(shared).__module__.startswith("anyio.") else members
     return holder.get("_dhp_channel") or holder.setdefault("_dhp_channel", _Channel(creator))  # type: ignore[no-any-return]
 
 
@@ -141,7 +143,6 @@ def _note_creator(kind: Any, method: str = "__init__") -> None:
 def _patch_put(kind: Any, name: str, unless_from: Any = None) -> None:
     original = getattr(kind, name)
 
-    @functools.wraps(original)
     def put(queue: Any, item: Any, *args: Any, **kwargs: Any) -> Any:
         if unless_from is not None and sys._getframe(1).f_code is unless_from:
             return original(queue, item, *args, **kwargs)
@@ -149,17 +150,17 @@ def _patch_put(kind: Any, name: str, unless_from: Any = None) -> None:
         channel.put(item)
         try:
             return original(queue, item, *args, **kwargs)
-        except BaseException:
+        except BaseException as error:
             channel.remove(item)
+            without_own_frames(error)
             raise
 
-    setattr(kind, name, put)
+    setattr(kind, name, like(original, put))
 
 
 def _patch_get(kind: Any, name: str, unless_from: Any = None) -> None:
     original = getattr(kind, name)
 
-    @functools.wraps(original)
     def get(queue: Any, *args: Any, **kwargs: Any) -> Any:
         if unless_from is not None and sys._getframe(1).f_code is unless_from:
             return original(queue, *args, **kwargs)
@@ -169,7 +170,7 @@ def _patch_get(kind: Any, name: str, unless_from: Any = None) -> None:
         got(item)
         return item
 
-    setattr(kind, name, get)
+    setattr(kind, name, like(original, get))
 
 
 _delegated: dict[int, Callable[[object], None]] = {}
@@ -179,8 +180,9 @@ _delegated: dict[int, Callable[[object], None]] = {}
 def on_behalf(job: Function) -> Function:
     """Makes the item of ``to_thread(jobs.get)`` or ``run_in_executor(None, jobs.get)`` count for the caller."""
     target = job
-    while isinstance(target, functools.partial):
-        target = target.args[0] if type(getattr(target.func, "__self__", None)) is Context else target.func
+    while type(target) is functools.partial:
+        is_run = type(target.func) is BuiltinMethodType and type(target.func.__self__) is Context
+        target = target.args[0] if is_run and target.args else target.func
     if type(target) is not MethodType or target.__func__ not in _blocking_gets:
         return job
     got = _channel(target.__self__).before_get(waits=True)
@@ -202,7 +204,6 @@ def _patch_async_get(kind: Any, name: str) -> None:
         return item
 
     # Not a coroutine function: it must see the caller's context, and ``wait_for`` awaits in another task.
-    @functools.wraps(original)
     def get(queue: Any, *args: Any, **kwargs: Any) -> Any:
         return receive(queue, _channel(queue).before_get(waits=True), *args, **kwargs)
 
@@ -210,7 +211,7 @@ def _patch_async_get(kind: Any, name: str) -> None:
     import inspect
 
     vars(get)["_is_coroutine"] = getattr(asyncio.coroutines, "_is_coroutine", None)
-    setattr(kind, name, getattr(inspect, "markcoroutinefunction", lambda same: same)(get))
+    setattr(kind, name, getattr(inspect, "markcoroutinefunction", lambda same: same)(like(original, get)))
 
 
 def patch_queue(module: Any) -> None:

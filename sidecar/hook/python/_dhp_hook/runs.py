@@ -1,29 +1,34 @@
 """The runs that this process works for, and which of them the current code belongs to."""
 
-from __future__ import annotations
-
+import os
+from _contextvars import ContextVar
 from _thread import RLock
-from collections import deque
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar
-from weakref import WeakValueDictionary
 
-from . import proxy
-from .patching import log_once
+from .patching import Harmless, load, log_once
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from typing import Any
 
-    from .background import Start
+VARIABLE = "DHP_HOOK_RUN"
+"""``TOKEN.RERUN.TRUST.SCOPE.FRESH``, where the last part lists the fresh values in the child's arguments.
 
+TRUST is ``doubtful`` if the parent's own run is in doubt, ``own`` if it waits for the child, and else
+``background``.
+"""
+COMMAND = "DHP_HOOK_COMMAND"
+"""A random id that the processes of one tool command share."""
+IS_COMMAND = COMMAND in os.environ
+RECENT_MAX = 256
 VALUES_MAX = 8192
 """How many keys of ids, texts and readings a run remembers of each."""
 BY_SITE = "s"
 """Begins a key that names a call site. Other keys have line numbers; see ``ids.next_keys``."""
 
-at_first_run: list[Callable[[], None]] = []
+at_first_message: "list[Callable[[], None]]" = []
+lock = RLock()
+"""Guards all of the hook's tables. It is one lock, so that a forked child can reset it."""
 
 
 class Run:
@@ -34,7 +39,8 @@ class Run:
         recorded: the ids of earlier runs, by key. None until they are fetched.
         given: those that this run has got again.
         ids: the run's ids by key, oldest first.
-        texts: renderings of the clock, and ids that are not replayed, each with its longest run of digits.
+        texts: renderings of the clock, and ids that are not replayed, each with its longest run of digits, or
+            None until that is needed.
         sent: the ids and texts that have occurred in a call. They are never forgotten.
         dates: the objects that hold a clock reading, by ``id``.
         seconds: the readings of ``time.time()``, each with whether a library took it.
@@ -42,37 +48,33 @@ class Run:
 
     def __init__(self, token: str, scope: str = "", *, rerun: bool = False) -> None:
         self.token, self.scope, self.rerun = token, scope, rerun
-        self.lock = RLock()
         self.counters: dict[str, int] = {}
         self.recorded: dict[str, str] | None = None
         self.given: set[str] = set()
         self.ids: dict[str, str] = {}
-        self.texts: dict[str, str] = {}
+        self.texts: dict[str, str | None] = {}
         self.sent: set[str] = set()
         self.dates: dict[int, object] = {}
         self.seconds: dict[float, bool] = {}
-        with suppress(IndexError):
-            at_first_run.pop()()
 
-    def remember(self, table: dict[Any, Any], key: Any, value: Any) -> None:
+    def remember(self, table: "dict[Any, Any]", key: object, value: object) -> None:
         """Adds to one of the run's tables. A full table loses its older half, except what has been sent."""
-        with self.lock:
-            table[key] = value
-            if len(table) % VALUES_MAX == 0:
-                for old in list(table)[: -VALUES_MAX // 2]:
-                    if old not in self.sent:
-                        del table[old]
+        table[key] = value
+        if len(table) % VALUES_MAX == 0:
+            for old in list(table)[: -VALUES_MAX // 2]:
+                if old not in self.sent:
+                    table.pop(old, None)
 
     def fetch_ids(self) -> None:
         """Fetches the ids of earlier runs. Without them an effect diverges, which is safe. It blocks."""
         try:
-            ids = proxy.recorded_ids(self.token)
+            ids = dict(load("variables").parse(load("proxy").ask("/.dhp/ids", self.token).decode())["ids"])
             # An edit may move another call to a line, so a line counts only for an id that has no other key.
             named = {each for key, each in ids.items() if key.startswith(BY_SITE)}
             self.recorded = {
                 key: each for key, each in ids.items() if key.startswith(BY_SITE) or each not in named
             }
-        except (OSError, ValueError, LookupError, TypeError) as error:
+        except Exception as error:
             self.recorded = self.recorded or {}
             log_once(
                 f"a re-run makes new ids, because the recorded ones cannot be fetched: {type(error).__name__}"
@@ -92,7 +94,7 @@ class Work:
 
     __slots__ = ("holds", "run", "serves", "starts", "suspended", "visited")
 
-    def __init__(self, run: Run | None, starts: tuple[Start, ...] = ()) -> None:
+    def __init__(self, run: "Run | None", starts: "tuple[Any, ...]" = ()) -> None:
         self.run, self.starts = run, starts
         self.visited: tuple[object, ...] = ()
         self.serves: tuple[object, ...] = ()
@@ -100,51 +102,122 @@ class Work:
         self.holds: tuple[object, object] = (None, None)
 
 
-work: ContextVar[Work] = ContextVar("dhp_work", default=Work(None))  # noqa: B039 - the default stays empty
-_known: WeakValueDictionary[str, Run] = WeakValueDictionary()
-_recent: deque[Run] = deque(maxlen=256)  # a run goes on with its next message
-_lock = RLock()
+class ProcessStart:
+    """Stands for the start of a process that its parent does not wait for; see ``background.Start``.
+
+    Args:
+        is_doubtful: the parent's own run was in doubt.
+    """
+
+    producers = ()
+
+    def __init__(self, *, is_doubtful: bool) -> None:
+        self._is_doubtful = is_doubtful
+
+    def may_serve_others(self) -> bool:
+        """Whether the process may have gone on to another run's work."""
+        return self._is_doubtful or bool(load("background").process_may_serve_others(len(self.producers)))
 
 
-def current() -> Run | None:
+_of_process = Work(None)
+"""The work of code that has none of its own. Only in a tool command does it have a run."""
+work: "ContextVar[Work]" = ContextVar("dhp_work", default=_of_process)
+inherited: "list[Run]" = []
+"""The run for which this process was started."""
+_known: "Any" = None
+_recent: "list[Run]" = []  # a run goes on with its next message
+
+
+def current() -> "Run | None":
     """Returns the run that the calling code works for."""
     return work.get().run
 
 
-def of_call() -> Run | None:
+def of_call() -> "Run | None":
     """Returns the run of a call that is being made now."""
     current_work = work.get()
     current_work.holds = (None, None)
     return current_work.run
 
 
-def enter(run: Run | None, starts: tuple[Start, ...] = ()) -> None:
+def is_in_doubt() -> bool:
+    """Returns whether the calling code may be working for another run than the one that it has inherited."""
+    with Harmless("a call's task may not be known"):
+        return any(each.may_serve_others() for each in work.get().starts)
+    return True
+
+
+def token_of(run: Run) -> str:
+    """Returns the value of ``DHP-Run`` for a call that is being made now."""
+    return run.token + "?" * is_in_doubt()
+
+
+def enter(run: "Run | None", starts: "tuple[Any, ...]" = ()) -> None:
     """Makes the rest of this thread or task work for a run."""
     work.set(Work(run, starts))
 
 
-@contextmanager
-def using(run: Run | None, starts: tuple[Start, ...] = ()) -> Iterator[None]:
+class using:  # noqa: N801 - it reads as a function
     """Makes a block, and the threads and tasks that it starts, work for a run."""
-    token = work.set(Work(run, starts))
-    try:
-        yield
-    finally:
+
+    def __init__(self, run: "Run | None", starts: "tuple[Any, ...]" = ()) -> None:
+        self._work = Work(run, starts)
+
+    def __enter__(self) -> None:
+        self._token = work.set(self._work)
+
+    def __exit__(self, *_: object) -> None:
         # The garbage collector closes an abandoned coroutine in whatever context is current. A write there
         # would change another task's run, and can corrupt memory on Python 3.11. `reset` refuses to write.
-        with suppress(ValueError):
-            work.reset(token)
+        try:  # noqa: SIM105
+            work.reset(self._token)
+        except ValueError:
+            pass
 
 
-def of_message(token: str | None, rerun: str | None) -> Run | None:
+def described(description: str) -> "tuple[Run, tuple[Any, ...]]":
+    """Returns the run and the starts that a value of ``VARIABLE`` describes."""
+    token, rerun, trust, scope, values = description.split(".")
+    run = Run(token, scope, rerun=rerun == "1")
+    if values:
+        load("fresh").adopt(run, values)
+    return run, () if trust == "own" else (ProcessStart(is_doubtful=trust != "background"),)
+
+
+def enter_process(description: str) -> None:
+    """Makes this process work for the run that started it, or for none."""
+    run, starts = described(description) if description else (None, ())
+    inherited[:] = [run] if run else []
+    enter(run, starts)
+    if IS_COMMAND and _known is None:
+        _of_process.run, _of_process.starts = run, starts
+
+
+def after_fork() -> None:
+    """Resets a forked child. Another thread may have held the lock, and the child may be any kind of worker."""
+    lock._at_fork_reinit()  # type: ignore[attr-defined]
+    enter_process("")
+
+
+def of_message(token: "str | None", rerun: "str | None") -> "Run | None":
     """Returns the run that a request's ``DHP-Run`` and ``DHP-Rerun`` headers name."""
-    if not token or len(token) > 128 or not (token.isascii() and token.isalnum()):
+    global _known  # noqa: PLW0603 - importing weakref at the start would slow every process down
+    if type(token) is not str or len(token) > 128 or not (token.isascii() and token.isalnum()):
         return None
-    with _lock:
-        run = _known.get(token)
+    from weakref import WeakValueDictionary
+
+    with lock:
+        if is_first := _known is None:
+            _known = WeakValueDictionary()
+        run: Run | None = _known.get(token)
         if run is None:
             run = _known[token] = Run(token)
-            _recent.append(run)
+            _recent[:] = [*_recent[1 - RECENT_MAX :], run]
+    if is_first:
+        _of_process.run, _of_process.starts = None, ()
+        with Harmless("the calls of this process may not be protected"):
+            for prepare in (*at_first_message, load("changes").watch):
+                prepare()
     if rerun == "1":
         run.rerun = True
     return run

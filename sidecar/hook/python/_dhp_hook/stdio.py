@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from . import background, fresh, proxy, runs
+from . import fresh, proxy, runs, variables
 from .patching import wrap
 
 TYPE_CHECKING = False
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from .patching import Function
 
-_PYTHON = os.environ.get("DHP_RELAY_PYTHON", "")
+_PYTHON = variables.HOOK["DHP_RELAY_PYTHON"]
 _RELAY = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)))), "relay.py")
 _TAG = "dhp-sidecar/run"
 _TAGGED = ("tools/call", "resources/read", "prompts/get")
@@ -90,6 +90,6 @@ class _Tagging:
         request, run = getattr(message, "root", message), runs.current()  # mcp 1 wraps it
         if run is not None and getattr(request, "method", "") in _TAGGED and isinstance(request.params, dict):
             values = fresh.header(run, "", json.dumps(request.params, default=str).encode())
-            meta = {**(request.params.get("_meta") or {}), _TAG: [background.token_of(run), values]}
+            meta = {**(request.params.get("_meta") or {}), _TAG: [runs.token_of(run), values]}
             request.params = {**request.params, "_meta": meta}
         await self._stream.send(item)

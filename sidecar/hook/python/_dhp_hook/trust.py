@@ -3,79 +3,153 @@
 from __future__ import annotations
 
 import os
+import sys
 
-from .patching import wrap
+from .patching import Harmless, load, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from typing import Any
 
     from .patching import Function
 
-USUAL, NONE = "", "none"
-_OPAQUE = "\0"
-_VARIABLES = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "AWS_CA_BUNDLE", "HTTPLIB2_CA_CERTS")
-BUNDLES = {os.environ[name] for name in _VARIABLES if os.environ.get(name)}
-"""The files that the sidecar has put in the environment."""
-_stat = os.stat
+    Source = bytes | str | None
+    """The content of a file of CAs, the path of a directory of them, or None for any other kind."""
+
+TEXTS_MAX = 64
+_CRL_CHECK, _STRICT, _PARTIAL_CHAIN = 0x4, 0x20, 0x80000
+_TLS_1_3 = 772
+
+_files: dict[tuple[object, ...], bytes] = {}
+_texts: dict[bytes, tuple[str, bytes]] = {}
+"""By a file's content: the digest of its certificates, and those."""
+_stat, _open = os.stat, open
 
 
 def patch_ssl(module: Any) -> None:
     """Notes on each context what it has loaded, which a context does not reveal afterwards."""
     kind = module.SSLContext  # truststore may replace the module's attribute
 
-    def note(context: Any, *sources: str) -> None:
-        context._dhp_sources = {*getattr(context, "_dhp_sources", ()), *sources}
+    def note(context: Any, find: Function, *args: Any) -> None:
+        found: Iterable[Source] = [None]
+        with Harmless("calls with their own CAs may not be protected"):
+            found = find(*args)
+        context._dhp_sources = (*getattr(context, "_dhp_sources", ()), *found)
 
     @wrap(kind, "load_cert_chain")
-    def load_cert_chain(original: Function, context: Any, *args: Any, **kwargs: Any) -> None:
+    def load_cert_chain(original: Function, context: Any, /, *args: Any, **kwargs: Any) -> None:
         original(context, *args, **kwargs)
         context._dhp_identity = True
 
     @wrap(kind, "set_default_verify_paths")
-    def set_default_verify_paths(original: Function, context: Any) -> None:
+    def set_default_verify_paths(original: Function, context: Any, /) -> None:
         original(context)
-        note(context, USUAL)
+        note(context, _default_sources)
 
     @wrap(kind, "load_verify_locations")
-    def load(original: Function, context: Any, cafile: Any = None, capath: Any = None, cadata: Any = None) -> None:
-        original(context, cafile, capath, cadata)
-        system = module._ssl.get_default_verify_paths()[1::2]
-        note(context, *(USUAL if each in system else each for each in sources(cafile, capath, cadata)))
+    def load_verify_locations(original: Function, context: Any, /, *args: Any, **kwargs: Any) -> None:
+        original(context, *args, **kwargs)
+        note(context, lambda: _sources(*args, **kwargs))
 
 
-def sources(cafile: Any, capath: Any, cadata: Any) -> list[str]:
-    """Returns the sources of CAs that these arguments name."""
-    paths = [os.fsdecode(each) for each in (cafile, capath) if each]
-    return [USUAL if each in BUNDLES else os.path.abspath(each) for each in paths] + [_OPAQUE] * bool(cadata)
+def _default_sources() -> list[Source]:
+    paths = sys.modules["ssl"].get_default_verify_paths()
+    return _sources(paths.cafile, paths.capath)
 
 
-def of_context(context: Any, more: list[str] | None = None, *, checks_name: bool = False) -> str | None:
-    """Returns the value of ``DHP-Trust``, or None if the client must speak TLS itself.
+def _sources(cafile: Any = None, capath: Any = None, cadata: Any = None) -> list[Source]:
+    found: list[Source] = [_content(cafile)] if cafile else []
+    if capath:
+        found.append(os.path.abspath(os.fsdecode(capath)))
+    if cadata:
+        found.append(cadata.encode() if isinstance(cadata, str) else None)
+    return found
+
+
+def _content(path: Any) -> bytes | None:
+    """Reads a file now, since it may be temporary."""
+    try:
+        status = _stat(path)
+        key = (status.st_dev, status.st_ino, status.st_ctime_ns, status.st_size)
+        # A small file may be rewritten within one tick of the file system's clock.
+        if status.st_mode & 0o170000 == 0o100000 and (key not in _files or status.st_size < 32_000):
+            with _open(path, "rb") as file:
+                _remember(_files, key, file.read())
+    except OSError:
+        return None
+    return _files.get(key)
+
+
+def _remember(table: dict[Any, Any], key: object, value: object) -> None:
+    if len(table) >= TEXTS_MAX:
+        table.clear()
+    table[key] = value
+
+
+def _certificates(content: bytes) -> tuple[str, bytes]:
+    """Returns a file's certificates with their digest. The file may hold a private key too."""
+    if (found := _texts.get(content)) is None:
+        import re
+        from hashlib import sha256
+
+        text = b"\n".join(re.findall(load("proxy").CERTIFICATE, content)) + b"\n"
+        _remember(_texts, content, found := (sha256(text).hexdigest(), text))
+    return found
+
+
+def upload(tls: dict[str, Any] | None) -> None:
+    """Sends the proxy the certificates that a description names by their digests. It blocks."""
+    for digest, text in [*_texts.values()]:
+        if tls is not None and digest in tls["digests"]:
+            load("proxy").ask("/.dhp/cas", body=text)
+
+
+def of_context(context: Any, more: Iterable[Source] = ()) -> dict[str, Any] | None:
+    """Returns the ``tls`` member of ``DHP-Connect``, or None if the client must speak TLS itself.
 
     Args:
-        context: the client's ``SSLContext``, or None for the default.
+        context: the client's ``SSLContext``.
         more: the sources that the client loads into it when it connects.
-        checks_name: the client compares the host's name itself.
     """
-    found = set(more or ())
-    if context is not None:
-        if type(context).__module__.endswith("truststore._api"):
-            context = context._ctx
-            found.add(USUAL)
-        if type(context).__module__ != "ssl" or getattr(context, "_dhp_identity", False):
-            return None
-        if not context.verify_mode:
-            return NONE
-        if not (context.check_hostname or checks_name):
-            return None
-        found.update(getattr(context, "_dhp_sources", ()))
-    if USUAL in found:
-        found = {each for each in found if not each.endswith("/certifi/cacert.pem")}
-    if len(found) > 1 or _OPAQUE in found:
+    sources, uses_system = [*more], False
+    if type(context).__module__.endswith("truststore._api"):
+        context, defaults = context._ctx, _default_sources()
+        sources, uses_system = [*sources, *defaults], sys.platform != "linux" or not defaults
+    if type(context).__module__ != "ssl" or getattr(context, "_dhp_identity", False):
         return None
-    path = found.pop() if found else USUAL
-    try:
-        return path if not path or (path.isascii() and path.isprintable() and _stat(path)) else None
-    except OSError:  # a temporary file
+    sources = [*dict.fromkeys([*sources, *getattr(context, "_dhp_sources", ())])]
+    if None in sources or context.verify_flags & _CRL_CHECK:
         return None
+    return {
+        "verify": bool(context.verify_mode),
+        "files": [each for each in sources if isinstance(each, str)],
+        "digests": [_certificates(each)[0] for each in sources if isinstance(each, bytes)],
+        "system": uses_system,
+        "check_name": context.check_hostname,
+        "common_name": context.hostname_checks_common_name,
+        "partial_chain": bool(context.verify_flags & _PARTIAL_CHAIN),
+        "strict": bool(context.verify_flags & _STRICT),
+        "minimum_version": _TLS_1_3 if context.minimum_version == _TLS_1_3 else 0,
+    }
+
+
+def of_urllib3(connection: Any, module: Any, host: str) -> dict[str, Any] | None:
+    """Like ``of_context``, for urllib3, which completes its context when it connects."""
+    settings = vars(connection).get
+    has_other_name = any(
+        settings(each) not in (None, False, host) for each in ("server_hostname", "assert_hostname")
+    )
+    if settings("cert_file") or settings("assert_fingerprint") or has_other_name:
+        return None
+    context = settings("ssl_context")
+    sources = _sources(settings("ca_certs"), settings("ca_cert_dir"), settings("ca_cert_data"))
+    if context is None:
+        minimum = (
+            {"ssl_minimum_version": settings("ssl_minimum_version")} if settings("ssl_minimum_version") else {}
+        )
+        context, sources = module.create_urllib3_context(**minimum), sources or _default_sources()
+    if (found := of_context(context, sources)) is not None:
+        found["verify"] = bool(module.resolve_cert_reqs(settings("cert_reqs")))
+        found["check_name"] = settings("assert_hostname") is not False
+    return found

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from contextlib import nullcontext
 
-from . import background, processes, queues, runs
-from .patching import wrap
+from . import background, processes, runs
+from .patching import Harmless, load, without_own_frames, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,8 +20,12 @@ def _bound(function: Function, start: background.Start | None = None) -> Functio
     run, starts = runs.current(), background.starts_with(start)
 
     def call(*args: Any, **kwargs: Any) -> Any:
-        with runs.using(run, starts), start.in_this_thread() if start else nullcontext():
-            return function(*args, **kwargs)
+        try:
+            with runs.using(run, starts), start.in_this_thread() if start else nullcontext():
+                return function(*args, **kwargs)
+        except BaseException as error:
+            without_own_frames(error)
+            raise
 
     return call
 
@@ -29,25 +33,29 @@ def _bound(function: Function, start: background.Start | None = None) -> Functio
 def patch_threading(module: Any) -> None:
     """A thread works for the run that started it."""
 
+    def bind(thread: Any) -> None:
+        def begin() -> Any:
+            del thread.run
+            return thread.run()
+
+        members = vars(thread)
+        inputs = [value for name, value in members.items() if not name.startswith("_")]
+        args, kwargs, target = map(members.get, ("_args", "_kwargs", "_target"))
+        inputs += args if isinstance(args, (tuple, list)) else ()  # a generator must not be used up
+        inputs += kwargs.values() if isinstance(kwargs, dict) else ()
+        start = background.start_of_call(type(thread).run if target is None else target, inputs)
+        if start is not None and isinstance(thread, module.Timer):
+            with runs.using(runs.current(), background.starts_with(background.Start())):
+                thread.run = _bound(begin)
+        else:
+            thread.run = _bound(begin, start)
+
     @wrap(module.Thread, "start")
     def start(original: Function, thread: Any) -> Any:
-        if runs.current() is not None and thread.ident is None and "run" not in vars(thread):
-
-            def begin() -> Any:
-                del thread.run
-                return thread.run()
-
-            members = vars(thread)
-            inputs = [value for name, value in members.items() if not name.startswith("_")]
-            args, kwargs, target = map(members.get, ("_args", "_kwargs", "_target"))
-            inputs += args if isinstance(args, (tuple, list)) else ()  # a generator must not be used up
-            inputs += kwargs.values() if isinstance(kwargs, dict) else ()
-            start = background.start_of_call(type(thread).run if target is None else target, inputs)
-            if start is not None and isinstance(thread, module.Timer):
-                with runs.using(runs.current(), background.starts_with(background.Start())):
-                    thread.run = _bound(begin)
-            else:
-                thread.run = _bound(begin, start)
+        if runs.current() is not None:
+            with Harmless("the calls of a thread may not be protected"):
+                if thread.ident is None and "run" not in vars(thread):
+                    bind(thread)
         return original(thread)
 
 
@@ -58,7 +66,7 @@ def patch_thread_executor(module: Any) -> None:
     def submit(original: Function, pool: Any, function: Function, /, *args: Any, **kwargs: Any) -> Any:
         if type(pool).__name__ != "InterpreterPoolExecutor":  # that pool pickles its jobs
             start = background.start_of_call(function, [*args, *kwargs.values()]) if runs.current() else None
-            function = _bound(queues.on_behalf(function), start)
+            function = _bound(load("queues").on_behalf(function), start)
         with runs.using(None):
             return original(pool, function, *args, **kwargs)
 

@@ -1,0 +1,75 @@
+"""The headers that tell the proxy a call's run and fresh values, and two small patches for particular clients."""
+
+from __future__ import annotations
+
+import os
+
+from . import runs, variables
+from .patching import Harmless, load, wrap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from typing import Any
+
+    from .patching import Function
+
+BODY_BYTES_MAX = 16 << 20
+
+
+def added_headers(target: str, body: Any, supplied: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Returns the headers to add to a call that goes to the proxy."""
+    added = {}
+    if (run := runs.of_call()) is not None:
+        with Harmless("a call may not be recognized in a re-run"):
+            headers = {name.lower(): value for name, value in supplied}
+            if "dhp-run" not in headers:
+                added["DHP-Run"] = run.token + "?"  # in case the next line fails
+                added["DHP-Run"] = runs.token_of(run)
+            # A token that the agent sets wins.
+            if headers.get("dhp-run", run.token) == run.token and "dhp-fresh" not in headers:  # noqa: SIM102
+                if value := load("fresh").header(run, target, _content(body), str(headers)):
+                    added["DHP-Fresh"] = value
+    return added
+
+
+def _content(body: Any) -> bytes:
+    """Returns as much of a body as can be read without consuming it."""
+    if isinstance(body, (bytes, bytearray, memoryview)):
+        return bytes(body[:BODY_BYTES_MAX])
+    if isinstance(body, str):
+        return body.encode(errors="replace")
+    if isinstance(body, (list, tuple)):
+        return b"\0".join(map(_content, body))
+    if type(body).__name__ in ("BytesIO", "StringIO"):
+        return _content(body.getvalue())
+    if type(body).__module__.startswith(("httpx", "httpcore", "aiohttp.")):
+        names = ("_stream", "_content", "_value", "_parts", "fields", "value", "filename", "file")
+        return _content([getattr(body, name) for name in names if hasattr(body, name)])
+    return b""
+
+
+def patch_curl_cffi(module: Any) -> None:
+    """Its libcurl finds the proxy in the real environment, but it looks for CAs in ``os.environ``."""
+
+    @wrap(module.Curl, "setopt")
+    def setopt(original: Function, curl: Any, option: Any, value: Any) -> Any:
+        if option == module.CurlOpt.CAINFO:
+            named = [each for each in variables.native if os.environ.get(each) == value]
+            default = ["REQUESTS_CA_BUNDLE"] * (value == module.DEFAULT_CACERT)
+            value = variables.native.get(next(iter(named + default), ""), value)
+        return original(curl, option, value)
+
+
+def patch_google_genai(module: Any) -> None:
+    """Makes a client for which a variable selects Vertex take Vertex's address. It would take Gemini's."""
+
+    @wrap(module.Client, "__init__")
+    def _(original: Function, self: Any, *args: Any, **kwargs: Any) -> None:
+        env = os.environ.get
+        selects_vertex = env("GOOGLE_GENAI_USE_ENTERPRISE", env("GOOGLE_GENAI_USE_VERTEXAI", "")).lower()
+        is_open = kwargs.get("vertexai") is None and kwargs.get("enterprise") is None
+        has_own_address = env("GOOGLE_GEMINI_BASE_URL", "") not in ("", env("DHP_PROXY_GEMINI"))
+        if selects_vertex in ("true", "1") and is_open and not has_own_address:
+            kwargs["vertexai"] = True
+        original(self, *args, **kwargs)

@@ -1,0 +1,112 @@
+"""Covers aiohttp's client where its connections open and write. Its request objects stay as they are."""
+
+from __future__ import annotations
+
+import socket
+
+from . import connections, proxy, trust
+from .connections import HEAD_END, Server
+from .patching import Harmless, load, wrap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from .patching import Function
+
+_CONNECTING = ("_create_direct_connection", "_create_proxy_connection", "_wrap_create_connection", "_resolve_host")
+_harmless = Harmless("calls of aiohttp may not be protected")
+
+
+def patch_connector(module: Any) -> None:
+    """Covers ``aiohttp.connector``."""
+    import asyncio
+
+    @wrap(module.TCPConnector, "_create_connection")
+    async def create(original: Function, connector: Any, req: Any, traces: Any, timeout: Any) -> Any:
+        server, loop = None, connector._loop
+        with _harmless:
+            server = _server(connector, req, timeout)
+        if server is None:
+            return await original(connector, req, traces, timeout)
+
+        async def exchange(request: bytes) -> tuple[socket.socket, bytes]:
+            link, head = socket.socket(), b""
+            try:
+                link.setblocking(False)
+                await loop.sock_connect(link, (proxy.HOST, proxy.PORT))
+                await loop.sock_sendall(link, request)
+                while HEAD_END not in head and (more := await loop.sock_recv(link, 4096)):
+                    head += more
+            except BaseException:
+                link.close()
+                raise
+            return link, head
+
+        try:
+            link, is_recorded = await connections.connect(
+                server, exchange, lambda each: each.close(), lambda: original(connector, req, traces, timeout)
+            )
+        except connections.TimedOut:
+            raise asyncio.TimeoutError from None
+        except OSError as error:
+            if isinstance(error, asyncio.TimeoutError) or type(error).__module__.startswith("aiohttp"):
+                raise
+            raise module.ClientConnectorError(req.connection_key, error) from error
+        if is_recorded:
+            _, link = await loop.create_connection(connector._factory, sock=link)
+            link._dhp_recorded = True
+        return link
+
+    @wrap(module.BaseConnector, "connect")
+    async def connect(original: Function, connector: Any, req: Any, *args: Any, **kwargs: Any) -> Any:
+        connection = await original(connector, req, *args, **kwargs)
+        with _harmless:
+            if getattr(connection.protocol, "_dhp_recorded", False) is True or _is_route(req):
+                headers = [(str(name), str(value)) for name, value in req.headers.items()]
+                connection.protocol._dhp_added = load("calls").added_headers(
+                    req.url.raw_path_qs, req.body, headers
+                )
+        return connection
+
+
+def patch_writer(module: Any) -> None:
+    """Covers ``aiohttp.http_writer``."""
+
+    @wrap(module.StreamWriter, "write_headers")
+    async def write_headers(original: Function, writer: Any, status_line: str, headers: Any) -> Any:
+        if added := getattr(writer._protocol, "__dict__", {}).pop("_dhp_added", None):
+            headers = headers.copy()
+            headers.update(added)
+        return await original(writer, status_line, headers)
+
+
+def _is_route(request: Any) -> bool:
+    """Whether a request is sent to the proxy's own address."""
+    url = request.proxy if request.proxy is not None and not request.is_ssl() else request.url
+    return proxy.is_at(url.raw_host, url.port)
+
+
+def _server(connector: Any, request: Any, timeout: Any) -> Server | None:
+    """Returns the server that a request needs a connection to, or None if the proxy has nothing to do with it."""
+    host, port, via = request.url.raw_host, request.url.port, request.proxy
+    if _is_route(request) or not connections.is_for_proxy(host, port, via and (via.raw_host, via.port)):
+        return None
+    server = Server(host, port, timeout.sock_connect or None)
+    if request.is_ssl():
+        is_pinned = connector._get_fingerprint(request) or getattr(request, "server_hostname", None)
+        server.verify_as(None if is_pinned else trust.of_context(connector._get_ssl_context(request)))
+    if via is not None:
+        headers = [*(request.proxy_headers or {}).items()]
+        if auth := getattr(request, "proxy_auth", None):
+            headers.append(("Proxy-Authorization", auth.encode()))
+        elif via.user:
+            headers.append(("Proxy-Authorization", proxy.basic(f"{via.user}:{via.password or ''}")))
+        server.reach_through(via.scheme, via.raw_host, via.port, headers)
+    parts = [getattr(connector, name) for name in _CONNECTING] + [type(connector._resolver)]
+    if getattr(connector, "_local_addr_infos", None) or not all(
+        str(getattr(each, "__module__", "")).startswith("aiohttp.") for each in parts
+    ):
+        server.obstacle = connections.OWN_CONNECTION
+    server.note_upgrade(request.headers)
+    return server

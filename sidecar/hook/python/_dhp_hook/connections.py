@@ -1,0 +1,216 @@
+"""Opens a client's connection through the proxy, which connects to the server with the client's own settings.
+
+If the proxy cannot connect, the client tries itself, and so raises the error that it raises alone. The functions
+are coroutines, so that blocking and asynchronous clients share them.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+
+from . import proxy, runs, trust
+from .patching import log_once
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable
+    from typing import Any
+
+    Exchange = Callable[[bytes], Awaitable[tuple[Any, bytes]]]
+    """Connects to the proxy, sends a request, and returns the connection with the head of the answer."""
+
+OWN_TLS, OWN_PROXY, OWN_CONNECTION = "TLS settings", "kind of proxy", "way to connect"
+DIRECT, FAILED = "direct", "failed"
+HEAD_END = b"\r\n\r\n"
+WAIT_S = 60.0
+"""The limit for the proxy's own work. The client's time limit counts only for the connection to the server."""
+
+_SOCKETS = ("socket", "gevent.", "eventlet.")
+
+
+class TimedOut(Exception):
+    """The server has not accepted the connection within the client's time limit."""
+
+
+class Server:
+    """A server that a client is about to connect to.
+
+    Attributes:
+        tls: how the client verifies it (``trust.of_context``), or None for plain HTTP.
+        via: the URL of the client's own proxy, or "".
+        via_headers: those that the client sends to that proxy.
+        obstacle: what the client has that keeps the proxy from connecting for it, or "".
+    """
+
+    def __init__(self, host: str, port: int, timeout: Any = None) -> None:
+        self.host, self.port = host.strip("[]"), port
+        self.timeout = float(timeout) if type(timeout) in (int, float) and 0 <= timeout < 1e9 else None
+        self.tls: dict[str, Any] | None = None
+        self.via, self.obstacle = "", "" if _has_real_sockets() else OWN_CONNECTION
+        self.via_headers: list[tuple[str, str]] = []
+
+    def verify_as(self, tls: dict[str, Any] | None) -> None:
+        """Makes it an HTTPS server. With None, the client must speak TLS itself."""
+        self.tls, self.obstacle = tls, self.obstacle or ("" if tls is not None else OWN_TLS)
+
+    def reach_through(self, scheme: str, host: str, port: int, headers: Iterable[tuple[Any, Any]]) -> None:
+        """Sets the client's own proxy."""
+        if scheme not in ("http", "https"):
+            self.obstacle = OWN_PROXY
+        elif not proxy.is_at(host, port):
+            self.via = proxy.origin(scheme, host, port)
+            self.via_headers = [(text(name), text(value)) for name, value in headers]
+
+    def note_upgrade(self, names: Iterable[Any]) -> None:
+        """Leaves the connection to the client if the headers of its first request ask for another protocol."""
+        if any(text(each).lower() == "upgrade" for each in names):
+            self.obstacle = "protocol, such as WebSocket"
+
+    def wait_s(self) -> float | None:
+        """Returns how long to wait for the proxy's answer."""
+        return None if self.timeout is None else self.timeout + WAIT_S
+
+    def request(self) -> bytes:
+        """Returns the request that asks the proxy to connect."""
+        run = runs.current()
+        settings = {"tls": self.tls, "timeout": self.timeout, "run": run.token if run else ""}
+        if self.via:
+            settings["proxy"] = {"url": self.via, "headers": self.via_headers}
+        name = self.host if self.host.isascii() else self.host.encode("idna").decode()
+        address = f"[{name}]:{self.port}" if ":" in name else f"{name}:{self.port}"
+        return (
+            f"CONNECT {address} HTTP/1.1\r\nHost: {address}\r\nProxy-Authorization: {proxy.AUTHORIZATION}\r\n"
+            f"DHP-Connect: {proxy.encoded(settings)}\r\n\r\n"
+        ).encode()
+
+
+def text(value: Any) -> str:
+    """Returns the name or the value of a header as text."""
+    return value.decode("latin-1") if isinstance(value, bytes) else str(value)
+
+
+def is_for_proxy(host: str, port: int, via: tuple[str, int] | None = None) -> bool:
+    """Whether a connection to a server is to go through the proxy. A test's own server is reached directly.
+
+    Args:
+        host: the server's.
+        port: the server's.
+        via: the address of the client's own proxy.
+    """
+    return proxy.records(host, port) and not (runs.IS_COMMAND and _is_own_server(*via or (host, port)))
+
+
+def _is_own_server(host: str, port: int) -> bool:
+    """Whether this process listens at an address. The sidecar knows about the command's other processes."""
+    if host.strip("[]") not in ("localhost", "127.0.0.1", "::1", "0.0.0.0", ""):  # noqa: S104
+        return False
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        try:
+            if os.fstat(descriptor).st_mode & 0o170000 != 0o140000:
+                continue
+            # With these arguments, Python leaves the socket's blocking mode alone.
+            found = proxy.Socket(
+                socket.AF_INET, socket.SOCK_STREAM | getattr(socket, "SOCK_NONBLOCK", 0), 0, descriptor
+            )
+        except OSError:
+            continue
+        try:
+            if found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and found.getsockname()[1:2] == (port,):
+                return True
+        except OSError:
+            pass
+        finally:
+            found.detach()
+    return False
+
+
+def _has_real_sockets() -> bool:
+    """Whether no mock, guard or SOCKS library has replaced the way in which Python connects."""
+    used = (socket.socket, socket.socket.connect, socket.create_connection, socket.getaddrinfo)
+    return all(str(getattr(each, "__module__", "socket")).lstrip("_").startswith(_SOCKETS) for each in used)
+
+
+def allow_direct(server: Server, reason: str = "") -> None:
+    """Reports that a client connects to a recorded server by itself.
+
+    Raises:
+        ConnectionRefusedError: no call may leave.
+    """
+    if proxy.OFFLINE:
+        log_once(refusal := f"a call to {server.host} was refused, because no call leaves a test")
+        raise ConnectionRefusedError(refusal)
+    reason = reason or f"the client has its own {server.obstacle}"
+    log_once(f"calls to {server.host} are not protected, because {reason}; a re-run makes them again")
+
+
+async def ask(server: Server, exchange: Exchange, close: Callable[[Any], Any]) -> Any:
+    """Returns a connection to the proxy that leads to the server, or ``DIRECT``, or ``FAILED``.
+
+    Raises:
+        TimedOut: the server has not answered.
+        OSError: the client may not connect.
+    """
+    if server.obstacle:
+        allow_direct(server)
+        return DIRECT
+    status = b""
+    for is_last in (False, True):
+        connection, head = await exchange(server.request())
+        status = head[9:12]
+        if status == b"200" and b"\r\ndhp-connected:" in head.lower():
+            return connection
+        await result_of(close(connection))
+        if status != b"428" or is_last:
+            break
+        trust.upload(server.tls)
+    if status == b"504":
+        raise TimedOut
+    if status in (b"400", b"502") and not proxy.OFFLINE:  # the first is for a host's name that it cannot parse
+        return FAILED
+    if status == b"421":
+        return DIRECT
+    raise ConnectionRefusedError(f"dhp-sidecar cannot connect to {server.host}: {text(status) or 'no answer'}")
+
+
+async def connect(
+    server: Server, exchange: Exchange, close: Callable[[Any], Any], connect_alone: Callable[[], Any]
+) -> tuple[Any, bool]:
+    """Returns a connection, and whether it leads through the proxy. It raises as ``ask`` and the client do.
+
+    Args:
+        server: where it shall lead.
+        exchange: see ``Exchange``.
+        close: closes a connection of either kind.
+        connect_alone: makes the client's own connection.
+    """
+    answer = await ask(server, exchange, close)
+    if answer is FAILED:
+        await result_of(close(await result_of(connect_alone())))  # the server may have started just now
+        answer = await ask(server, exchange, close)
+    if answer is not FAILED and answer is not DIRECT:
+        return answer, True
+    own = await result_of(connect_alone())
+    if answer is FAILED:
+        note_unreachable(server)
+    return own, False
+
+
+def note_unreachable(server: Server) -> None:
+    """Reports that the client has reached a server that the proxy could not."""
+    allow_direct(server, "the sidecar cannot connect to it as the client does")
+
+
+async def result_of(value: Any) -> Any:
+    """Returns the result of a call that may be a coroutine's."""
+    return await value if type(value) is sys.modules["types"].CoroutineType else value
+
+
+def run(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    """Runs a coroutine whose calls all block."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return end.value
+    raise AssertionError("a blocking client has waited for an event loop")
