@@ -280,7 +280,7 @@ class Sidecar:
         self.dequeuer = Dequeuer(
             env, lease, peers, link, store, self.backlog, survivors, self.supervisor.take_queued
         )
-        self.hang_watch = AgentWatchdog(env, link, self.ownership.owners)
+        self.hang_watch = AgentWatchdog(env, agent, self.ownership.owners)
 
     def _wire_requests(self) -> None:
         """Creates the parts that serve clients' requests."""

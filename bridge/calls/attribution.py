@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from enum import Enum, auto
 from hashlib import sha256
 from typing import Any, Final, TypeVar
 
+from bridge.calls.apis import MODELS, Api
+from bridge.calls.keys import Call
 from bridge.jsontext import object_at
 
 Run = TypeVar("Run")
@@ -39,6 +42,23 @@ def token_in(headers: Mapping[str, str]) -> tuple[str, bool]:
     """Returns the token in a call's ``DHP-Run`` header, and whether a final ``?`` says that it may be stale."""
     value = headers.get(RUN_HEADER, "").strip().lower()
     return value.removesuffix("?"), value.endswith("?")
+
+
+class Sign(Enum):
+    """The evidence that a call gives about a run that sends no events."""
+
+    NONE = auto()
+    LIFE = auto()  # its agent does not hang
+    PROGRESS = auto()  # nor is the run stuck
+
+
+def sign_of_work(call: Call, headers: Mapping[str, str]) -> Sign:
+    """Returns the evidence in a call. One without a token may be that of a background thread."""
+    token, is_doubtful = token_in(headers)
+    is_own = bool(token) and not is_doubtful
+    if call.api in MODELS or call.api is Api.MCP_CALL or (is_own and call.effect):
+        return Sign.PROGRESS
+    return Sign.LIFE if is_own or call.effect else Sign.NONE
 
 
 def is_run_token(text: str) -> bool:

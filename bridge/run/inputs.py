@@ -74,7 +74,9 @@ class Stalled(Input):
 
 @dataclass(frozen=True, slots=True)
 class AgentHung(Input):
-    """The agent has answered no probe for ``agent.hang_limit_s``."""
+    """The agent has shown no sign of life for ``agent.hang_limit_s``; ``again`` during this task."""
+
+    again: bool = False
 
 
 @dataclass(frozen=True, slots=True)

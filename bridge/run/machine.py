@@ -95,7 +95,9 @@ TABLE: Final = (
     _row("IDLE SUSPENDED", on.Recover, to.recover, "STARTING REVIEW ENDING RELEASING DONE -RESTORING"),
     _row("REVIEW", on.Recover, to.recover_review),
     _row("PREPARING", on.Prepared, to.prepared, "COMMITTING QUEUED AWAITING_AGENT"),
-    _row("AWAITING_AGENT", on.AgentChecked, to.agent_checked, "COMMITTING QUEUED HOLDING AGENT_LOST DONE"),
+    _row(
+        "AWAITING_AGENT", on.AgentChecked, to.agent_checked, "COMMITTING QUEUED HOLDING AGENT_LOST RELEASING DONE"
+    ),
     _row("QUEUED", on.SlotGranted, to.slot_granted, "COMMITTING"),
     _row("COMMITTING", on.Committed, to.committed, "RESTORING STREAMING REATTACHING REVIEW"),
     _row("RESTORING", on.Restored, to.restored, "STREAMING"),

@@ -324,5 +324,9 @@ class Facts(Protocol):
         """How long a request waits for an unreachable agent."""
 
     @property
+    def may_await_restart(self) -> bool:
+        """Whether this sidecar restarts its agent itself, and the task can wait in the queue until then."""
+
+    @property
     def draining(self) -> bool:
         """Whether this sidecar is shutting down."""

@@ -48,6 +48,11 @@ UNREAD_RESULT = {
     "agent.streams_everything.",
 }
 NO_PROGRESS = {"reason": "no_progress", "detail": "The run is alive but makes no progress."}
+HUNG_AGAIN = {
+    "reason": "no_progress",
+    "detail": "The agent has stopped answering in two runs of this task. If it only blocks in a long step, raise "
+    "agent.hang_limit_s before the task runs again.",
+}
 UNPROVEN_END = {
     "reason": "unproven_end",
     "detail": "Two runs closed their streams at the same point without a terminal status, and the sidecar cannot "
@@ -143,11 +148,13 @@ def _await_agent(run: Run, facts: Facts) -> Step:
 
 
 def agent_checked(run: Run, reply: on.AgentChecked, facts: Facts) -> Step:
-    """Sends the request, leaves it to a sidecar that has an agent, or tells the client that there is none."""
+    """Sends the request, leaves it to another sidecar, queues it for a restart, or refuses it."""
     assert run.request is not None
     if run.end is not None:  # a first message has found the agent unreachable
         if reply.others_ready or (facts.was_queued and not reply.ready):
             return _unreachable(run)
+        if not reply.ready and facts.may_await_restart:
+            return _unreachable(run) if run.broken else _enqueue(run, do.Enqueue())
         if not reply.ready:
             return _leave(run, RunPhase.DONE, do.Expire("unreachable"))
     elif not reply.ready:
@@ -656,9 +663,9 @@ def agent_exited(run: Run, _: on.Slept, facts: Facts) -> Step:
     return _give_up(run, ToOrphan("drain" if facts.draining else "agent_gone"))
 
 
-def agent_hung(run: Run, _: on.AgentHung, __: Facts) -> Step:
-    """Orphans the task."""
-    return _give_up(run, ToOrphan("agent_hangs", alive=True))
+def agent_hung(run: Run, command: on.AgentHung, _: Facts) -> Step:
+    """Orphans the task. The second time it asks for a review, because the run may only be slow."""
+    return _give_up(run, ToReview(HUNG_AGAIN) if command.again else ToOrphan("agent_hangs", alive=True))
 
 
 def stalled(run: Run, _: on.Stalled, facts: Facts) -> Step:
@@ -710,7 +717,7 @@ def _exit(run: Run, facts: Facts) -> Step:
         return _suspend(run) if suspended and not exit_.planned else _orphan(run, exit_, facts)
     if not isinstance(exit_, ToReview):
         return _rerun(run, Request(RequestKind.RESUME), facts)
-    if exit_.body is NO_PROGRESS and suspended:
+    if exit_.body in (NO_PROGRESS, HUNG_AGAIN) and suspended:
         return _suspend(run)
     if exit_.body is not None:
         return _leave(run, RunPhase.REVIEW, do.Review(exit_.body), alive=True)

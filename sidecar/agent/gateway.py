@@ -130,6 +130,10 @@ class GroupLink:
         """Returns ``Probe.REFUSED``, since a gateway has no agent."""
         return Probe.REFUSED
 
+    async def runs_command(self, max_age_s: float) -> bool:  # noqa: ARG002
+        """Returns False: a gateway has no agent."""
+        return False
+
     def hung(self) -> None:
         """Does nothing: a gateway has no agent that could hang."""
 

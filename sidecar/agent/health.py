@@ -60,6 +60,7 @@ class AgentMonitor:
         self._view: CardView | None = None
         self._last_logged = ""
         self._unreached = False
+        self._read_at = float("-inf")  # when the last successful read of the card began
         self._on_change = on_change
         self._recheck = asyncio.Event()
         self._read_lock = asyncio.Lock()
@@ -99,6 +100,7 @@ class AgentMonitor:
     async def refresh(self) -> bool:
         """Reads the card now and returns ``ready``."""
         async with self._read_lock:
+            began = time.monotonic()
             try:
                 chosen = await self._choose(await self._search.find())
                 if self._unreached and not await self._is_reachable(chosen.view):
@@ -119,6 +121,7 @@ class AgentMonitor:
                 self.fault = fault
                 self._lose(str(fault), type(fault).__name__)
             else:
+                self._read_at = began
                 self._gain(chosen)
             return self.ready
 

@@ -29,7 +29,7 @@ from sidecar.agent.endpoint import TASK_NOT_FOUND
 from sidecar.agent.fallback import FallbackBinding
 from sidecar.agent.health import AgentMonitor
 from sidecar.agent.http_binding import HttpBinding
-from sidecar.agent.listeners import listening_processes, process_clock
+from sidecar.agent.listeners import has_young_child, listening_processes, process_clock
 from sidecar.agent.passthrough import ProxiedResponse, forward
 from sidecar.agent.poll import PendingCall, PollRun
 from sidecar.agent.responses import FAULTS, run_end_for_error
@@ -183,6 +183,7 @@ _NO_ROUTE = {405, 501}
 _INVALID_REQUEST = {-32700, -32600, -32602, -32005, -32008, -32009}
 _NOT_IMPLEMENTED = re.compile(r"(?i)not ?implemented")
 _NO_RECEIVERS = {TASK_NOT_FOUND, -32003, *_UNSUPPORTED_CODES}
+_MAY_FOLLOW_CRASH = {TASK_NOT_FOUND, -32603}
 _CARDS_MAX = 8
 _PAGES_MAX = 20
 
@@ -209,6 +210,7 @@ class HttpAgentLink(AgentMonitor):
         self._deadlines = AdaptiveTimeouts(settings.call_timeout_s)
         self._bindings: dict[CardView, Binding] = {}
         self._streams = StreamingSupport()
+        self._shows_tasks: bool | None = None  # whether a poll has ever found its task; None before the first
         self._grpc: Any = None  # the ``grpc_binding`` module, imported on first use
 
     @staticmethod
@@ -298,11 +300,19 @@ class HttpAgentLink(AgentMonitor):
 
     async def listeners(self, min_age_s: float = 0) -> frozenset[object]:
         """Returns the processes that listen at the agent's port; see ``ports.AgentLink``."""
+        born_before = process_clock() - min_age_s if min_age_s else None  # now: the thread may start late
+        return await asyncio.to_thread(listening_processes, self._served_at, born_before)
+
+    async def runs_command(self, max_age_s: float) -> bool:
+        """Returns whether the agent has started a command that still runs; see ``ports.AgentLink``."""
+        age_s = min(max_age_s, time.monotonic() - self._read_at)  # it has served its card beside an older one
+        return await asyncio.to_thread(has_young_child, self._served_at, process_clock() - age_s)
+
+    @property
+    def _served_at(self) -> str:
         address, view = self._http.address, self._view
         over_grpc = view is not None and view.interface.binding.upper() == "GRPC"
-        url = address.host_with_port_of(view.interface.url) if view and over_grpc else address.origin
-        born_before = process_clock() - min_age_s if min_age_s else None  # now: the thread may start late
-        return await asyncio.to_thread(listening_processes, url, born_before)
+        return address.host_with_port_of(view.interface.url) if view and over_grpc else address.origin
 
     async def receivers(self, agent_task: str, headers: Mapping[str, str], *, tenant: str = "") -> dict[str, Json]:
         """Returns the agent's own webhooks for a task, by id, without secrets. Raises the errors of ``get``."""
@@ -426,11 +436,29 @@ class HttpAgentLink(AgentMonitor):
 
     def _poll(self, view: CardView, first: PendingCall, headers: Mapping[str, str], tenant: str) -> PollRun:
         interval = (self._settings.poll_min_s, self._settings.poll_max_s)
+        began, refused_at, was_shown = time.monotonic(), self.refused_at, False
 
-        def get_task(task: str) -> PendingCall:
-            return self._call_with_timeout(view, "GetTask", _task_params(task, tenant), headers)
+        async def get_task(task: str) -> Json | RunEnd:
+            nonlocal was_shown
+            answer = await self._call_with_timeout(view, "GetTask", _task_params(task, tenant), headers)
+            if self.refused_at != refused_at:
+                return RunEnd(EndKind.BROKEN, "the agent was restarted between two polls")
+            if not isinstance(answer, RunEnd):
+                was_shown = self._shows_tasks = True
+                return answer
+            may_be_lost = (answer.error or {}).get("code") in _MAY_FOLLOW_CRASH and not answer.busy
+            if may_be_lost and (was_shown or await self._may_have_restarted(time.monotonic() - began)):
+                return RunEnd(EndKind.BROKEN, f"the agent no longer shows the task: {answer.detail}")
+            return answer
 
         return PollRun(first, get_task, interval, self.on_run_end)
+
+    async def _may_have_restarted(self, within_s: float) -> bool:
+        """Returns whether a restart may explain why a task's first poll fails. An agent may also keep no tasks."""
+        if await self.listeners():
+            return not await self.listeners(within_s)
+        shows_tasks, self._shows_tasks = self._shows_tasks, bool(self._shows_tasks)
+        return shows_tasks is not False  # a hidden agent that has never shown a task gets one more run
 
     async def call(self, method: str, params: Json, headers: Mapping[str, str] | None) -> Json | RunEnd:
         """Calls a unary operation that is safe to retry, and returns its result or its failure.

@@ -12,6 +12,9 @@ import psutil
 from sidecar.agent.address import split_address
 from sidecar.config.options import is_loopback
 
+_TICK_S = 0.01
+"""Linux rounds a process's start time down to this."""
+
 
 def runs_as_this_user(url: str) -> bool:
     """Returns whether a process of this process's user listens at a loopback URL's port."""
@@ -35,6 +38,21 @@ def listening_processes(url: str, born_before: float | None = None) -> frozenset
     if born_before is not None:
         return frozenset(each for each in islice(found, 1) if each.create_time() < born_before)
     return frozenset(found)
+
+
+def has_young_child(url: str, born_after: float) -> bool:
+    """Returns whether a listener at a loopback URL's port may be waiting for a command that it has started.
+
+    A stopped listener waits for nothing, and a child that listens at the port itself is a worker of the server.
+    """
+    listeners = listening_processes(url)
+    for listener in listeners:
+        with suppress(psutil.Error):
+            for child in () if listener.status() == psutil.STATUS_STOPPED else listener.children():
+                is_young = child.create_time() >= born_after - _TICK_S and child not in listeners
+                if is_young and child.status() != psutil.STATUS_ZOMBIE:
+                    return True
+    return False
 
 
 def _youngest_first(port: int) -> Iterator[psutil.Process]:

@@ -84,7 +84,7 @@ class AgentOptions:
         flag="--agent-protocol-version"
     )
     progress_limit_s: float = option(
-        1800, "a run goes to review if its agent answers probes but sends no event for this long", unit="s",
+        1800, "a run goes to review if it sends no event and calls no model or tool for this long", unit="s",
         at_least=1,
         less="slow but healthy runs are stopped", more="a stuck run is noticed later"
     )
@@ -104,14 +104,14 @@ class AgentOptions:
     )
     hang_limit_s: float = option(
         240,
-        "an agent that answers no probe and sends no event for this long is considered dead; a tool call can "
-        "block an agent for minutes", unit="s", at_least=0.1,
-        less="an agent that blocks in a long call is run twice", more="a stopped agent is replaced later"
+        "an agent that answers no probe, sends no event, and waits for no call or command for this long is "
+        "considered dead", unit="s", at_least=0.1,
+        less="an agent that blocks in a long step is run twice", more="a stopped agent is replaced later"
     )
     absent_timeout_s: float = option(
         4,
         "how long a request waits for an unreachable agent, or for a cluster that is still starting, before it "
-        "fails", unit="s", at_least=0.1,
+        "fails or, under run --, is queued", unit="s", at_least=0.1,
         less="clients notice a restart of the agent", more="clients with a 5 s limit give up first"
     )
     start_timeout_s: float = option(

@@ -133,6 +133,10 @@ class AgentLink(Protocol):
         """
         ...
 
+    async def runs_command(self, max_age_s: float) -> bool:
+        """Returns whether a process at the agent's port has a child that is at most this old; False if hidden."""
+        ...
+
     # ``tenant`` is the tenant in which the run began: a multi-tenant agent finds a task only there.
 
     async def subscribe(

@@ -12,13 +12,13 @@ import asyncio
 import logging
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from http import HTTPStatus
 from typing import NamedTuple
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, state_of
 from bridge.calls.apis import MODELS
-from bridge.calls.attribution import is_run_token, quoted_run, token_in, traces_of
+from bridge.calls.attribution import Sign, is_run_token, quoted_run, sign_of_work, token_in, traces_of
 from bridge.calls.keys import Call
 from bridge.errors import FormatNewer
 from bridge.journal import Kind
@@ -71,6 +71,22 @@ class Attribution:
         self._credentials, self._runs, self._traces = credentials, runs, traces
         self._searching = asyncio.Lock()
         self._searched = self._warned = False
+
+    @contextmanager
+    def at_work(
+        self, origin: Origin, call: Call, headers: Mapping[str, str], hung_up: asyncio.Event
+    ) -> Iterator[None]:
+        """Counts an open call as a sign of life or of progress (see ``sign_of_work``)."""
+        sign = sign_of_work(call, headers) if origin.runs else Sign.NONE
+        run = origin.runs[0] if origin.is_certain and sign is Sign.PROGRESS else None
+        with nullcontext() if sign is Sign.NONE else self._agent.activity.call(hung_up):
+            try:
+                if run is not None:
+                    run.waited_at = time.monotonic()
+                yield
+            finally:
+                if run is not None:
+                    run.waited_at = time.monotonic()
 
     async def origin_of(self, call: Call, headers: Mapping[str, str]) -> Origin:
         """Returns the runs that may have made a call.

@@ -23,7 +23,7 @@ from bridge.jsontext import parse, write
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, EntryReader, PushSender
 from sidecar.proxy.attributed import AttributedCall
-from sidecar.proxy.attribution import Attribution
+from sidecar.proxy.attribution import Attribution, Origin
 from sidecar.proxy.child_sidecars import RESUME_HEADER
 from sidecar.proxy.children import Children
 from sidecar.proxy.exchange import Exchanges
@@ -173,7 +173,12 @@ class JournalRecorder:
     async def _answer(
         self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
     ) -> None:
-        runs, is_certain, likely = await self._attribution.origin_of(call, headers)
+        origin = await self._attribution.origin_of(call, headers)
+        with self._attribution.at_work(origin, call, headers, request.hung_up):
+            await self._answer_from(origin, call, request, send, reply)
+
+    async def _answer_from(self, origin: Origin, call: Call, request: Request, send: Send, reply: Reply) -> None:
+        runs, is_certain, likely = origin
         if likely is not None and not is_certain:
             playback = await CallJournal(likely, self._store, self._sealer, request.hung_up).playback()
             if (found := playback.find(call)) and not found.origin and playback.may_replay(found):

@@ -71,6 +71,7 @@ class Backlog:
         self._credentials, self._check_credentials, self._keys = credentials, check_credentials, keys
         self.size, self.is_drained, self.additions, self.adding = QueueSize(), False, 0, 0
         self._counted_at, self._added, self._added_when_counted = float("-inf"), 0, 0
+        self._has_queue = True
         self._counting = asyncio.Lock()
         self._paused: dict[str, int] = {}
         self._accepted = ExpiringCache[str, bool](ACCEPTED_MAX, ACCEPTED_S, env.clock.monotonic)
@@ -101,6 +102,13 @@ class Backlog:
         is_clear = not self.slots.is_limited or (self.is_drained and not self.paused_lanes)
         return is_clear and self.slots.fits(task, context, new=True)
 
+    def has_room(self, handoff: Handoff) -> bool:
+        """Returns whether ``put_back`` would keep the queue's bound, and the task could run from the queue."""
+        stored = self._credentials.stored_credentials(handoff.dispatched)
+        lacks_credentials = bool(stored and stored.exact) and not self._credentials.options.keep_credentials
+        is_full = self._length >= self._env.config.queue.waiting_max
+        return self._has_queue and bool(self._lease.group) and not (is_full or lacks_credentials)
+
     def needs_count(self, age_s: float = COUNT_S) -> bool:
         """Returns whether ``size`` is older than ``age_s``."""
         return self._env.clock.monotonic() - self._counted_at >= age_s
@@ -117,6 +125,7 @@ class Backlog:
             if not self.needs_count(age_s):
                 return
             size = await self._store.queue_size(label(self._lease.group))
+            self._has_queue = size is not None
             if size is None and self.slots.is_limited:
                 raise ConfigError("the store has no queue", "run dhp-sidecar migrate as the database's owner")
             self.size, self._counted_at, self._added_when_counted = size or QueueSize(), now, added

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 from sidecar.config.options import is_loopback
 from sidecar.ports import AgentLink
+from sidecar.runtime.activity import AgentActivity
 from sidecar.runtime.environment import Environment
 from sidecar.util.caches import BoundedDict
 from sidecar.util.host import network_id
@@ -18,6 +19,7 @@ class LocalAgent:
     """The agent that runs this sidecar's tasks.
 
     Attributes:
+        activity: the signs that it is at work.
         keeps_tasks: it knew its last task when that ended; None until it has been asked.
         stores_results: see ``bridge.run.state.Facts``.
         listener_search: lets one task at a time search the host's processes for the proof that it stores none.
@@ -28,6 +30,7 @@ class LocalAgent:
 
     def __init__(self, env: Environment, link: AgentLink) -> None:
         self._env, self.link = env, link
+        self.activity = AgentActivity(env.clock.monotonic)
         self.keeps_tasks: bool | None = None
         self.stores_results: bool | None = None
         self.listener_search = asyncio.Lock()

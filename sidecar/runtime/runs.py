@@ -96,7 +96,7 @@ class Run:
         spend: its task's cost, as far as a cap has needed it.
         in_flight: an event for each call that waits for its answer.
         child_waits: the open requests in which it waits for a child that is at work.
-        waited_at: the monotonic time at which the last of those ended.
+        waited_at: the monotonic time at which the last of those ended, or another call showed progress.
         halting: the run is about to be given up, so no further call may be sent.
         token_is_shared: a call of another run has carried its token, which is therefore no evidence.
         detached: set when it is no longer active.

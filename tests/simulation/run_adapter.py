@@ -43,6 +43,7 @@ class Facts:
     """The simulator's ``bridge.run.state.Facts``."""
 
     has_agent, needs_credentials, absent_timeout_ms = True, False, ABSENT_MS
+    may_await_restart = False
     has_recorded_calls = has_checkpoint = omits_terminal_status = False
 
     def __init__(self, hand: Hand, relay: Relay) -> None:

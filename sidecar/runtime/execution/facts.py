@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.lifecycle.handoff import Handoff
-from bridge.lifecycle.slots import Slots
 from bridge.lifecycle.states import State
 from bridge.run.state import Request, RequestKind
+from sidecar.runtime.backlog import Backlog
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.operations import AgentOperations
 from sidecar.runtime.local_agent import LocalAgent
@@ -32,7 +32,7 @@ class LiveFacts:
     _handoff: Handoff
     _shown: ShownOutput
     _operations: AgentOperations
-    _slots: Slots
+    _backlog: Backlog
 
     @property
     def now_ms(self) -> int:
@@ -109,11 +109,11 @@ class LiveFacts:
 
     @property
     def is_limited(self) -> bool:
-        return self._slots.is_limited
+        return self._backlog.slots.is_limited
 
     @property
     def has_slot(self) -> bool:
-        return self._slots.may_send(self._handoff.task_id)
+        return self._backlog.slots.may_send(self._handoff.task_id)
 
     @property
     def was_queued(self) -> bool:
@@ -142,6 +142,10 @@ class LiveFacts:
     @property
     def absent_timeout_ms(self) -> int:
         return int(self._env.config.agent.absent_timeout_s * 1000)
+
+    @property
+    def may_await_restart(self) -> bool:
+        return bool(self._env.config.command) and self._backlog.has_room(self._handoff)
 
     @property
     def draining(self) -> bool:

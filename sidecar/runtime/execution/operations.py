@@ -75,6 +75,7 @@ class AgentOperations:
         self._overlap: OverlapFilter | None = None
         self._stream: TurnStream | None = None
         self._listeners: frozenset[object] = frozenset()
+        self._refused_at: int | None = None  # the link's, when this owner last sent a message
         self._close_requested = False
         self._cancelling: asyncio.Task[None] | None = None
         self._workspace = workspace
@@ -257,6 +258,7 @@ class AgentOperations:
             self.client.recorded_run.recorded_only = self.restorer.replays(self.relay, request)
         handoff, shown = self._journal.handoff, self.relay.run.shown
         is_placeholder = not (handoff.accepted or shown.statuses or shown.artifacts)  # such as the queue shows
+        self._refused_at = self._agent.link.refused_at
         run = await self.client.start(message, request, begun=shown.begun and not is_placeholder)
         del message  # it may be large, and the first event may be hours away
         return await self._follow(run, None)
@@ -295,6 +297,8 @@ class AgentOperations:
         """Carries out ``ReadStream``."""
         assert self._stream is not None
         reply = await self._stream.read()
+        if not isinstance(reply, on.StreamEnded):
+            self._agent.activity.note()
         # A subscription repeats the Task, so only new content counts as progress.
         if not self._stream.subscribed or (isinstance(reply, on.Events) and reply.new):
             self._note_progress()
@@ -379,6 +383,8 @@ class AgentOperations:
             return on.ReadFailed(read_error(error), error.message)
         if task is None or not relay.ids.may_name(task):
             return await self._task_missing(supported=True)
+        if self._has_died() and state_of({"task": task}) not in ENDS_STREAM:
+            return on.ReadFailed(on.ReadError.UNAVAILABLE, "the agent's store shows a run that died with it")
         if (review := await self._files_stop_reattaching(task)) is not None:
             return review
         self._overlap, entries_before = OverlapFilter(task), relay.entry_count
@@ -414,6 +420,10 @@ class AgentOperations:
         if not self._listeners or self._stream.proxied:
             return None
         return not self._listeners <= await self._agent.link.listeners()
+
+    def _has_died(self) -> bool:
+        """Returns whether a launched agent has ended since it was sent the run's last message."""
+        return bool(self._env.config.command) and self._refused_at not in (None, self._agent.link.refused_at)
 
     def _same_process(self) -> bool:
         return self._stream is not None and self._stream.server_is_alive

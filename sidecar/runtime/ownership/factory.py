@@ -92,7 +92,7 @@ class OwnerFactory:
         redirect = partial(redirect_first_message, store, self._sweep_requested)
         driver = RunDriver(
             env, self._scheduler, journal=journal, agent=operations, background=background, store=store,
-            facts=LiveFacts(env, lease, agent, handoff, shown, operations, self._scheduler.slots),
+            facts=LiveFacts(env, lease, agent, handoff, shown, operations, self.backlog),
             endings=RunFinisher(
                 env, lease, agent, store, journal=journal, viewer=viewer, redirect=redirect, backlog=self.backlog
             ),

@@ -283,9 +283,9 @@ class Owner:
         self._driver.feed(on.Resolve(resolution, tuple(inbox)))
         await self._driver.leaves({RunPhase.RELEASING})
 
-    def agent_hung(self) -> None:
-        """Orphans the run, because the agent answers no probe."""
-        self._driver.feed(on.AgentHung())
+    def agent_hung(self, *, again: bool = False) -> None:
+        """Gives the run up, because the agent answers no probe; see ``inputs.AgentHung``."""
+        self._driver.feed(on.AgentHung(again))
 
     def check(self, children: RemoteChildren) -> None:
         """Fails a run whose output is too large; puts one in review that is silent for too long.

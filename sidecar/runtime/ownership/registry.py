@@ -325,6 +325,8 @@ class OwnerRegistry:
         return owner
 
     def _idle(self, owner: Owner) -> None:
+        if owner.journal.handoff.state is State.QUEUED:  # its place is committed only now
+            self.backlog.slots.changed.set()
         if owner.journal.lost.is_set() or owner.journal.handoff.state in GIVEN_UP:
             self._remove(owner.task_id, owner)
 

@@ -162,3 +162,29 @@ async def test_a_missing_card_is_explained(script: Script, reason: str) -> None:
         assert run.end is not None
         assert run.end.kind is EndKind.REFUSED
         await link.close()
+
+
+@pytest.mark.parametrize("code", [-32001, -32603])
+async def test_an_error_after_a_poll_has_shown_the_task_is_a_broken_run(code: int) -> None:
+    async def script(exchange: Exchange) -> None:
+        error = {"code": code, "message": "gone"} if exchange.number == 2 else None
+        await exchange.answer(exchange.frame(WORKING, error))
+
+    async with Linked(script, FAST, streaming=False) as (link, _):
+        run = await link.start(PARAMS, {})
+        assert await drain(run) == [WORKING]
+        assert run.end is not None
+        assert (run.end.kind, run.end.error) == (EndKind.BROKEN, None)
+
+
+async def test_a_hidden_agent_that_never_shows_a_task_gets_one_more_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(exchange: Exchange) -> None:
+        error = {"code": -32001, "message": "gone"} if exchange.rpc["method"] == "GetTask" else None
+        await exchange.answer(exchange.frame(WORKING, error))
+
+    monkeypatch.setattr("sidecar.agent.link.listening_processes", lambda *_: frozenset())
+    async with Linked(script, FAST, streaming=False) as (link, _):
+        for kind in (EndKind.BROKEN, EndKind.RPC_FAILURE):
+            await drain(run := await link.start(PARAMS, {}))
+            assert run.end is not None
+            assert run.end.kind is kind

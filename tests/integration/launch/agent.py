@@ -2,7 +2,8 @@
 
 It appends what happens to it to ``--log``, as JSON lines. A message's words steer its task: ``hold`` waits for the
 file ``go`` beside the log, ``crash`` ends the process, a URL is called like a model, and ``pay:URL`` is
-posted by a worker that the first such task starts.
+posted by a worker that the first such task starts. ``command`` runs a program that waits for ``go``, and
+``beat:URL`` starts a thread outside the task that reads the URL for ever.
 """
 
 import argparse
@@ -32,6 +33,8 @@ parser.add_argument("--more-ports", action="store_true", help="first opens a sil
 parser.add_argument("--children", action="store_true", help="starts processes that leave its group and session")
 parser.add_argument("--remembers", action="store_true", help="reports the tasks of earlier processes as working")
 parser.add_argument("--deaf", action="store_true", help="ignores SIGTERM")
+parser.add_argument("--blocks", action="store_true", help="serves one request at a time")
+parser.add_argument("--polled", action="store_true", help="does not stream")
 args = parser.parse_args()
 BASES = args.base or [""]
 
@@ -66,7 +69,7 @@ def start_children():
 
 
 payments, worker_started = collections.deque(), threading.Lock()
-started_tasks = set()
+started_tasks, polled_tasks, beats = set(), {}, []
 
 
 def pay_forever():
@@ -85,6 +88,26 @@ def pay(url):
     paid.wait()
 
 
+def beat_forever():
+    while not beats:
+        time.sleep(0.01)
+    while True:
+        urllib.request.urlopen(beats[0]).read()
+        time.sleep(0.05)
+
+
+def run_unseen(events, task):
+    for event in events:
+        if "artifactUpdate" in event:
+            parts = [
+                *(task.get("artifacts") or [{"parts": []}])[0]["parts"],
+                *event["artifactUpdate"]["artifact"]["parts"],
+            ]
+            task["artifacts"] = [{"artifactId": "a", "parts": parts}]
+        else:
+            task["status"] = event["statusUpdate"]["status"]
+
+
 class Nothing(BaseHTTPRequestHandler):
     def log_message(self, *_):
         pass
@@ -101,7 +124,7 @@ class Agent(Nothing):
             self.answer({
                 "name": args.name + (base if len(BASES) > 1 else ""), "description": "", "version": "1",
                 "supportedInterfaces": [{"url": url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}],
-                "capabilities": {"streaming": True}, "skills": [],
+                "capabilities": {"streaming": not args.polled}, "skills": [],
                 "defaultInputModes": ["text/plain"], "defaultOutputModes": ["text/plain"],
             })  # fmt: skip
         elif (args.index, self.path) == ("openapi", "/openapi.json"):
@@ -117,6 +140,15 @@ class Agent(Nothing):
         stale = {"id": call["params"].get("id"), "contextId": "c", "status": {"state": "TASK_STATE_WORKING"}}
         if call["method"] == "SendStreamingMessage":
             self.stream(envelope, self.work(call["params"]["message"]["parts"][0]["text"]))
+        elif call["method"] == "SendMessage":
+            events = self.work(call["params"]["message"]["parts"][0]["text"])
+            task = next(events)["task"]
+            polled_tasks[task["id"]] = task
+            self.answer({**envelope, "result": {"task": task}})
+            threading.Thread(target=run_unseen, args=(events, task), daemon=True).start()
+        elif stale["id"] in polled_tasks:
+            self.answer({**envelope, "result": polled_tasks[stale["id"]]})
+            note("poll")
         elif args.remembers and call["method"] == "SubscribeToTask":
             self.stream(envelope, [{"task": stale}])
             threading.Event().wait()
@@ -140,6 +172,12 @@ class Agent(Nothing):
             urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"})).read()
         for word in (word for word in text.split() if word.startswith("pay:")):
             pay(word.removeprefix("pay:"))
+        beats.extend(word.removeprefix("beat:") for word in text.split() if word.startswith("beat:"))
+        if "command" in text.split():
+            note("command")
+            subprocess.run(
+                ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.05; done', args.log.with_name("go")], check=True
+            )
         yield chunk(f"{args.name}: ")
         note("run", text=text)
         if "crash" in text.split():
@@ -170,11 +208,20 @@ class Agent(Nothing):
 class Server(ThreadingHTTPServer):
     request_queue_size = 64
 
+    def process_request(self, *request):
+        (self.process_request_thread if args.blocks else super().process_request)(*request)
+
+    def handle_error(self, *_):
+        if not isinstance(sys.exception(), ConnectionError):  # a probe that has given up
+            super().handle_error(*_)
+
 
 signal.signal(signal.SIGTERM, on_signal)
 signal.signal(signal.SIGINT, on_signal)
 if args.children:
     start_children()
+if args.blocks:
+    threading.Thread(target=beat_forever, daemon=True).start()
 note("start")
 if beside("broken"):
     sys.stdout.write("loading\n")

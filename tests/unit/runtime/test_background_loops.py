@@ -84,7 +84,7 @@ LOOPS: dict[str, Callable[[Any], Coroutine[Any, Any, None]]] = {
     "membership": lambda world: LeaseRenewer(
         world, world.lease, world.peers(), world.link, RunScheduler(), world.store.sessions, None, world
     ).run_forever(),
-    "hangs": lambda world: AgentWatchdog(world, world.link, world.owners).run_forever(),
+    "hangs": lambda world: AgentWatchdog(world, LocalAgent(world, world.link), world.owners).run_forever(),
     "store": lambda world: StoreHealthCheck(world.fail).run_forever(),
 }
 

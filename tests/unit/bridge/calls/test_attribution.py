@@ -2,7 +2,19 @@
 
 import pytest
 
-from bridge.calls.attribution import client_trace, is_run_token, quoted_run, run_token, tagged, token_in, traces_of
+from bridge.calls.attribution import (
+    Sign,
+    client_trace,
+    is_run_token,
+    quoted_run,
+    run_token,
+    sign_of_work,
+    tagged,
+    token_in,
+    traces_of,
+)
+from bridge.calls.keys import Effect
+from tests.unit.bridge.calls.test_playback import ask, pay
 
 ONE, TWO, FOREIGN = run_token("a/1"), run_token("a/2"), "1" * 32
 
@@ -80,3 +92,17 @@ def test_a_message_names_a_run_only_beyond_doubt(text, run):
     sent = {"one": "pay invoice 1", "twelve": "pay invoice 12\n", "short": "yes"}
     messages = {name: [{}, {"parts": [{"data": 1}, {"text": each}]}] for name, each in sent.items()}
     assert quoted_run(messages, {"messages": [{"content": text}], "n": 1}) == run
+
+
+@pytest.mark.parametrize(
+    ("call", "token", "sign"),
+    [
+        (ask("a"), "", Sign.PROGRESS),
+        (pay("p"), ONE, Sign.PROGRESS),
+        (pay("p"), f"{ONE}?", Sign.LIFE),
+        (pay("p", Effect.NONE), ONE, Sign.LIFE),
+        (pay("p", Effect.NONE), "", Sign.NONE),
+    ],
+)
+def test_a_call_that_a_background_thread_may_make_hides_no_stuck_run(call, token, sign):
+    assert sign_of_work(call, {"dhp-run": token}) is sign

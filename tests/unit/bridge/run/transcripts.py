@@ -15,6 +15,7 @@ from bridge.run.state import Close, Request, RequestKind, StreamEnd, TurnShape
 from bridge.run.transitions import (
     ALREADY_ANSWERED,
     CANCELED_TEXT,
+    HUNG_AGAIN,
     NO_PROGRESS,
     TURN_ENDED,
     UNCONFIRMED,
@@ -52,6 +53,7 @@ class Known:
     streams_everything: bool = False
     stores_results: bool | None = None
     absent_timeout_ms: int = 4_000
+    may_await_restart: bool = False
     draining: bool = False
 
     def has_unsettled_calls(self, *, rerun):
@@ -214,6 +216,11 @@ TRANSCRIPTS = {
         {"now_ms": 4_000},
         (ends(Close.UNREACHABLE), "awaiting_agent", do.AwaitAgent(1_000)),
         (on.AgentChecked(False), "done", do.Expire("unreachable"), DETACH),
+    ],
+    "a message waits in the queue for a long restart": [
+        *UNREACHABLE,
+        {"may_await_restart": True},
+        (on.AgentChecked(False), "releasing", do.Enqueue(), DETACH, do.AwaitCommit()),
     ],
     "an unsent message uses no attempt": [
         *UNREACHABLE,
@@ -844,6 +851,11 @@ TRANSCRIPTS = {
         *BROKEN,
         (on.AgentHung(), "holding", *HOLD),
         orphans("agent_hangs", detach=ZOMBIE),
+    ],
+    "a second hang needs a review": [
+        *BROKEN,
+        (on.AgentHung(again=True), "holding", *HOLD),
+        (on.CallsHeld(), "review", do.Review(HUNG_AGAIN), ZOMBIE),
     ],
     "a task that has asked meanwhile is not orphaned": [
         *BROKEN,
