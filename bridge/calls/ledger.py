@@ -4,14 +4,14 @@ Each entry has a ``phase`` and the ``call`` that it is about: the position of th
 may hold a secret are encrypted together in ``sealed``.
 
 - ``intent``: the call is about to be sent. A retry after a failure has another intent for the same call. A retry
-  of a call that the agent gave up is a new call, which ``replaces`` that one. With ``origin``, the effect may be
-  another task's, and is in the journal of each task that may have made it.
+  of a call that the agent gave up, or of an effect that may have happened, is a new call, which ``replaces`` that
+  one. With ``origin``, the effect may be another task's, and is in the journal of each task that may have made it.
   Its ``request`` is described in ``requests``.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end.
 - ``failed``: no answer that may be replayed. With ``unknown``, an effect may still have happened.
-- ``delivered``: the agent has received an effect's answer, so an equal call is a repeat and not a retry.
+- ``delivered``: the agent has received an effect's outcome, so an equal call is a repeat and not a retry.
 - ``replayed``: a run was given the recorded answer.
 - ``child``: the id or a new state of the task that the call, an A2A message, has begun or continued.
 - ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
@@ -159,6 +159,7 @@ class CallLedger:
     has_calls: bool = False
     is_copying: bool = False
     _is_fork: bool = False
+    _failed: set[str] = field(default_factory=set)  # the steps whose run has been given their failure
 
     @property
     def tokens(self) -> int:
@@ -201,6 +202,7 @@ class CallLedger:
             self.input_tokens += used_in - earlier_in
             self.output_tokens += used_out - earlier_out
             mark = None if body.get("unknown") else self.unsettled.pop(step, None)
+            self._failed.update([step] if body.get("unknown") and step in self.unsettled else ())
             is_clear = "unknown" not in body and "omitted" not in body
             if is_clear and step in self.children and not any(map(self.children[step].get, _KNOWN)):
                 del self.children[step]  # its agent has refused the message
@@ -209,6 +211,7 @@ class CallLedger:
 
     def _begin(self, step: str, body: Mapping[str, Any]) -> None:
         self.has_calls = True
+        self._failed.discard(step)
         self.sent += body["phase"] == CallPhase.INTENT
         self.missed += "miss" in body
         if "miss" in body and len(self.misses) < MISSES_KEPT:
@@ -263,10 +266,11 @@ class CallLedger:
         """Returns the body of the ``review`` entry that must come before a run goes on, or None if it may.
 
         Args:
-            rerun: a new run is due. Otherwise the same run goes on, and repeats only calls without an answer.
+            rerun: a new run is due. Otherwise the same run goes on, and repeats only calls that were cut off.
             records: returns whether this sidecar records the calls to a target.
         """
-        if effects := [*self.unsettled.values(), *(self.unattributed.values() if rerun else ())]:
+        unsettled = [each for step, each in self.unsettled.items() if rerun or step not in self._failed]
+        if effects := [*unsettled, *(self.unattributed.values() if rerun else ())]:
             reasons = {each["reason"] for each in effects}
             reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
             detail = _FORK_DIVERGED if self._is_fork and reason == DIVERGED else _DETAILS[reason]

@@ -43,6 +43,11 @@ class Outcome(Enum):
     ANSWERED = auto()
 
 
+def is_server_failure(status: int) -> bool:
+    """Returns whether a status says that the server failed at a call, perhaps after it had acted."""
+    return status >= 500 and status not in _NOT_ATTEMPTED
+
+
 def outcome_of(api: Api, status: int, *, key_may_be_in_use: bool = False) -> Outcome:
     """Returns the outcome that an answer's status implies. Only an ``ANSWERED`` one is replayed.
 
@@ -51,7 +56,7 @@ def outcome_of(api: Api, status: int, *, key_may_be_in_use: bool = False) -> Out
         status: that of the answer.
         key_may_be_in_use: the target may still be at work on an earlier try with the same idempotency key.
     """
-    if status >= 500 and status not in _NOT_ATTEMPTED:  # the server may have failed after it acted
+    if is_server_failure(status):
         return Outcome.UNKNOWN
     if key_may_be_in_use and status in _KEY_IN_USE:
         return Outcome.UNKNOWN
@@ -89,12 +94,14 @@ class Recording:
         missed: this run made a different call in its place.
         resolved: an operator has said whether it happened.
         matches_by_label: an operator said that a diverged effect has happened, so any call of its label matches.
-        replaced: the agent hung up and sent an equal request, so this answer is never replayed.
+        replaced: the agent got no answer and sent an equal request, so this try is never replayed.
         shares_key: that request was sent with the same idempotency key.
         steady_key: its key without fresh values and local output that varies, or "" if it has no such output.
         is_copied: it is of the task that this one is a fork of.
         is_withheld: as such, it is an effect that is neither replayed nor sent again without an operator.
         is_overruled: an operator has let another call be sent in its place.
+        failed_at: the position of the entry that says that it has no answer to replay.
+        server_failed: the agent got a server error, which the target may have stored under the idempotency key.
     """
 
     call: int
@@ -129,6 +136,8 @@ class Recording:
     is_copied: bool = False
     is_withheld: bool = False
     is_overruled: bool = False
+    failed_at: int = 0
+    server_failed: bool = False
 
     @classmethod
     def of(cls, intent: Mapping[str, Any]) -> Recording:
@@ -176,6 +185,11 @@ class Recording:
     def accept(self, call: Call) -> None:
         """Lets this recording match a call whose differences have been found to be harmless."""
         self.masked_key = call.masked_key
+
+    def note_failure(self, position: int, status: int) -> None:
+        """Notes the ``failed`` entry of this try, and the status that came instead of an answer, or 0."""
+        self.failed_at = position
+        self.server_failed = is_server_failure(status) and self.delivery is Delivery.WAITING
 
     def is_for(self, call: Call, other_keys: Collection[str] = ()) -> bool:
         """Whether a call is the same request, apart from what may vary between runs."""
@@ -226,6 +240,7 @@ class Playback:
         self._journalled: set[str] = set()  # fresh values
         self._first_keys: dict[str, str] = {}  # by the idempotency keys that this run sent in their place
         self._last_answered = 0  # this run's newest answer: a sidecar that died may not have delivered it
+        self._last_effect_at = 0  # the position of this run's newest effect that is no retry
         self._superseded_before = -inf  # a run has diverged from the runs before this one
         self._resumes = False
 
@@ -280,6 +295,7 @@ class Playback:
         if (replaced := self._open.get(body.get("replaces", 0))) is not None:
             replaced.replaced, replaced.shares_key = True, replaced.idempotency_key == begun.idempotency_key
         if begun.run == self.run:
+            self._note_intent(body)
             self._drop_last_answered()
             self.note_miss(begun.nearest)
             return
@@ -288,6 +304,10 @@ class Playback:
             self.ids.setdefault(key, value)
         if begun.nearest and body["phase"] == CallPhase.INTENT:
             self._superseded_before = begun.run
+
+    def _note_intent(self, body: Mapping[str, Any]) -> None:
+        if Effect(body.get("effect", "")).guarded and "replaces" not in body:
+            self._last_effect_at = max(self._last_effect_at, body["call"])
 
     def _apply_outcome(self, recording: Recording, position: int, body: Mapping[str, Any]) -> None:
         phase = body["phase"]
@@ -298,6 +318,7 @@ class Playback:
         if phase == CallPhase.FAILED:
             recording.outcome = Outcome.UNKNOWN if body.get("unknown") else Outcome.FAILED
             recording.answer_at = 0
+            recording.note_failure(position, body.get("status", 0))
             return
         recording.run = body.get("run", recording.run)
         if phase == CallPhase.ANSWER and "omitted" not in body:
@@ -447,6 +468,21 @@ class Playback:
         may_have_happened = earlier.effect is Effect.ONCE and earlier.outcome is not Outcome.FAILED
         return may_have_happened and (earlier.run != self.run or was_cut)
 
+    def is_retried_in_doubt(self, earlier: Recording) -> bool:
+        """Whether this run tries an effect again that has failed in its sight, and may have happened.
+
+        Each try is then a call of its own, so a re-run that makes the call more than once needs a review.
+        """
+        has_failed = earlier.outcome is Outcome.UNKNOWN and earlier.failed_at > 0
+        return has_failed and earlier.effect is Effect.ONCE and earlier.run == self.run
+
+    def has_acted_on(self, earlier: Recording) -> bool:
+        """Whether this run has begun another effect between such a failure and its retry.
+
+        A re-run that got the retry's answer at once might skip that effect, so the failed try stays in doubt.
+        """
+        return self.is_retried_in_doubt(earlier) and self._last_effect_at > earlier.failed_at
+
     def forbids_unattributed(self, earlier: Recording) -> bool:
         """Whether a recording forbids sending an equal effect that may as well be another task's."""
         is_allowed = (DIVERGED, earlier.target) in self._allowed
@@ -556,11 +592,14 @@ class Playback:
         """Whether the call that takes a recording gets its key.
 
         A shared key belongs to the replacement, so a further call needs its own. A review names the sent key.
+        After a server error, the key would only bring that error back.
         """
+        if earlier.server_failed and earlier.run == self.run and earlier.effect is not Effect.IDEMPOTENT:
+            return False
         return bool(earlier.idempotency_key) and (not earlier.shares_key or self.needs_review(earlier))
 
     def idempotency_key(self, task: str, position: int, own: str, earlier: Recording | None) -> str:
-        """Returns the ``Idempotency-Key`` of an effect, which is the same for all its tries.
+        """Returns the ``Idempotency-Key`` of an effect. A retry has that of the previous try, if it is passed on.
 
         Args:
             task: the public task id.
@@ -585,7 +624,9 @@ class Playback:
             own_key: the idempotency key that the agent sent, or "".
             earlier: the previous try, which this call has taken.
         """
-        replaces = earlier is not None and earlier.delivery is not Delivery.WAITING
+        replaces = earlier is not None and (
+            earlier.delivery is not Delivery.WAITING or self.is_retried_in_doubt(earlier)
+        )
         number = position if earlier is None or replaces else earlier.call
         body: Json = {"phase": CallPhase.INTENT, "call": number, "run": self.run, "target": call.target}
         body |= {"label": call.label, "key": call.key}
@@ -593,12 +634,14 @@ class Playback:
         if call.masked_key != call.key:
             body["masked_key"] = call.masked_key
         if earlier is not None and replaces:
-            body["replaces"], earlier.replaced = earlier.call, True
+            body |= {} if self.has_acted_on(earlier) else {"replaces": earlier.call}
+            earlier.replaced = True
         if call.effect:
             key = self.idempotency_key(task, position, own_key, earlier)
             body |= {"effect": call.effect, "idempotency_key": key}
             if earlier is not None and key == earlier.idempotency_key and earlier.key_run != self.run:
                 body["key_run"] = earlier.key_run
+            self._note_intent(body)
         inherited = self._checkpoint_sessions.get(call.target, call.session)
         if call.session not in ("", inherited) and (SESSION_LOST, call.target) not in self._allowed:
             self.sessions.setdefault((call.target, call.session), OldSession(inherited, has_state=True))

@@ -235,6 +235,8 @@ class AttributedCall:
             await self.hold(UNKNOWN_EFFECT, earlier, None)
         in_doubt = earlier is not None and bool(call.effect) and earlier.outcome is not Outcome.FAILED
         child = await self._child(earlier, send) if call.child else None
+        if earlier is not None and playback.has_acted_on(earlier):
+            self._journal.note_delivered(earlier.call)
         request, intent = self._request, self._intent(earlier, miss)
         if child is not None:
             request, send = child.begin(intent), child.send

@@ -205,6 +205,8 @@ class Exchange:
             except UpstreamFailed:
                 if reader.final:
                     await self._record(capture, status)
+                elif not self._may_resume:  # now, because the agent may retry as soon as it sees the cut
+                    await self._fail(Outcome.UNKNOWN, {"reason": "no answer"})
                 yield held
                 raise
             if chunk:
@@ -254,18 +256,14 @@ class Exchange:
         await self._commit(self._note(Outcome.ANSWERED, {"status": status, **public, **files}, private))
 
     async def _fail(self, outcome: Outcome, members: Json) -> None:
-        """Commits that the call has no answer that may be replayed, unless its outcome is final."""
+        """Commits that the call has no answer that may be replayed, unless its outcome is final.
+
+        The agent gets the failure afterwards, and decides whether to retry.
+        """
         if self._closed:
             return
         self._closed = True
         await self._commit(self._note(outcome, members))
-        # After an error status, the agent decides whether to retry. Without any answer it would retry blindly.
-        recording = self._recording
-        got_no_status = (
-            outcome is Outcome.UNKNOWN and "status" not in members and recording.delivery is Delivery.WAITING
-        )
-        if got_no_status and recording.effect is Effect.ONCE:
-            await self._run.stop()
 
     async def _commit(self, position: int) -> None:
         """Waits for the commit of the call's outcome.
@@ -304,6 +302,8 @@ class Exchange:
         except CallRefused:
             return 0
         recording.answer_at = position if is_stored else 0
+        if outcome is not Outcome.ANSWERED:
+            recording.note_failure(position, members.get("status", 0))
         if self._child is not None:
             self._run.on_children()
         return position
@@ -361,16 +361,22 @@ class Exchange:
     def _abandon(self) -> None:
         """Keeps the call for its retry, because the agent has hung up without the whole answer."""
         recording = self._recording
-        if not self._delivered and recording.delivery is Delivery.WAITING and not recording.replaced:
+        is_over = self._delivered or recording.failed_at or recording.replaced
+        if not is_over and recording.delivery is Delivery.WAITING:
             recording.delivery = Delivery.SEEN if self._head_sent else Delivery.ABANDONED
             self._playback.put_back(recording)
 
     # --- MCP streams that are resumed -------------------------------------------------------------------------
 
+    @property
+    def _may_resume(self) -> bool:
+        has_position = self._reader is not None and bool(self._reader.last_event_id)
+        return self._call.api is Api.MCP_CALL and has_position and not self._closed
+
     def _park(self) -> bool:
         """Lets a ``GET`` with ``Last-Event-ID`` continue an MCP call. Returns whether its stream allows that."""
         reader = self._reader
-        if self._call.api is not Api.MCP_CALL or reader is None or not reader.last_event_id or self._closed:
+        if reader is None or not self._may_resume:
             return False
         reader.resume()
         self._is_resumable = True

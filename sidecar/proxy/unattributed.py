@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from uuid import uuid4
@@ -17,7 +17,7 @@ from bridge.calls.fresh import Fresh
 from bridge.calls.headers import own_key
 from bridge.calls.keys import Call, Effect, outline
 from bridge.calls.ledger import DIVERGED, CallPhase
-from bridge.calls.playback import Outcome, Playback, generated_key, outcome_of
+from bridge.calls.playback import Outcome, Playback, generated_key, is_server_failure, outcome_of
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, Sealer
 from sidecar.proxy.attributed import POLL_S, AttributedCall
@@ -47,6 +47,7 @@ class UnattributedEffects:
         self._env, self._shared, self._store, self._sealer = env, shared, store, sealer
         self._journal_of = journal_of
         self._recipients = BoundedDict[str, str](ORIGINS_MAX)  # the task that was given each effect's answer
+        self._lost_keys = BoundedDict[Hashable, str](ORIGINS_MAX)  # by call and run: added keys without an answer
 
     def note_taken(self, playback: Playback, task: str, call: Call) -> None:
         """Lets one effect that is in several journals answer only one task, which is about to take it."""
@@ -104,7 +105,8 @@ class UnattributedEffects:
 
     async def _send(self, runs: Sequence[Run], call: Call, request: Request, send: Send, reply: Reply) -> None:
         origin, (name, key) = uuid4().hex, own_key(dict(request.headers))
-        key, intents = key or generated_key(origin), list[tuple[Run, int]]()
+        added = "" if key else self._take_lost_key(runs, call) or generated_key(origin)
+        key, intents, status = key or added, list[tuple[Run, int]](), 0
         try:
             for run in runs:
                 if (journal := await self._journal(run, request.hung_up)) is not None:
@@ -119,8 +121,10 @@ class UnattributedEffects:
 
         @asynccontextmanager
         async def noting(sent: Request) -> AsyncIterator[Response]:
+            nonlocal status
             async with send(sent) as response:
-                outcome, body = outcome_of(call.api, response.status), {"status": response.status}
+                status = response.status
+                outcome, body = outcome_of(call.api, status), {"status": status}
                 failed = {"phase": CallPhase.FAILED, "unknown": outcome is Outcome.UNKNOWN}
                 answered = {"phase": CallPhase.ANSWER, "omitted": "it may be another task's"}
                 await self._note(intents, body | (answered if outcome is Outcome.ANSWERED else failed))
@@ -130,9 +134,19 @@ class UnattributedEffects:
         try:
             await forward(replace(with_header(request, name, key), effect=True), noting, reply)
         except UpstreamFailed as error:
-            if not error.sent:
-                await self._note(intents, {"phase": CallPhase.FAILED, "reason": "not sent"})
+            if added and not is_server_failure(status):
+                self._lost_keys |= dict.fromkeys(_names(runs, call), added)
+            if not status:
+                failure = {"reason": "no answer", "unknown": True} if error.sent else {"reason": "not sent"}
+                await self._note(intents, {"phase": CallPhase.FAILED, **failure})
             raise
+
+    def _take_lost_key(self, runs: Sequence[Run], call: Call) -> str:
+        """Returns the key of an equal effect of one of these runs whose answer was lost, once; or ""."""
+        key = next((self._lost_keys[each] for each in _names(runs, call) if each in self._lost_keys), "")
+        for name in [name for name, each in self._lost_keys.items() if each == key] if key else ():
+            del self._lost_keys[name]
+        return key
 
     async def _journal(self, run: Run, hung_up: asyncio.Event | None = None) -> CallJournal | None:
         """Returns the journal of a run that may have ended its turn meanwhile, or None if it will not run again.
@@ -159,3 +173,7 @@ class UnattributedEffects:
             with suppress(CallRefused, StoreError):
                 if (journal := await self._journal(run)) is not None:
                     journal.append({**body, "call": position})
+
+
+def _names(runs: Sequence[Run], call: Call) -> list[Hashable]:
+    return [(run.token, call.key, *call.header_keys[:1], *call.caller_keys[:1]) for run in runs]

@@ -3,13 +3,15 @@
 It appends what happens to it to ``--log``, as JSON lines. A message's words steer its task: ``hold`` waits for the
 file ``go`` beside the log, ``crash`` ends the process, a URL is called like a model, and ``pay:URL`` is
 posted by a worker that the first such task starts. ``command`` runs a program that waits for ``go``, and
-``beat:URL`` starts a thread outside the task that reads the URL for ever.
+``beat:URL`` starts a thread outside the task that reads the URL for ever. ``script:FILE`` runs a Python file,
+which gets ``note``, ``beside`` and the message's ``words``, and whose ``result`` is noted.
 """
 
 import argparse
 import collections
 import json
 import os
+import runpy
 import signal
 import socket
 import subprocess
@@ -172,6 +174,11 @@ class Agent(Nothing):
             urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"})).read()
         for word in (word for word in text.split() if word.startswith("pay:")):
             pay(word.removeprefix("pay:"))
+        for file in (word.removeprefix("script:") for word in text.split() if word.startswith("script:")):
+            note(
+                "result",
+                value=runpy.run_path(file, {"note": note, "beside": beside, "words": text.split()})["result"],
+            )
         beats.extend(word.removeprefix("beat:") for word in text.split() if word.startswith("beat:"))
         if "command" in text.split():
             note("command")

@@ -157,6 +157,7 @@ async def test_a_browser_finds_a_failed_task_by_a_word_and_opens_its_last_call(w
 async def test_a_review_shows_the_whole_request(world, visitor):
     task, run = await world.begin()
     await run.call("/shop/pay", {"do": ["drop"], "note": "n" * 3000 + "the end"})
+    run.crash()
     await world.reaches(task, "review")
     assert "n" * 3000 + "the end" in await world.printed(tasks.show_review, task)
     assert re.search("nthe end.* Yes: do not repeat it", await visitor.text(f"/tasks/{task}"))

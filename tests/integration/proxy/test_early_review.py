@@ -16,7 +16,9 @@ async def test_a_task_in_review_can_be_canceled_before_its_first_event(stage):
     async def pays_at_once(exchange):
         headers = {"dhp-run": exchange.headers["dhp-run"]}
         paying = stage.web.post(f"http://127.0.0.1:{port}/shop/pay", json={"do": ["drop"]}, headers=headers)
-        await asyncio.gather(paying, asyncio.Event().wait(), return_exceptions=True)
+        await asyncio.gather(paying, return_exceptions=True)
+        agent._server.close()
+        exchange.reset()
 
     async with RawAgent(Upstream()) as shop, RawAgent(pays_at_once) as agent:
         sidecar = stage.sidecar(agent.url, record=f"shop={shop.url}", record_port=port)

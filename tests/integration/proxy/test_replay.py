@@ -155,9 +155,10 @@ async def test_a_miss_names_its_paths_and_masks_cover_only_prompts(world):
 
 
 @pytest.mark.parametrize("happened", [True, False])
-async def test_an_effect_without_an_answer_waits_for_an_operator(world, happened):
+async def test_an_effect_without_an_answer_waits_for_an_operator_before_a_rerun(world, happened):
     task, run = await world.begin()
     assert (await run.call("/shop/pay", {"do": ["drop"]})).status_code == 502
+    run.crash()
     [effect] = (await world.reaches(task, "review")).review["effects"]
     step, [key] = effect["step"], world.upstream.idempotency_keys()
     assert f"did {step} happen? POST shop/pay (key {key})" in await world.printed(tasks.list_reviews)

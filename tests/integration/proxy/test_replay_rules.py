@@ -7,10 +7,11 @@ import json
 import random
 import uuid
 from collections import Counter, defaultdict
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from http.cookiejar import DefaultCookiePolicy
 
+import httpx
 import jwt
 import pytest
 import pytest_asyncio
@@ -273,6 +274,101 @@ async def test_a_retry_that_is_turned_away_does_not_prove_that_the_first_try_fai
     await world.order(task, "cancel")
 
 
+def fails_first(*faults):
+    """A target whose first answers fail in these ways."""
+    left = [*faults]
+
+    async def script(exchange):
+        fault = left.pop(0) if left else 200
+        if fault == "cut":
+            await exchange.head(200, "application/json", Content_Length="99")
+            await exchange.write(b'{"id":')
+            exchange.writer.close()
+        elif fault == "drop":
+            exchange.reset()
+        else:
+            await exchange.answer(json.dumps({"id": str(uuid.uuid4())}).encode(), fault)
+
+    return script
+
+
+async def try_to_pay(run, path="/shop/pay", **more):
+    with suppress(httpx.RemoteProtocolError):
+        return await run.call(path, {"amount": 5}, **more)
+    return None
+
+
+def key_pattern(world):
+    keys = world.upstream.idempotency_keys()
+    return "".join("abcd"[[*dict.fromkeys(keys)].index(each)] for each in keys)
+
+
+@pytest.mark.parametrize(
+    ("path", "faults", "keys"),
+    [
+        ("/shop/pay", ["drop"], "aa"),
+        ("/shop/pay", ["cut"], "aa"),
+        ("/shop/pay", [500, 502], "abc"),
+        ("/shop/pay", ["drop", 409, 500], "aaab"),
+        ("/search/query", ["drop", 500], "aab"),
+        ("/keyed/pay", ["drop", 500], "aaa"),
+    ],
+)
+async def test_a_living_agent_retries_and_its_rerun_sends_nothing(world, path, faults, keys):
+    world.upstream.script = fails_first(*faults)
+    task, run = await world.begin()
+    *_, paid = [await try_to_pay(run, path) for _ in keys]
+    run = await world.again(run)
+    assert (paid.status_code, (await try_to_pay(run, path)).content) == (200, paid.content)
+    assert ((await world.finish(task, run)).sent, key_pattern(world)) == (len(keys), keys)
+
+
+@pytest.mark.parametrize("fault", ["drop", 500])
+async def test_a_rerun_that_makes_a_retried_effect_twice_needs_a_review(world, fault):
+    world.upstream.script = fails_first(fault)
+    task, run = await world.begin()
+    _, paid = await try_to_pay(run), await try_to_pay(run)
+    run = await world.again(run)
+    assert (await try_to_pay(run)).content == paid.content
+    assert (await try_to_pay(run)).json()["error"]["code"] == "in_review"
+    assert len(world.upstream.calls) == 2
+    await world.order(task, "cancel")
+
+
+async def test_a_failure_that_led_to_another_effect_stays_in_doubt(world):
+    world.upstream.script = fails_first("drop")
+    task, run = await world.begin()
+    for path in ("/shop/pay", "/shop/alert", "/shop/pay"):
+        await try_to_pay(run, path)
+    run.crash()
+    [effect] = (await world.reaches(task, "review")).review["effects"]
+    assert (effect["call"], key_pattern(world)) == ("POST shop/pay", "aba")
+    await world.order(task, "cancel")
+
+
+@pytest.mark.parametrize(("fault", "keys"), [("drop", "aab"), (500, "abc")])
+async def test_a_retry_in_the_next_turn_gets_its_key_by_the_same_rule(world, fault, keys):
+    world.upstream.script = fails_first(fault)
+    task, run = await world.begin()
+    await try_to_pay(run)
+    await run.finish(INPUT_REQUIRED)
+    await world.reaches(task, "suspended")
+    world.stage.stream(world.sidecar, "SendStreamingMessage", message("try again", taskId=task))
+    assert await world.puppet.next_run() is run
+    assert [(await try_to_pay(run)).status_code for _ in range(2)] == [200, 200]
+    assert key_pattern(world) == keys
+    await world.finish(task, run)
+
+
+async def test_a_retry_of_unknown_origin_keeps_its_key_once(world):
+    world.upstream.script = fails_first("drop", 500)
+    (one, first), (two, second) = await world.begin(), await world.begin()
+    assert [(await try_to_pay(first, headers={})).status_code for _ in range(4)] == [502, 500, 200, 200]
+    assert key_pattern(world) == "aabc"
+    await world.finish(one, first)
+    await world.finish(two, second)
+
+
 # --- 2. A replayed answer is the one that the agent acted on -----------------------------------------------------
 
 
@@ -531,6 +627,7 @@ async def test_a_review_does_not_wait_for_a_read_that_never_ends(world):
     reading = asyncio.ensure_future(run.call("/shop/events", {"do": ["hang"]}, method="GET"))
     await wait_for(lambda: world.upstream.calls)
     await run.call("/shop/pay", {"do": ["drop"]})
+    run.crash()
     await world.reaches(task, "review")
     reading.cancel()
     await world.order(task, "cancel")

@@ -252,3 +252,19 @@ async def test_a_cancel_while_no_agent_is_available_is_carried_out_by_the_next_o
     assert again["error"]["code"] == -32002
     assert agents[1].journal() == []
     await stage.verify()
+
+
+async def test_a_polled_task_runs_again_if_its_agent_is_back_before_the_next_poll(stage: Stage) -> None:
+    agent = stage.agent("nonstreaming")
+    a = stage.sidecar(agent, agent__poll_interval_ms=50)
+    await stage.ready()
+    seen = stage.stream(a, "SendStreamingMessage", message("steps=6 pace=0.01 hold=4"))
+    await seen.at_least(3)
+    stage.stop_between_commits(a)  # so that no poll finds the agent down
+    agent.kill()
+    await stage.restart(agent)
+    stage.go()
+    a.signal(signal.SIGCONT)
+    await seen.ended()
+    as_if_nothing_had_happened(seen, steps(6), whole(6))
+    await stage.verify()

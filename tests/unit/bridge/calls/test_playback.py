@@ -443,3 +443,50 @@ def test_a_call_with_another_key_leaves_an_effect_of_its_own_run_in_doubt():
     playback.put_back(first := failed_try(playback, 1, replace(call, own_key="a")))
     assert playback.take(replace(call, own_key="b")) is None
     assert playback.take(replace(call, own_key="a")) is first
+
+
+def fails(playback, position, call, status=0, earlier=None, own=""):
+    """Makes a try that has no answer to replay, and returns its intent."""
+    tried = Recording.of(intent := playback.intent("t", position, call, own, earlier))
+    tried.in_flight = False
+    tried.note_failure(position + 1, status)
+    playback.put_back(tried)
+    return intent
+
+
+@pytest.mark.parametrize(
+    ("effect", "status", "own", "keeps_key", "is_new_call"),
+    [
+        (Effect.ONCE, 0, "", True, True),
+        (Effect.ONCE, 409, "", True, True),
+        (Effect.ONCE, 500, "", False, True),
+        (Effect.ONCE, 500, "mine", True, True),
+        (Effect.REPEATABLE, 504, "", False, False),
+        (Effect.IDEMPOTENT, 500, "", True, False),
+    ],
+)
+def test_a_retry_keeps_an_added_key_unless_the_server_has_failed(effect, status, own, keeps_key, is_new_call):
+    playback, call = Playback(1), pay("p", effect)
+    first = fails(playback, 1, call, status, own=own)
+    earlier = playback.take(call)
+    assert not playback.needs_review(earlier)
+    second = playback.intent("t", 3, call, own, earlier)
+    assert (second["idempotency_key"] == first["idempotency_key"]) is keeps_key
+    assert (second["call"], second.get("replaces")) == ((3, 1) if is_new_call else (1, None))
+
+
+def test_a_retry_settles_a_failure_unless_another_effect_came_between():
+    playback = Playback(1)
+    fails(playback, 1, pay("p"))
+    fails(playback, 3, pay("q"))
+    assert fails(playback, 5, pay("q"), earlier=playback.take(pay("q")))["replaces"] == 3
+    assert not playback.has_acted_on(playback.find(pay("q")))
+    retry = playback.intent("t", 7, pay("p"), "", playback.take(pay("p")))
+    assert (retry["call"], "replaces" in retry) == (7, False)
+
+
+def test_a_run_that_was_given_a_failure_may_go_on_but_not_run_again(history):
+    history.add("failed", number := history.begin(pay("p")), reason="no answer", unknown=True)
+    assert (history.ledger().review(rerun=False), history.ledger().review()["reason"]) == (None, "unknown_effect")
+    history.begin(pay("p"), replaces=number)
+    assert history.ledger().review(rerun=False)["reason"] == "unknown_effect"
