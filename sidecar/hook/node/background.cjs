@@ -6,11 +6,10 @@
 'use strict';
 
 const { AsyncLocalStorage } = require('node:async_hooks');
-const { readFileSync } = require('node:fs');
-const { syncBuiltinESMExports } = require('node:module');
 const timers = require('node:timers');
-const { guarded, settles, stack, wrap } = require('./patching.cjs');
+const { guarded, replace, settles, stack, wrap } = require('./patching.cjs');
 const runs = require('./runs.cjs');
+const sources = require('./sources.cjs');
 
 const { setImmediate } = timers; // an agent's test may replace the global one
 
@@ -29,7 +28,6 @@ const storage = new AsyncLocalStorage();
 /** By place: its calls in flight. */
 const calls = new Map();
 const perTask = new Map();
-const sources = new Map();
 /** How this process came by its run: 'own', 'background' or 'doubtful'. Undefined if it has inherited none. */
 let trust;
 
@@ -42,20 +40,8 @@ function remember(table, key, value) {
   return value;
 }
 
-/** Returns the source before and after a position in a frame's file, or empty texts if it cannot be read. */
-function sourceAt(frame, line, column) {
-  const [file, key] = [frame.getFileName(), `${frame.getFileName()}:${line}:${column}`];
-  if (sources.has(key)) return sources.get(key);
-  try {
-    const text = readFileSync(file.startsWith('file:') ? new URL(file) : file, 'utf8').split('\n')[line - 1];
-    return remember(sources, key, [text.slice(0, column - 1).slice(-80), text.slice(column - 1, column + 200)]);
-  } catch {
-    return remember(sources, key, ['', '']);
-  }
-}
-
-const headOf = (frame) => sourceAt(frame, frame.getEnclosingLineNumber(), frame.getEnclosingColumnNumber());
-const returnsItsCall = (frame) => /\breturn\s+[\w$.#]*$/.test(sourceAt(frame, frame.getLineNumber(), frame.getColumnNumber())[0]);
+const headOf = (frame) => sources.around(frame, frame.getEnclosingLineNumber(), frame.getEnclosingColumnNumber());
+const returnsItsCall = (frame) => /\breturn\s+[\w$.#]*$/.test(sources.around(frame, frame.getLineNumber(), frame.getColumnNumber())[0]);
 
 /** Whether a function serves one request: an executor, a server's handler, or the reader of a request's body. */
 function isHandler(frame, isRoot) {
@@ -83,12 +69,16 @@ function inheritedPlace() {
 
 const placeNow = (frames) => inheritedPlace() ?? guarded('a stack', () => backgroundRoot(frames));
 
+/** Whether the parent process has settled the doubt about a run, so that no stack needs to be read. */
+const isSettled = (run) => Boolean(trust && run.scope && trust !== 'background');
+
 /** Returns whether the calling code may be working for another run than the one that it has inherited. */
-function isInDoubt(place = placeNow()) {
+function isInDoubt(known) {
   const [run, { owner, verdict } = {}] = [runs.current(), storage.getStore()];
   if (!run || runs.isServing()) return false;
-  if (trust && run.scope && trust !== 'background') return trust === 'doubtful';
+  if (isSettled(run)) return trust === 'doubtful';
   if (owner === run && verdict !== undefined) return verdict;
+  const place = known === undefined ? placeNow() : known;
   if (!place || place === UNPROVABLE) return Boolean(place);
   if ([...(calls.get(place) ?? [])].some((each) => each.owner !== run)) remember(perTask, place, true);
   return !perTask.has(place);
@@ -97,16 +87,22 @@ function isInDoubt(place = placeNow()) {
 /** Returns the value of DHP-Run for a call that is being made now. */
 const tokenOf = (run) => run.token + (isInDoubt() ? '?' : '');
 
+/** The same, but a promise within a fetch() whose verdict is still open. */
+const tokenWhenKnown = (run) => storage.getStore()?.pending?.then(() => tokenOf(run)) ?? tokenOf(run);
+
+/** The same for a call whose start the hook has not seen. */
+const tokenOfUnseen = (run) => run.token + (isInDoubt(UNPROVABLE) ? '?' : '');
+
 /** Calls fetch(), which makes its call later and from a stack of its own, with the doubt of the calling code. */
 function withCurrentDoubt(fetch) {
   const run = runs.current();
-  if (!run) return fetch();
+  if (!run || isSettled(run)) return fetch();
   const frames = guarded('a stack', () => stack(Infinity)) ?? [];
   const place = placeNow(frames) ?? null;
   const call = { owner: run, verdict: isInDoubt(place) };
   if (!call.verdict) return storage.run(call, fetch);
   let decide;
-  if (!inheritedPlace() && !(trust === 'doubtful' && run.scope)) call.pending = new Promise((resolve) => (decide = resolve));
+  if (!inheritedPlace()) call.pending = new Promise((resolve) => (decide = resolve));
   const answer = storage.run(call, fetch);
   const inFlight = (calls.get(place) ?? remember(calls, place, new Set())).add(call);
   const end = () => inFlight.delete(call);
@@ -127,9 +123,6 @@ function withCurrentDoubt(fetch) {
   return decide ? lookAgain() : answer.then();
 }
 
-/** Within fetch(), returns a promise while its verdict is still open. */
-const pendingVerdict = () => storage.getStore()?.pending;
-
 /** Sets how this process came by its run. */
 function inherit(given) {
   trust = given;
@@ -141,9 +134,9 @@ function inherit(given) {
  */
 function setTimer(original, args) {
   const owner = runs.current();
-  const frames = owner && storage.getStore()?.verdict === undefined ? guarded('a stack', () => stack(Infinity)) : [];
+  const frames = owner && !isSettled(owner) && storage.getStore()?.verdict === undefined ? guarded('a stack', () => stack(Infinity)) : [];
   if (!frames?.length) return original.apply(this, args);
-  const isSleep = typeof args[0] !== 'function' || settles(args[0]);
+  const isSleep = typeof args[0] !== 'function' || guarded('a timer', () => settles(args[0]));
   const place = isSleep || KNOWN.has(packageOf(frames[0])) ? placeNow(frames) : UNPROVABLE;
   if (place && isSleep) storage.enterWith({ owner, place });
   if (!place || isSleep) return original.apply(this, args);
@@ -151,10 +144,12 @@ function setTimer(original, args) {
 }
 
 function install() {
-  for (const owner of [globalThis, timers, require('node:timers/promises')]) {
-    for (const name of ['setTimeout', 'setInterval']) wrap(owner, name, setTimer);
+  for (const name of ['setTimeout', 'setInterval']) {
+    const isShared = globalThis[name] === timers[name];
+    for (const owner of [timers, require('node:timers/promises')]) wrap(owner, name, setTimer);
+    if (isShared) replace(globalThis, name, timers[name]);
+    else wrap(globalThis, name, setTimer);
   }
-  syncBuiltinESMExports();
 }
 
-module.exports = { isInDoubt, tokenOf, withCurrentDoubt, pendingVerdict, inherit, install };
+module.exports = { isInDoubt, tokenOf, tokenWhenKnown, tokenOfUnseen, withCurrentDoubt, inherit, install };

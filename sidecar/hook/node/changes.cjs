@@ -1,7 +1,6 @@
 // Tells the sidecar when a run first writes a file or starts a program, because a re-run will do that again.
 'use strict';
 
-const childProcess = require('node:child_process');
 const fs = require('node:fs');
 const path = require('node:path');
 const { guarded, wrap } = require('./patching.cjs');
@@ -15,7 +14,7 @@ const WRITERS = {
 };
 const { O_WRONLY, O_RDWR, O_CREAT, O_TRUNC } = fs.constants;
 const TEMPORARY_MAX = 4096;
-const { spawnSync } = childProcess;
+const { existsSync } = fs;
 
 /** For each run that has been reported, whether the sidecar has answered. */
 const reported = new WeakMap();
@@ -24,20 +23,16 @@ const temporary = new Set();
 
 /**
  * Reports the current run's first change. The agent does not wait for that, unless it is about to block its event
- * loop for as long as a program runs: then another process sends the report first.
+ * loop for as long as a program runs: then another process sends the report first. A child process has nothing to
+ * add, since its start has been reported.
  */
 function report(action, name, blocks = false) {
   const run = runs.current();
-  if (!run || reported.get(run) || (reported.has(run) && !blocks)) return;
+  if (!run || run.isInherited || reported.get(run) || (reported.has(run) && !blocks)) return;
   const target = `/.dhp/local?${new URLSearchParams({ [action]: name.slice(-200) })}`;
   reported.set(run, blocks);
-  runs.using(null, () => {
-    if (blocks) {
-      const script = `require(${JSON.stringify(require.resolve('./proxy.cjs'))}).ask(...process.argv.slice(1))`;
-      const options = { env: { DHP_PROXY: process.env.DHP_PROXY }, stdio: 'ignore' };
-      if (spawnSync(process.execPath, ['-e', script, target, run.token], options).status) reported.delete(run);
-    } else proxy.ask(target, run.token).then(() => reported.set(run, true), () => reported.delete(run));
-  });
+  if (!blocks) proxy.ask(target, run.token).then(() => reported.set(run, true), () => reported.delete(run));
+  else if (proxy.askNow(target, run.token) === undefined) reported.delete(run);
 }
 
 function isIgnored(file) {
@@ -52,16 +47,16 @@ function inspect(name, args) {
   const writes = typeof flags === 'string' ? /[wa+]/.test(flags) : typeof flags === 'number' && flags & (O_WRONLY | O_RDWR | O_CREAT | O_TRUNC);
   if (name === 'open' && !writes) return;
   const file = path.resolve(given instanceof URL ? require('node:url').fileURLToPath(given) : String(given));
-  if (!isIgnored(file) && !(name === 'mkdir' && fs.existsSync(file))) report('wrote', file);
+  if (!isIgnored(file) && !(name === 'mkdir' && existsSync(file))) report('wrote', file);
 }
 
 function noteTemporary(directory) {
-  if (directory) temporary.add(path.resolve(String(directory)));
+  if (directory) guarded('a temporary directory', () => temporary.add(path.resolve(String(directory))));
   if (temporary.size > TEMPORARY_MAX) temporary.delete(temporary.values().next().value);
   return directory;
 }
 
-function watchFiles() {
+function install() {
   for (const name of Object.keys(WRITERS)) {
     for (const [owner, member] of [[fs, name], [fs, `${name}Sync`], [fs.promises, name]]) {
       wrap(owner, member, function (original, args) {
@@ -74,29 +69,11 @@ function watchFiles() {
   wrap(fs, 'mkdtempSync', (original, args) => noteTemporary(original(...args)));
   wrap(fs.promises, 'mkdtemp', (original, args) => original(...args).then(noteTemporary));
   wrap(fs, 'mkdtemp', (original, args) =>
-    original(...args.map((each) => (typeof each === 'function' ? (error, made) => each(error, noteTemporary(made)) : each))),
+    original(...args.map((each) => (typeof each === 'function' ? (error, made) => (error ? each(error) : each(error, noteTemporary(made))) : each))),
   );
 }
 
 /** Reports that the current run starts a program. Its arguments may be secret, and are left out. */
-function noteProgram(command, isShell, blocks) {
-  guarded('a program', () => report('started', isShell ? 'sh' : path.basename(String(command)), blocks));
-}
+const noteProgram = (command, blocks) => report('started', path.basename(String(command)), blocks);
 
-function install() {
-  watchFiles();
-  // Every asynchronous start passes here. An MCP server's has no run.
-  wrap(childProcess.ChildProcess.prototype, 'spawn', function (original, args) {
-    noteProgram(args[0]?.file, false, false);
-    return original.apply(this, args);
-  });
-  for (const name of ['spawnSync', 'execSync', 'execFileSync']) {
-    wrap(childProcess, name, (original, args) => {
-      noteProgram(args[0], name === 'execSync' || args.some((each) => each?.shell), true);
-      return original(...args);
-    });
-  }
-  require('node:module').syncBuiltinESMExports();
-}
-
-module.exports = { install };
+module.exports = { install, noteProgram };

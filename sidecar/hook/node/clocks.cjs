@@ -2,8 +2,7 @@
 'use strict';
 
 const { noteText } = require('./fresh.cjs');
-const { callers } = require('./ids.cjs');
-const { guarded, wrap } = require('./patching.cjs');
+const { guarded, replace, stack, wrap } = require('./patching.cjs');
 const runs = require('./runs.cjs');
 
 const RENDERINGS = [
@@ -17,14 +16,15 @@ const readings = new WeakMap();
 
 function noteReading(run, milliseconds) {
   if (run.milliseconds.get(milliseconds) === false) return;
-  const file = guarded('the clock', () => callers(8)[0]?.getFileName());
+  const file = guarded('the clock', () => stack(8).find((frame) => !frame.isAsync())?.getFileName());
   run.remember(run.milliseconds, milliseconds, !file || file.includes('/node_modules/'));
 }
 
 function noteRendering(date, text) {
   const run = runs.current();
   const reading = readings.get(date);
-  if (run && (date === undefined || (reading?.run === run && reading.value === getTime.call(date)))) noteText(run, text);
+  const isReading = run && (date === undefined || (reading?.run === run && reading.value === getTime.call(date)));
+  if (isReading) guarded('the clock', () => noteText(run, text));
   return text;
 }
 
@@ -41,10 +41,10 @@ function install() {
     });
   }
   // A proxy has the original's prototype, so every date is still an instance of both.
-  globalThis.Date = Original.prototype.constructor = new Proxy(Original, {
+  const Watched = new Proxy(Original, {
     apply: () => noteRendering(undefined, Original()),
     construct(_, args, target) {
-      const date = target === Date ? new Original(...args) : Reflect.construct(Original, args, target);
+      const date = target === Watched ? new Original(...args) : Reflect.construct(Original, args, target);
       const run = runs.current();
       if (!run || args.length > 1) return date;
       if (!args.length) noteReading(run, getTime.call(date));
@@ -52,16 +52,21 @@ function install() {
       return date;
     },
   });
+  replace(globalThis, 'Date', Watched);
+  replace(Original.prototype, 'constructor', Watched);
+
   const formats = globalThis.Intl?.DateTimeFormat.prototype;
   const format = formats && Object.getOwnPropertyDescriptor(formats, 'format');
   if (!format) return;
-  Object.defineProperty(formats, 'format', {
-    ...format,
-    get() {
-      const original = format.get.call(this);
-      return (date) => noteRendering(runs.current()?.milliseconds.get(date) === false ? undefined : date, original(date));
-    },
+  const apply = (original, _, [date]) =>
+    noteRendering(runs.current()?.milliseconds.get(date) === false ? undefined : date, original(date));
+  const watched = new WeakMap(); // a format has one such function
+  wrap(format, 'get', function (get) {
+    const original = get.call(this);
+    if (!watched.has(original)) watched.set(original, new Proxy(original, { apply }));
+    return watched.get(original);
   });
+  Object.defineProperty(formats, 'format', format);
 }
 
 module.exports = { install };

@@ -4,8 +4,12 @@
 const crypto = require('node:crypto');
 const { guarded, onLoad, stack, wrap } = require('./patching.cjs');
 const runs = require('./runs.cjs');
+const sites = require('./sites.cjs');
 
+const { createHash } = crypto; // a test may spy on it
 const FRAMES_MAX = 2;
+/** Begins the key of a site in a large script. */
+const BY_EXCERPT = `${runs.BY_SITE}x`;
 /** The code that names an A2A server's own tasks and contexts. A second task must not get the same id. */
 const SERVER = /@a2a-js\/sdk\/dist\/server\//;
 
@@ -17,25 +21,16 @@ const callers = (limit) =>
  * Returns the keys of the calling code: where it is, and how often it has been there. V8 does not show arguments.
  * The first two differ only under a Python parent; see its `next_keys`. The third, by line, is that of older hooks.
  */
-function nextKeys(run, all = callers(12)) {
+function nextKeys(run, all = callers(20), siteOf = sites.siteOf) {
   const frames = all.slice(0, FRAMES_MAX);
-  const sites = frames.map(require('./sites.cjs').siteOf);
+  const names = frames.map((each) => siteOf(each));
   const lines = frames.map((each) => [each.getFileName().replace(/^.*\/|\?.*$/g, ''), each.getLineNumber(), each.getColumnNumber()]);
-  const digest = (value) => crypto.createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 16);
+  const digest = (value) => createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 16);
   const [exact, moved = '', old = ''] = run.scope.split('_');
-  const places = [runs.BY_SITE + digest([exact, sites]), runs.BY_SITE + digest([moved, sites]), digest([old, lines])];
+  const prefix = names.some(sites.isExcerpt) ? BY_EXCERPT : runs.BY_SITE;
+  const places = [prefix + digest([exact, names]), prefix + digest([moved, names]), digest([old, lines])];
   for (const each of new Set(places)) run.counters.set(each, (run.counters.get(each) ?? -1) + 1);
   return places.map((each) => `${each}-${run.counters.get(each)}`);
-}
-
-/** A child process cannot wait for a promise here, so another process fetches the ids for it. */
-function fetchIdsNow(run) {
-  run.recorded = {};
-  const script = `require(${JSON.stringify(require.resolve('./proxy.cjs'))}).recordedIds(process.argv[1])
-    .then((ids) => console.log(JSON.stringify(ids)))`;
-  const options = { env: { DHP_PROXY: process.env.DHP_PROXY }, maxBuffer: 64 << 20 };
-  const { execFileSync } = require('node:child_process');
-  run.setRecorded(JSON.parse(runs.using(null, () => execFileSync(process.execPath, ['-e', script, run.token], options))));
 }
 
 function replayed(run, id) {
@@ -45,8 +40,12 @@ function replayed(run, id) {
     return id;
   }
   const keys = nextKeys(run, frames);
-  if (run.rerun && !run.recorded) fetchIdsNow(run);
-  const chosen = keys.map((key) => run.recorded?.[key]).find((each) => each && !run.given.has(each)) ?? id;
+  if (run.rerun && !run.recorded) run.fetchIdsNow();
+  // Older hooks parsed large scripts too. That takes seconds, so it is done only for a recording that may be theirs.
+  const recorded = Object.keys(keys[0].startsWith(BY_EXCERPT) ? (run.recorded ?? {}) : {});
+  const mayBeOlder = recorded.length && !recorded.some((key) => key.startsWith(BY_EXCERPT));
+  const older = mayBeOlder ? nextKeys({ scope: run.scope, counters: run.olderCounters }, frames, sites.parsedSiteOf) : [];
+  const chosen = [...keys, ...older].map((key) => run.recorded?.[key]).find((each) => each && !run.given.has(each)) ?? id;
   if (chosen !== id) run.given.add(chosen);
   for (const key of keys.reverse()) run.remember(run.ids, key, chosen);
   return chosen;
@@ -71,7 +70,7 @@ function install() {
   wrap(crypto, 'randomUUID', generate);
   wrap(Object.getPrototypeOf(crypto.webcrypto), 'randomUUID', generate);
   // From version 9, the uuid package calls one of these.
-  onLoad(/\/node_modules\/uuid\/dist\/v4\.js$/, (exports) => exports.default && wrap(exports, 'default', generate));
+  onLoad('uuid/dist', 'v4.js', (exports) => exports.default && wrap(exports, 'default', generate));
 }
 
-module.exports = { install, callers, nextKeys };
+module.exports = { install, nextKeys };

@@ -1,14 +1,18 @@
-// Carries the run into child processes. A child that can be sent work after its start may serve several runs, so
-// it gets none: one with an IPC channel, and one of spawn() whose standard input is a pipe.
+// Carries the run and the sidecar's variables into child processes. A child that can be sent work after its start may
+// serve several runs, so it gets none: one with an IPC channel or a terminal, and one of spawn() whose standard input
+// is a pipe.
 'use strict';
 
 const childProcess = require('node:child_process');
-const { promisify } = require('node:util');
+const { randomBytes } = require('node:crypto');
 const background = require('./background.cjs');
+const { noteProgram } = require('./changes.cjs');
 const fresh = require('./fresh.cjs');
 const { nextKeys } = require('./ids.cjs');
-const { wrap } = require('./patching.cjs');
+const { allFrames, guarded, wrap } = require('./patching.cjs');
+const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
+const variables = require('./variables.cjs');
 
 /** TOKEN.RERUN.TRUST.SCOPE.FRESH, as in the Python hook's `processes`. */
 const VARIABLE = 'DHP_HOOK_RUN';
@@ -23,36 +27,76 @@ function inherit() {
   background.inherit(trust);
 }
 
-function serves(name, stdio) {
-  const streams = [stdio ?? 'pipe'].flat();
-  return streams.includes('ipc') || (name === 'spawn' && ['pipe', 'overlapped'].includes(streams[0] ?? 'pipe'));
+/** Returns a child's environment. `trust` is 'own' or 'background', or undefined if the child gets no run. */
+function environmentOf(given, trust, words) {
+  if (given.DHP_PROXY !== proxy.URL_TEXT) return given;
+  const [env, run] = [{ ...variables.forChild(given) }, runs.current()];
+  if (run) env.DHP_HOOK_COMMAND ||= proxy.COMMAND ?? randomBytes(8).toString('hex');
+  if (!run || !trust || env[VARIABLE]) return env;
+  const values = fresh.header(run, '', Buffer.from(words.join('\0')));
+  const description = [run.token, Number(run.rerun), background.isInDoubt() ? 'doubtful' : trust, nextKeys(run).join('_'), values];
+  return { ...env, [VARIABLE]: description.join('.') };
 }
 
-/** Returns the arguments of one of the module's functions, with the run in the child's environment. */
-function withRun(name, args) {
-  const run = runs.current();
-  if (!run) return args;
-  const given = args.slice(1).filter((each) => each !== undefined && each !== null);
-  const list = given.filter(Array.isArray);
-  const rest = given.filter((each) => !Array.isArray(each));
-  const options = typeof rest[0] === 'object' ? rest.shift() : {};
-  const env = options.env ?? process.env;
-  if (env.DHP_PROXY !== process.env.DHP_PROXY || env[VARIABLE] || serves(name, options.stdio)) return args;
-  const values = fresh.header(run, '', Buffer.from([args[0], ...list.flat(), options.input].join('\0')));
-  const trust = background.isInDoubt() ? 'doubtful' : name === 'spawn' ? 'background' : 'own';
-  const description = `${run.token}.${Number(run.rerun)}.${trust}.${nextKeys(run).join('_')}.${values}`;
-  return [args[0], ...list, { ...options, env: { ...env, [VARIABLE]: description } }, ...rest];
+/** The same for an environment that is a list of NAME=VALUE. */
+function pairsOf(pairs, trust, words) {
+  const given = Object.fromEntries(pairs.map((each) => [each.split('=', 1)[0], each.slice(each.indexOf('=') + 1)]));
+  const env = environmentOf(given, trust, words);
+  return env === given ? pairs : Object.entries(env).map(([name, value]) => `${name}=${value}`);
+}
+
+/** Every asynchronous start passes here, also that of exec(), execFile() and fork(). */
+function spawn(original, args) {
+  const changed = guarded('a child process', () => {
+    const [options] = args;
+    if (!Array.isArray(options?.envPairs)) return undefined;
+    noteProgram(options.file, false);
+    const streams = [options.stdio ?? 'pipe'].flat();
+    const isAwaited = runs.current() && allFrames(12).some((each) => each.getFunctionName() === 'execFile' && each.getFileName() === 'node:child_process');
+    const serves = streams.includes('ipc') || ['pipe', 'overlapped'].includes(streams[0] ?? 'pipe');
+    return [{ ...options, envPairs: pairsOf(options.envPairs, isAwaited ? 'own' : serves ? undefined : 'background', options.args ?? []) }];
+  });
+  return original.apply(this, changed ?? args);
+}
+
+/** Returns the arguments of a synchronous start with the child's environment, or undefined if Node will refuse them. */
+function withEnvironment(args, isShell) {
+  const at = !isShell && (Array.isArray(args[1]) || args[1] === undefined || args[1] === null) ? 2 : 1;
+  const options = args[at] ?? {};
+  if (typeof args[0] !== 'string' || typeof options !== 'object' || Array.isArray(options)) return undefined;
+  noteProgram(isShell || options.shell ? 'sh' : args[0], true);
+  const given = {};
+  for (const name in options.env || process.env) given[name] = (options.env || process.env)[name]; // also inherited ones
+  const env = environmentOf(given, 'own', [args[0], ...((at === 2 && args[1]) || []), options.input]);
+  return env === given ? undefined : Object.assign([...args], { [at]: { ...options, env } });
+}
+
+/** node-pty starts its children in native code, from a list of variables. */
+function coverTerminals(addon) {
+  if (!['fork', 'open', 'resize'].every((name) => typeof Object.getOwnPropertyDescriptor(addon, name)?.value === 'function')) return;
+  wrap(addon, 'fork', function (original, args) {
+    const pairs = Array.isArray(args[2]) && guarded('a terminal', () => (noteProgram(args[0], false), pairsOf(args[2])));
+    return original.apply(this, pairs ? Object.assign([...args], { 2: pairs }) : args);
+  });
 }
 
 function install() {
-  inherit();
-  for (const name of ['spawn', 'spawnSync', 'execSync', 'execFile', 'execFileSync']) {
-    const promised = childProcess[name][promisify.custom]; // exec() calls the exported execFile()
-    const holder = { [name]: childProcess[name].bind(childProcess) };
-    wrap(holder, name, (original, args) => original(...withRun(name, args)));
-    if (promised) holder[name][promisify.custom] = (...args) => promised(...withRun(name, args));
-    childProcess[name] = Object.defineProperty(holder[name], 'name', { value: name });
+  guarded('the run of a child process', inherit);
+  wrap(childProcess.ChildProcess.prototype, 'spawn', spawn);
+  for (const name of ['spawnSync', 'execSync', 'execFileSync']) {
+    wrap(childProcess, name, function (original, args) {
+      return original.apply(this, guarded('a child process', () => withEnvironment(args, name === 'execSync')) ?? args);
+    });
   }
+  wrap(process, 'dlopen', function (original, args) {
+    const result = original.apply(this, args);
+    guarded('an addon', () => coverTerminals(Object(args[0].exports)));
+    return result;
+  });
+  if (!process.execve) return;
+  wrap(process, 'execve', function (original, [file, list = [], env = process.env]) {
+    return original.call(this, file, list, guarded('a program', () => environmentOf(env, 'own', list)) ?? env);
+  });
 }
 
 module.exports = { install };

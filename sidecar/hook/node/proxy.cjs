@@ -1,52 +1,123 @@
-// The sidecar's proxy as the environment describes it: its address, and the hosts that it records.
+// The sidecar's proxy: its address, the hosts that it records, and the hook's requests to it.
 'use strict';
 
-const url = new URL(process.env.DHP_PROXY);
+const { spawnSync } = require('node:child_process');
+const { Socket } = require('node:net');
+
+const { connect } = Socket.prototype; // before it is patched
+const URL_TEXT = process.env.DHP_PROXY;
+const url = new URL(URL_TEXT);
 const HOST = url.hostname;
 const PORT = Number(url.port || 80);
 const AUTHORIZATION = `Basic ${Buffer.from(`${url.username}:${url.password}`).toString('base64')}`;
+/** No call may leave, not even one that the proxy cannot carry. */
+const OFFLINE = Boolean(process.env.DHP_PROXY_OFFLINE);
+/** Names the tool command that this process is part of, if any. */
+const COMMAND = process.env.DHP_HOOK_COMMAND;
+const NOTES_MAX = 100;
 
 const bare = (host) => String(host).toLowerCase().replace(/^\[|\]$|\.$/g, '');
+const authorityOf = ({ host, port }) => `${host.includes(':') ? `[${host}]` : host}:${port}`;
 
 /** Returns the host and the port, if any, of HOST[:PORT]. */
 function splitAuthority(text) {
   const found = /^(\[.*\]|[^:]*):(\d+)$/.exec(text);
-  return found ? [bare(found[1]), Number(found[2])] : [bare(text), undefined];
+  return found ? { host: bare(found[1]), port: Number(found[2]) } : { host: bare(text) };
 }
 
 const listed = (name) => (process.env[name] || '').split(/\s*,\s*/).filter(Boolean).map(splitAuthority);
 const [RECORDED, EXCEPTED] = [listed('DHP_PROXY_HOSTS'), listed('DHP_PROXY_EXCEPT')];
 
-const covers = (items, host, port) =>
-  items.some(([name, only]) => (name[0] === '*' ? host.endsWith(name.slice(1)) : host === name) && (only ?? port) === port);
+const covers = (items, { host, port }) =>
+  items.some((each) => (each.host[0] === '*' ? host.endsWith(each.host.slice(1)) : host === each.host) && (each.port ?? port) === port);
 
-/** Whether this is the proxy's own address. */
-const isAt = (host, port) => Number(port) === PORT && (host === HOST || host === 'localhost');
+/** Whether a server is the proxy itself. */
+const isAt = ({ host, port }) => port === PORT && (host === HOST || host === 'localhost');
 
 /** Whether calls to a server are to go through the proxy. */
-const records = (host, port) =>
-  covers(RECORDED, bare(host), port) && !covers(EXCEPTED, bare(host), port) && !isAt(host, port);
+const records = (server) => covers(RECORDED, server) && !covers(EXCEPTED, server) && !isAt(server);
 
-const portOf = ({ port, protocol }) => Number(port || (protocol === 'https:' ? 443 : 80));
-
-/** Returns the proxy's answer to a run's request for one of its own paths. */
-function ask(path, token) {
-  return new Promise((resolve, reject) => {
-    const socket = require('node:net').connect(PORT, HOST);
-    const chunks = [];
-    socket.setTimeout(30_000, () => socket.destroy(new Error('timeout')));
-    socket.on('error', reject).on('data', (chunk) => chunks.push(chunk));
-    socket.on('end', () => resolve(Buffer.concat(chunks).toString()));
-    socket.write(
-      `GET ${path} HTTP/1.0\r\nHost: ${HOST}:${PORT}\r\nDHP-Run: ${token}\r\nProxy-Authorization: ${AUTHORIZATION}\r\n\r\n`,
-    );
-  }).then((answer) => JSON.parse(answer.slice(answer.indexOf('\r\n\r\n'))));
+/** Sends a request on a new connection, and returns that. */
+function send(line, headers, body = '') {
+  const all = Object.entries({ Host: `${HOST}:${PORT}`, ...headers, 'Proxy-Authorization': AUTHORIZATION });
+  const socket = connect.call(new Socket({ allowHalfOpen: true, noDelay: true }), { host: HOST, port: PORT });
+  socket.write([line, ...all.map(([name, value]) => `${name}: ${value}`), '', body].join('\r\n'));
+  return socket;
 }
 
-/** Returns the ids that earlier runs of a task sent, by key. */
-const recordedIds = async (token) => ({ ...(await ask('/.dhp/ids', token)).ids });
+/** Returns the body of the proxy's answer to a request for one of its own paths. */
+function ask(path, token, body) {
+  return new Promise((resolve, reject) => {
+    const headers = { ...(token && { 'DHP-Run': token }), ...(body && { 'Content-Length': Buffer.byteLength(body) }) };
+    const socket = send(`${body ? 'POST' : 'GET'} ${path} HTTP/1.0`, headers, body);
+    let answer = '';
+    socket.setEncoding('utf8').setTimeout(30_000, () => socket.destroy(new Error('timeout')));
+    socket.on('error', reject).on('data', (chunk) => (answer += chunk));
+    socket.on('end', () => {
+      socket.destroy();
+      if (/^\S+ 2/.test(answer)) resolve(answer.slice(answer.indexOf('\r\n\r\n') + 4));
+      else reject(new Error(`the proxy answered '${answer.slice(9, 12)}'`));
+    });
+  });
+}
 
-/** No call may leave, not even one that the proxy cannot carry. */
-const OFFLINE = Boolean(process.env.DHP_PROXY_OFFLINE);
+/** Like `ask`, for code that cannot wait for a promise: another process asks. Returns undefined if that fails. */
+function askNow(path, token) {
+  const script = `require(${JSON.stringify(__filename)}).ask(...process.argv.slice(1)).then(console.log)`;
+  const options = { env: { DHP_PROXY: URL_TEXT }, maxBuffer: 64 << 20, encoding: 'utf8' };
+  const { status, stdout } = spawnSync(process.execPath, ['-e', script, path, token], options);
+  return status === 0 ? stdout : undefined;
+}
 
-module.exports = { OFFLINE, HOST, PORT, AUTHORIZATION, bare, splitAuthority, isAt, records, portOf, ask, recordedIds };
+const noted = new Set();
+
+/** Has the sidecar log a line. The program's own output may be a tool's result, so the hook never writes there. */
+function note(text) {
+  if (noted.has(text) || noted.size >= NOTES_MAX) return;
+  noted.add(text);
+  ask(`/.dhp/note?text=${encodeURIComponent(Buffer.from(text.slice(0, 500)).toString())}`).catch(() => {});
+}
+
+/** Returns the head of an answer, and leaves the rest in the socket. */
+function headOn(socket) {
+  return new Promise((resolve, reject) => {
+    let head = '';
+    const ended = () => reject(Object.assign(new Error('it closed the connection'), { code: 'ECONNRESET' }));
+    const read = () => {
+      for (let chunk; (chunk = socket.read()); ) head += chunk.toString('latin1');
+      const end = head.indexOf('\r\n\r\n') + 4;
+      if (end < 4) return;
+      socket.off('readable', read).off('end', ended).off('close', ended);
+      if (end < head.length) socket.unshift(Buffer.from(head.slice(end), 'latin1'));
+      resolve(head.slice(0, end));
+    };
+    socket.on('error', reject).on('readable', read).on('end', ended).on('close', ended);
+  });
+}
+
+/**
+ * Asks the proxy to connect to a server in a client's place. Returns the status, 200, 421 or 502, and with 200 the
+ * connection. `trust` is from trust.cjs, `server.via` is the user's proxy, and `onSocket` gets each connection that is opened.
+ */
+async function open(server, trust, run, onSocket) {
+  const settings = { tls: trust?.settings, proxy: server.via, run: run?.token };
+  const headers = { Host: authorityOf(server), 'DHP-Connect': Buffer.from(JSON.stringify(settings)).toString('base64url') };
+  try {
+    for (let cas = trust?.text; ; cas = undefined) {
+      const socket = send(`CONNECT ${headers.Host} HTTP/1.1`, headers);
+      onSocket(socket);
+      const head = await headOn(socket);
+      const status = Number(head.slice(9, 12));
+      if (status === 200 && /^dhp-connected: 1\r$/im.test(head)) return { status, socket };
+      socket.destroy();
+      if (status === 421 || status === 502) return { status };
+      if (status !== 428 || !cas) throw new Error(`it answered ${status}`);
+      await ask('/.dhp/cas', undefined, cas);
+    }
+  } catch (error) {
+    const text = `cannot connect to ${headers.Host} through dhp-sidecar's proxy: ${error.message}`;
+    throw Object.assign(new Error(text), { code: error.code ?? 'ECONNREFUSED' });
+  }
+}
+
+module.exports = { URL_TEXT, OFFLINE, COMMAND, bare, authorityOf, splitAuthority, isAt, records, ask, askNow, note, open };

@@ -2,17 +2,21 @@
 'use strict';
 
 const { AsyncLocalStorage } = require('node:async_hooks');
-const { logOnce } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 
 const VALUES_MAX = 8192;
 const RUNS_MAX = 1024;
+const IDS_PATH = '/.dhp/ids';
 /** Begins a key that names a call site. Other keys have line numbers. */
 const BY_SITE = 's';
 
 /** One run of a task, and the fresh values that it has made in this process. */
 class Run {
+  /** Whether the whole process was started for it. */
+  isInherited = false;
   counters = new Map();
+  /** The same for the keys that older hooks gave to sites in large scripts. */
+  olderCounters = new Map();
   /** The ids of earlier runs, by key. Undefined until they are fetched. */
   recorded;
   /** Those that this run has got again. */
@@ -38,8 +42,8 @@ class Run {
   }
 
   /** An edit may move another call to a line, so a line counts only for an id that has no other key. */
-  setRecorded(ids) {
-    const entries = Object.entries(ids);
+  setRecorded(answer) {
+    const entries = Object.entries(JSON.parse(answer).ids ?? {});
     const named = new Set(entries.filter(([key]) => key.startsWith(BY_SITE)).map(([, id]) => id));
     this.recorded = Object.fromEntries(entries.filter(([key, id]) => key.startsWith(BY_SITE) || !named.has(id)));
   }
@@ -48,11 +52,17 @@ class Run {
   async fetchIds() {
     this.rerun = true;
     try {
-      this.setRecorded(await proxy.recordedIds(this.token));
+      this.setRecorded(await proxy.ask(IDS_PATH, this.token));
     } catch (error) {
       this.recorded ??= {};
-      logOnce(`a re-run makes new ids, because the recorded ones cannot be fetched: ${error.code ?? error.name}`);
+      proxy.note(`a re-run makes new ids, because the recorded ones cannot be fetched: ${error.code ?? error.message}`);
     }
+  }
+
+  /** The same in a child process, which cannot wait for a promise. */
+  fetchIdsNow() {
+    this.recorded = {};
+    this.setRecorded(proxy.askNow(IDS_PATH, this.token));
   }
 }
 
@@ -66,6 +76,7 @@ class Worker {
 const storage = new AsyncLocalStorage();
 const known = new Map();
 let inherited = null;
+let onFirstMessage;
 
 /** Returns the run that the calling code works for, or null. */
 function current() {
@@ -86,16 +97,24 @@ const using = (run, action) => storage.run(run, action);
 
 /** Makes the whole process work for the run that started it. */
 function inherit(run) {
-  inherited = run;
+  inherited = Object.assign(run, { isInherited: true });
+}
+
+/** Whether this process has been sent a run's message. */
+const hasServed = () => known.size > 0;
+
+function beforeFirstMessage(action) {
+  onFirstMessage = action;
 }
 
 /** Returns the run that a request's DHP-Run header names, or null. */
 function ofMessage(token) {
   if (typeof token !== 'string' || !/^[0-9a-z]{1,128}$/i.test(token)) return null;
+  if (!hasServed()) onFirstMessage?.();
   const run = known.get(token) ?? new Run(token);
   known.delete(token);
   if (known.set(token, run).size > RUNS_MAX) known.delete(known.keys().next().value);
   return run;
 }
 
-module.exports = { BY_SITE, Run, current, serve, isServing, using, inherit, ofMessage };
+module.exports = { BY_SITE, Run, current, serve, isServing, using, inherit, hasServed, beforeFirstMessage, ofMessage };

@@ -1,22 +1,46 @@
-// Takes the run from the headers of each incoming request.
+// Takes the run from the headers of each incoming request, and knows where a tool listens.
 'use strict';
 
 const net = require('node:net');
-const { wrap } = require('./patching.cjs');
+const { replace, wrap } = require('./patching.cjs');
+const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
+const LOOPBACK = /^(localhost|127\.[\d.]+|::1?|0\.0\.0\.0)$/;
+
+/** In a tool command: this process's servers. */
+const servers = new Set();
+
+/** Whether a server is in this process, and this process is part of a tool command. */
+function listensAt({ host, port }) {
+  return LOOPBACK.test(host) && [...servers].some((each) => {
+    const { address, port: own } = net.Server.prototype.address.call(each) ?? {};
+    if (own !== port) return false;
+    if (host === 'localhost') return LOOPBACK.test(address);
+    return address === host || address === '::' || (address === '0.0.0.0' && !host.includes(':'));
+  });
+}
+
 function install() {
+  if (proxy.COMMAND) {
+    wrap(net.Server.prototype, 'listen', function (original, args) {
+      servers.add(this);
+      return original.apply(this, args);
+    });
+  }
+
   // The servers of http, https and http2, and so of gRPC, all inherit this method.
   const parent = Object.getPrototypeOf(net.Server.prototype);
-  Object.defineProperty(net.Server.prototype, 'emit', { value: emit, writable: true, configurable: true });
+  replace(net.Server.prototype, 'emit', emit);
 
   function emit(event, ...args) {
+    if (event === 'close' || (event === 'error' && !this.listening)) servers.delete(this);
     const deliver = () => parent.emit.call(this, event, ...args);
     const isRequest = event === 'request' || event === 'checkContinue';
     const headers = isRequest ? args[0]?.headers : event === 'stream' ? args[1] : undefined;
     if (!headers || !this.listenerCount(event)) return deliver();
     const run = runs.ofMessage(headers['dhp-run']);
-    if (run || runs.current()) {
+    if ((run || runs.current()) && typeof args[0]?.emit === 'function' && Object.isExtensible(args[0])) {
       // The events of the request's body come from its socket, which is older than the run.
       wrap(args[0], 'emit', function (original, rest) {
         return runs.using(run, () => original.apply(this, rest));
@@ -29,4 +53,4 @@ function install() {
   }
 }
 
-module.exports = { install };
+module.exports = { install, listensAt };

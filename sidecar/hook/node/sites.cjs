@@ -2,14 +2,18 @@
 //
 // Node has no public parser, so statements are found from tokens. Statements that look equal to this reader are told
 // apart by their order. Their names also cover their whole functions, so an edit there renames them all.
+// A large script, such as a bundle, would take seconds to read in this way. There the text around a call names it.
 'use strict';
 
 const { createHash } = require('node:crypto');
-const fs = require('node:fs');
+const { existsSync, readFileSync } = require('node:fs');
 const path = require('node:path');
 const { guarded } = require('./patching.cjs');
+const sources = require('./sources.cjs');
 
 const [SITES_MAX, SCRIPTS_MAX] = [4096, 16];
+const PARSED_BYTES_MAX = 1 << 20;
+const EXCERPT_BYTES = 200;
 const SPACE = /(?:\s+|\/\/.*|\/\*[^]*?\*\/)*/y;
 const TOKEN = /[\w$#\u0080-\uffff]+|"(?:\\[^]|[^"\\\n])*"|'(?:\\[^]|[^'\\\n])*'|=>|\+\+|--|[^]/y;
 const PATTERN = /\/(?:\\.|\[(?:\\.|[^\]\\\n])*\]|[^/\\\n[])+\/\w*/y;
@@ -37,7 +41,7 @@ function cached(table, size, key, make) {
 /** Returns the text that V8 runs. The file has another if it was edited since, or if a loader has compiled it. */
 function sourceOf(file, hash) {
   try {
-    const text = fs.readFileSync(file, 'utf8');
+    const text = readFileSync(file, 'utf8');
     if (sha256(text) === hash) return text;
   } catch {
     // the debugger has it
@@ -150,19 +154,36 @@ function nameOf(file) {
   const main = path.dirname(process.argv[1] ?? '');
   if (file.startsWith(`${main}/`)) return path.relative(main, file);
   for (let directory = path.dirname(file); directory.length > 1; directory = path.dirname(directory)) {
-    if (fs.existsSync(`${directory}/package.json`)) return path.relative(directory, file);
+    if (existsSync(`${directory}/package.json`)) return path.relative(directory, file);
   }
   return path.basename(file);
 }
 
-/** Returns the name of a frame's call site. Without the source, any edit of the file renames it. */
-function siteOf(frame) {
-  const [url, hash, offset] = [frame.getFileName(), frame.getScriptHash?.(), frame.getPosition()];
-  return cached(sites, SITES_MAX, `${url}:${hash}:${offset}`, () => {
-    const file = url.startsWith('file:') ? decodeURIComponent(new URL(url).pathname) : url;
+/** Returns the name of a frame's call site, by its statement. Without the source, any edit of the file renames it. */
+function parsedSiteOf(frame) {
+  const [file, hash, offset] = [sources.fileOf(frame), frame.getScriptHash?.(), frame.getPosition()];
+  return cached(sites, SITES_MAX, `${file}:${hash}:${offset}`, () => {
     const script = hash && cached(scripts, SCRIPTS_MAX, hash, () => guarded(file, () => parse(sourceOf(file, hash))));
     return sha256(JSON.stringify([nameOf(file), (script && placeIn(script, offset)) || [hash, offset]]));
   });
 }
 
-module.exports = { siteOf };
+/** Returns what identifies a call in a large script: the text around it if that is unique, or else the whole script. */
+function excerptOf(frame, source) {
+  const at = source.byteAt(frame.getPosition());
+  const text = source.bytes.subarray(Math.max(at - EXCERPT_BYTES, 0), at + EXCERPT_BYTES);
+  const isUnique = source.isAsLoaded && source.bytes.indexOf(text, source.bytes.indexOf(text) + 1) < 0;
+  return isUnique ? [text.toString('latin1'), Math.min(at, EXCERPT_BYTES)] : [frame.getScriptHash?.(), frame.getPosition()];
+}
+
+/** Returns the name of a frame's call site. */
+function siteOf(frame) {
+  const source = sources.of(frame);
+  if (!(source?.size > PARSED_BYTES_MAX)) return parsedSiteOf(frame);
+  const name = () => `x${sha256(JSON.stringify([nameOf(sources.fileOf(frame)), excerptOf(frame, source)]))}`;
+  return cached(sites, SITES_MAX, `${frame.getFileName()}:${frame.getPosition()}`, name);
+}
+
+const isExcerpt = (site) => site[0] === 'x';
+
+module.exports = { siteOf, parsedSiteOf, isExcerpt };

@@ -2,31 +2,48 @@
 'use strict';
 
 const childProcess = require('node:child_process');
+const { accessSync, constants } = require('node:fs');
+const { basename, join, resolve } = require('node:path');
 const background = require('./background.cjs');
 const fresh = require('./fresh.cjs');
-const { guarded, logOnce, wrap } = require('./patching.cjs');
+const { guarded, stack, wrap } = require('./patching.cjs');
+const { note } = require('./proxy.cjs');
 const runs = require('./runs.cjs');
+const sources = require('./sources.cjs');
 
 const { DHP_PROXY: PROXY, DHP_RELAY_PYTHON: PYTHON } = process.env;
 const TAG = 'dhp-sidecar/run';
 const TAGGED = ['tools/call', 'resources/read', 'prompts/get'];
 
-/** Whether an MCP client's transport is the caller. ES modules cannot be patched, so the stack must tell. */
-function isForMcp() {
-  const limit = Error.stackTraceLimit;
-  Error.stackTraceLimit = 20;
-  const { stack } = new Error();
-  Error.stackTraceLimit = limit;
-  return /Stdio\w*Transport\d*\.start\b|@modelcontextprotocol.+stdio|@ai-sdk.+mcp-stdio/.test(stack);
+/**
+ * Whether an MCP client's transport is the caller. ES modules cannot be patched, so the stack must tell. A minifier
+ * renames the transport's class, but not the property that holds the server's command.
+ */
+function isForMcp({ stdio }) {
+  const hasPipes = Array.isArray(stdio) && stdio[0] === 'pipe' && stdio[1] === 'pipe';
+  return stack(24).some((frame) => {
+    if (/Stdio\w*Transport\d*\.start\b|@modelcontextprotocol.+stdio|@ai-sdk.+mcp-stdio/.test(frame)) return true;
+    return hasPipes && /serverParams\b/.test(sources.around(frame, frame.getLineNumber(), frame.getColumnNumber())[1].slice(0, 60));
+  });
+}
+
+/** Tells the sidecar if a child turns out to be an MCP server that was not recognized. */
+function watchForMcp(child, command) {
+  wrap(child.stdin, 'write', function (write, args) {
+    delete this.write;
+    if (typeof args[0] === 'string' && /"method": ?"initialize"/.test(args[0]) && args[0].includes('"clientInfo"') && args[0].includes('"protocolVersion"')) {
+      note(`calls to the MCP server ${basename(command)} are not protected, because the hook does not know its client`);
+    }
+    return write.apply(this, args);
+  });
 }
 
 /** Whether a program can be started. Without the relay, a missing one fails as the agent expects. */
 function exists(command, cwd, env) {
-  const [fs, path] = [require('node:fs'), require('node:path')];
   const directories = command.includes('/') ? [''] : (env.PATH ?? '/usr/bin:/bin').split(':');
   return directories.some((each) => {
     try {
-      fs.accessSync(path.resolve(cwd ?? '', each, command), fs.constants.X_OK);
+      accessSync(resolve(cwd ?? '', each, command), constants.X_OK);
       return true;
     } catch {
       return false;
@@ -36,10 +53,10 @@ function exists(command, cwd, env) {
 
 /** Returns the arguments of spawn() that start a server through the relay, or undefined. */
 function throughRelay([command, args, options]) {
-  if (!Array.isArray(args) || !options || options.shell || !isForMcp()) return undefined;
+  if (!Array.isArray(args) || !options || options.shell || !isForMcp(options)) return undefined;
   const env = options.env ?? process.env;
   if (!exists(command, options.cwd, env)) return undefined;
-  if (!exists(PYTHON, '', env)) return logOnce(`calls to MCP servers over stdio are not protected: ${PYTHON} is missing`);
+  if (!exists(PYTHON, '', env)) return note(`calls to MCP servers over stdio are not protected: ${PYTHON} is missing`);
   const own = Object.fromEntries(Object.entries(env).filter(([name, value]) => process.env[name] !== value));
   const added = { DHP_STDIO_RELAY: '1', DHP_LAUNCH: process.env.DHP_LAUNCH ?? '' };
   const restored = [...Object.keys(added), 'LC_CTYPE']; // Python may set the last one
@@ -48,7 +65,7 @@ function throughRelay([command, args, options]) {
     identity: [args, own, String(options.cwd ?? '')],
     restore: Object.fromEntries(restored.map((name) => [name, env[name] ?? null])),
   };
-  const relay = require('node:path').join(__dirname, '..', 'relay.py');
+  const relay = join(__dirname, '..', 'relay.py');
   const changed = { ...env, ...added, DHP_STDIO_SETTINGS: JSON.stringify(settings) };
   return [PYTHON, ['-I', '-S', relay, command, ...args], { ...options, env: changed }];
 }
@@ -67,7 +84,11 @@ function install() {
   if (!PYTHON) return;
   wrap(childProcess, 'spawn', (original, given) => {
     const changed = guarded('an MCP server', () => throughRelay(given));
-    if (!changed) return original(...given);
+    if (!changed) {
+      const child = original(...given);
+      if (child.stdin) guarded('a child process', () => watchForMcp(child, given[0]));
+      return child;
+    }
     const relay = runs.using(null, () => original(...changed)); // its pipes serve every run
     if (!relay.stdin) return relay;
     wrap(relay.stdin, 'write', function (write, [line, ...rest]) {
@@ -75,7 +96,8 @@ function install() {
     });
     wrap(relay.stdin, 'end', function (end, args) {
       // The agent closes it, and has not died. ChildProcess.kill() would mark it as killed.
-      if (relay.pid && relay.exitCode === null && relay.signalCode === null) process.kill(relay.pid, 'SIGUSR1');
+      const isAlive = relay.pid && relay.exitCode === null && relay.signalCode === null;
+      if (isAlive) guarded('an MCP server', () => process.kill(relay.pid, 'SIGUSR1'));
       return end.apply(this, args);
     });
     return relay;

@@ -1,0 +1,163 @@
+"""Node's clients get the results that they get alone, with the user's settings, and their calls are recorded."""
+
+import json
+
+import pytest
+
+from sidecar.testing.processes import free_port, wait_for
+
+TRUSTING = {"tls": {"ca": "ca.pem"}}
+
+
+@pytest.fixture
+def post(compare):
+    """Returns a function that posts with each client. It returns the number of successes, of failures, and of calls."""
+
+    def post(url, settings=None, *, flags=(), program="bundle.cjs", **env):
+        results, calls = compare(*flags, program, f"{url}/pay" if url[-1].isdigit() else url, json.dumps(settings or {}), **env)
+        passed = sum(each in ("order", "200 order") for each in results.values())
+        return passed, len(results) - passed, len(calls)
+
+    return post
+
+
+ALL, NONE = (9, 0, 9), (0, 9, 0)
+
+
+def test_clients_are_recorded_as_they_are_published(post, net):
+    assert post(net.https, program="clients.mjs", NODE_EXTRA_CA_CERTS="ca.pem") == ALL
+
+
+def test_minified_clients_are_recorded(post, net):
+    assert post(net.http) == ALL
+    assert post(net.https, TRUSTING) == ALL
+
+
+def test_a_refused_connection_raises_the_clients_own_error(post):
+    assert post(f"https://127.0.0.1:{free_port()}") == NONE
+
+
+def test_a_dropped_connection_raises_the_clients_own_error(post, net):
+    assert post(f"{net.http}/drop")[:2] == (0, 9)
+
+
+def test_a_server_is_trusted_no_more_than_alone(post, net):
+    assert post(net.https, {"tls": {"ca": "other.pem"}}, NODE_EXTRA_CA_CERTS="ca.pem") == NONE
+    assert post(net.https.replace("127.0.0.1", "localhost"), TRUSTING) == NONE
+    assert post(net.https, {"tls": {"ca": "ca.pem", "minVersion": "TLSv1.3"}, "only": ["fetch", "request"]}) == (0, 2, 0)
+    # Node reads this variable only when it starts, and ignores the other one.
+    assert post(net.https, {"before": "process.env.NODE_EXTRA_CA_CERTS = 'ca.pem'"}, SSL_CERT_FILE="ca.pem") == NONE
+
+
+def test_a_server_is_trusted_no_less_than_alone(post, net):
+    few = {"only": ["fetch", "request"]}
+    assert post(net.https, few | {"before": "process.env.NODE_TLS_REJECT_UNAUTHORIZED = '0'"}) == (2, 0, 2)
+    assert post(net.https, few | {"tls": {"ca": "ca.pem", "minVersion": "TLSv1.2"}}) == (2, 0, 2)
+    assert post(net.https, few, flags=["--use-openssl-ca"], SSL_CERT_FILE="ca.pem") == (2, 0, 2)
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_proxy_from_code_is_used(post, net, scheme):
+    assert post(net.hidden[scheme], {"proxy": net.proxy}, NODE_EXTRA_CA_CERTS="ca.pem") == ALL
+
+
+def test_a_proxy_that_refuses_fails_as_it_does_alone(post, net):
+    assert post(net.hidden["https"], {"proxy": net.proxy.replace("secret", "wrong")}) == NONE
+
+
+def test_a_proxy_from_a_file_of_variables_is_used(post, net, project):
+    (project / ".env").write_text(f"HTTP_PROXY={net.proxy}\nHTTPS_PROXY={net.proxy}\n")
+    follow = "; undici.setGlobalDispatcher(new undici.EnvHttpProxyAgent())"
+    for scheme, load, flags in (
+        ("http", "dotenv.config()", []),
+        ("https", "process.loadEnvFile()", []),
+        ("https", "", ["--env-file", ".env"]),
+    ):
+        settings = {"only": ["axios", "fetch", "undici.request"], "before": load + follow}
+        assert post(net.hidden[scheme], settings, flags=flags, NODE_EXTRA_CA_CERTS="ca.pem") == (3, 0, 3)
+
+
+@pytest.mark.parametrize("major", [22, 24])
+def test_nodes_own_support_for_proxies_uses_the_users(post, net):
+    env = {"NODE_USE_ENV_PROXY": "1", "NODE_EXTRA_CA_CERTS": "ca.pem"}
+    few = {"only": ["fetch", "request", "node-fetch"]}
+    for url in net.hidden.values():
+        assert post(url, few, HTTP_PROXY=net.proxy, HTTPS_PROXY=net.proxy, **env) == (3, 0, 3)
+    assert post(net.https, few, **env) == (3, 0, 3)
+
+
+async def test_a_client_with_a_certificate_connects_itself_and_the_log_says_so(post, net, tools):
+    settings = {"tls": {"ca": "ca.pem", "cert": "own.pem", "key": "own.pem"}, "only": ["fetch", "request"]}
+    assert post(net.https, settings) == (2, 0, 0)
+    await wait_for(lambda: "because the client has its own TLS settings" in tools.protected.log())
+
+
+async def test_a_call_that_no_known_client_makes_is_named_in_the_log(compare, script, net, tools):
+    code = """
+        import net from 'node:net';
+        const socket = net.connect(new URL(process.argv[2]).port, '127.0.0.1');
+        socket.end('POST /pay HTTP/1.1\\r\\nHost: shop\\r\\nContent-Length: 5\\r\\n\\r\\norder');
+        console.log(JSON.stringify(`${await socket.toArray()}`.slice(-5)));
+    """
+    assert compare(script(code), net.http) == ("order", [])
+    await wait_for(lambda: "because the hook does not know their client" in tools.protected.log())
+
+
+def test_large_bodies_timeouts_and_reused_connections_work_as_alone(compare, script, net):
+    code = """
+        import http from 'node:http';
+        import { once } from 'node:events';
+        const [url, results, body] = [process.argv[2], [], 'x'.repeat(3 << 20)];
+        results.push((await (await fetch(url, { method: 'POST', body })).text()) === body);
+        const agent = new http.Agent({ keepAlive: true });
+        for (const _ of [1, 2]) {
+          const request = http.request(url, { method: 'POST', agent }).end(body);
+          const [answer] = await once(request, 'response');
+          const { remotePort, remoteAddress } = answer.socket;
+          results.push(request.reusedSocket, remotePort, remoteAddress, (await answer.toArray()).join('') === body);
+        }
+        const stalled = http.request(url, { method: 'POST', timeout: 20, headers: { 'Content-Length': 9 } });
+        stalled.on('timeout', () => stalled.destroy()).flushHeaders();
+        results.push((await once(stalled, 'error'))[0].message);
+        console.log(JSON.stringify(results));
+    """
+    results, calls = compare(script(code), net.http)
+    assert (results[0], results[5], len(calls)) == (True, True, 3)
+
+
+def test_calls_between_the_processes_of_one_command_go_direct(compare, script):
+    code = """
+        import { execFile } from 'node:child_process';
+        import { once } from 'node:events';
+        import http from 'node:http';
+        import { promisify } from 'node:util';
+        import WebSocket, { WebSocketServer } from 'ws';
+        const server = http.createServer((request, response) => response.end(`${Object.keys(request.headers)}`));
+        new WebSocketServer({ server }).on('connection', (peer) => peer.send('hello'));
+        await once(server.listen(0, '127.0.0.1'), 'listening');
+        const url = `http://127.0.0.1:${server.address().port}`;
+        const call = `fetch('${url}', { method: 'POST' }).then((answer) => answer.text())`;
+        const child = await promisify(execFile)(process.execPath, ['-e', `${call}.then(console.log)`]);
+        console.log(JSON.stringify([await eval(call), child.stdout, `${await once(new WebSocket(url), 'message')}`]));
+        process.exit();
+    """
+    assert compare(script(code))[1] == []
+
+
+def test_children_without_the_hook_are_recorded(compare, script, net):
+    code = """
+        import { execFileSync, exec } from 'node:child_process';
+        import { promisify } from 'node:util';
+        import pty from '@lydell/node-pty';
+        const [direct, hidden, proxy] = process.argv.slice(2);
+        const curl = (url) => ['-s', '-d', 'order', url];
+        const results = [`${execFileSync('curl', curl(direct))}`, (await promisify(exec)(`curl ${curl(direct).join(' ')}`)).stdout];
+        const terminal = pty.spawn('sh', ['-c', `curl ${curl(direct).join(' ')}; read _`]);
+        results.push(await new Promise((resolve) => terminal.onData(resolve)));
+        terminal.kill();
+        process.env.http_proxy = proxy;
+        results.push(`${execFileSync('curl', curl(hidden))}`);
+        console.log(JSON.stringify(results));
+    """
+    results, calls = compare(script(code), net.http, net.hidden["http"], net.proxy)
+    assert (results, len(calls)) == (["order"] * 4, 4)
