@@ -7,7 +7,7 @@ const { AsyncResource } = require('node:async_hooks');
 const diagnostics = require('node:diagnostics_channel');
 const EventEmitter = require('node:events');
 const background = require('./background.cjs');
-const { allFrames, guarded, onLoad, replace, wrap } = require('./patching.cjs');
+const { allFrames, guarded, onLoad, wrap } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
@@ -104,10 +104,9 @@ function install() {
   }
 
   // A ClientRequest is an emitter. Seeing it made here needs no patch of `http`, which many programs never load.
-  const original = EventEmitter.init;
-  replace(EventEmitter, 'init', function init(options) {
+  wrap(EventEmitter, 'init', function (original, args) {
     if (this?._deferToConnect) guarded('http.request', () => origins.set(this, originNow()));
-    return original.call(this, options);
+    return original.apply(this, args);
   });
 }
 

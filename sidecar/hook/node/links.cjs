@@ -87,9 +87,12 @@ class Link {
   async askFirst(connect, onConnect) {
     const socket = this.#socket;
     this.#connect = connect;
+    if (this.isFeigned) this.#transport.stopReading();
     if (onConnect) socket.once('connect', onConnect);
     // A filter of addresses, against request forgery, listens from the moment that it has made the socket.
-    if (socket.listenerCount('lookup')) this.route.obstacle = 'the client has its own way to connect';
+    // So does a mock that lets a request pass, on a socket that no agent manages.
+    const mocks = Number('_agentKey' in this.#options && !socket.listenerCount('agentRemove'));
+    if (socket.listenerCount('lookup') > mocks) this.route.obstacle = 'the client has its own way to connect';
     else await this.#ask(runs.current());
     if (socket.destroyed) return;
     if (this.#transport.carrier) {
@@ -128,7 +131,7 @@ class Link {
 
   /** Sends what the client has written. */
   async write(bytes) {
-    if (!this.isHttp) this.#readRequests();
+    if (!this.isHttp && bytes.length) this.#readRequests();
     let rest = bytes;
     while (rest.length && !this.#hasSwitched) {
       if (!this.#request) [this.#request, this.#origin] = [new Request(), originOn(this.#socket)];
@@ -155,7 +158,7 @@ class Link {
   async #openTunnel(request, rest) {
     const [socket, { route }] = [this.#socket, this];
     const headers = request.pairs.filter(([name]) => !/^(host|(proxy-)?connection|content-length)$/i.test(name));
-    const via = { url: `${route.tls ? 'https' : 'http'}://${proxy.authorityOf(route)}`, headers };
+    const via = proxy.isAt(route) ? undefined : { url: `${route.tls ? 'https' : 'http'}://${proxy.authorityOf(route)}`, headers };
     const obstacle = route.obstacle || (route.via && 'the client has a chain of proxies');
     this.route = { ...serverOf(request.target, true), via, obstacle };
     [this.#request, this.isHttp, this.#attempts, this.isReleased] = [undefined, false, ATTEMPTS_MAX, false];
@@ -191,7 +194,7 @@ class Link {
     let reason = this.isForeign ? 'the client has its own proxy' : this.route.obstacle;
     if (!this.isForClient && !this.#origin.isKnown) reason ||= 'the hook does not know their client';
     if (request.headers.upgrade) reason ||= 'they switch to another protocol';
-    if (this.#socket.secureConnecting) await eventOf(this.#socket, 'secureConnect');
+    if (this.#socket.secureConnecting) await this.#transport.awaitHandshake();
     const isSettled = () => this.#transport.carrier || this.isReleased;
     while (!isSettled() && !reason && proxy.records(server) && this.#attempts > 0) await this.#ask(this.#origin.run);
     if (!isSettled()) unprotected(server, reason || "the sidecar's proxy cannot connect there");

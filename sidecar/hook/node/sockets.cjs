@@ -94,7 +94,7 @@ function bytesForLink(socket, [isSeveral, data, encoding]) {
   const link = links.has(socket) || !socket.encrypted ? links.get(socket) : linkOver(socket);
   if (!link || (link.isForeign && !link.isHttp && !clients.isInUseOn(socket))) return undefined;
   const bytes = Buffer.concat((isSeveral ? data : [{ chunk: data, encoding }]).map(asBuffer)); // a copy
-  if (link.isHttp) return bytes;
+  if (link.isHttp || (link.isFeigned && !bytes.length)) return bytes;
   const [, method, target] = (bytes.length > 2048 || bytes.includes('\n')) ? REQUEST_LINE.exec(bytes.toString('latin1', 0, 2048)) ?? [] : [];
   link.isForeign ||= !method && bytes.length > 0;
   if (!method) return undefined;

@@ -6,7 +6,7 @@ const { accessSync, constants } = require('node:fs');
 const { basename, join, resolve } = require('node:path');
 const background = require('./background.cjs');
 const fresh = require('./fresh.cjs');
-const { guarded, stack, wrap } = require('./patching.cjs');
+const { allFrames, guarded, wrap } = require('./patching.cjs');
 const { note } = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 const sources = require('./sources.cjs');
@@ -21,8 +21,8 @@ const TAGGED = ['tools/call', 'resources/read', 'prompts/get'];
  */
 function isForMcp({ stdio }) {
   const hasPipes = Array.isArray(stdio) && stdio[0] === 'pipe' && stdio[1] === 'pipe';
-  return stack(24).some((frame) => {
-    if (/Stdio\w*Transport\d*\.start\b|@modelcontextprotocol.+stdio|@ai-sdk.+mcp-stdio/.test(frame)) return true;
+  return allFrames(24).some((frame) => {
+    if (/Stdio\w*Transport\d*\.start\b|@modelcontextprotocol.+stdio|@ai-sdk.+mcp-stdio/.test(String(frame))) return true;
     return hasPipes && /serverParams\b/.test(sources.around(frame, frame.getLineNumber(), frame.getColumnNumber())[1].slice(0, 60));
   });
 }

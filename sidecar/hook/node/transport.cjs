@@ -4,7 +4,7 @@
 'use strict';
 
 const { Socket } = require('node:net');
-const { replace } = require('./patching.cjs');
+const { replace, wrap } = require('./patching.cjs');
 
 const { _final: shutDown, _writeGeneric: writeOwn } = Socket.prototype; // before it is patched
 
@@ -48,15 +48,20 @@ class Transport {
     const socket = this.#socket;
     if (this.isRetired) return;
     this.isRetired = true;
-    socket._handle?.readStop();
+    this.stopReading();
     shutDown.call(socket, () => {});
-    replace(socket, '_read', () => this.carrier?.resume());
+  }
+
+  /** From now on, only the carrier is read. */
+  stopReading() {
+    if (this.#socket._handle?.reading) this.#socket._handle.readStop();
+    replace(this.#socket, '_read', () => this.carrier?.resume());
   }
 
   attach(carrier) {
     const socket = this.#socket;
     this.carrier = carrier;
-    if (!this.isRetired) replace(socket, '_read', () => this.carrier?.resume());
+    this.stopReading();
     const deliver = (event, action) =>
       carrier.on(event, (value) => {
         if (this.carrier !== carrier) return;
@@ -75,6 +80,17 @@ class Transport {
     this.carrier?.destroy();
     this.carrier = undefined;
     delete this.#socket._read;
+  }
+
+  /** Waits for the socket's own handshake, in place of a write. Node reports its failure as that of such a write. */
+  async awaitHandshake() {
+    const socket = this.#socket;
+    wrap(socket, 'destroy', (destroy, [error, ...rest]) => {
+      const asWrite = () => Object.assign(new Error(`write EPROTO ${error.message}`), { errno: -require('node:os').constants.errno.EPROTO, code: 'EPROTO', syscall: 'write' });
+      return destroy.call(socket, error?.library === 'SSL routines' ? asWrite() : error, ...rest);
+    });
+    await new Promise((resolve) => socket.once('secureConnect', resolve));
+    delete socket.destroy;
   }
 
   write(bytes) {

@@ -2,15 +2,13 @@
 'use strict';
 
 const { createHash } = require('node:crypto');
-const { existsSync, readFileSync } = require('node:fs');
+const { existsSync } = require('node:fs');
 const { isIP } = require('node:net');
 const { resolve } = require('node:path');
+const variables = require('./variables.cjs');
 
-const CERTIFICATE = /-----BEGIN [A-Z0-9 ]*CERTIFICATE-----[^-]+-----END [A-Z0-9 ]*CERTIFICATE-----/g;
 const OWN = ['cert', 'pfx', 'crl', 'secureContext', 'pskCallback'];
 const LIMITS = ['minVersion', 'maxVersion', 'secureProtocol', 'secureOptions', 'ecdhCurve', 'sigalgs'];
-// Node reads these when it starts. A later change, as by dotenv, has no effect.
-const EXTRA_FILE = process.env.NODE_EXTRA_CA_CERTS && resolve(process.env.NODE_EXTRA_CA_CERTS);
 const FLAGS = `${process.env.NODE_OPTIONS} ${process.execArgv.join(' ')}`;
 
 /** Whether the proxy cannot make a TLS connection to `host` as these options would. */
@@ -27,12 +25,12 @@ const hasLimits = (options) =>
 
 function usesOpenSslStore() {
   const flag = FLAGS.match(/--use-(openssl|bundled)-ca/g)?.at(-1);
-  return flag ? flag.includes('openssl') : /OPENSSL_CERT_STORE|def_ca_store":"?true/.test(JSON.stringify(process.config));
+  return flag ? flag.includes('openssl') : /OPENSSL_CERT_STORE|(def_ca_store|openssl_ca)":"?true/.test(JSON.stringify(process.config));
 }
 
 function describeCas(sources) {
   const asText = (each) => (typeof each === 'string' ? each : Buffer.from(each.buffer, each.byteOffset, each.byteLength).toString());
-  const text = sources.map(asText).join('\n').match(CERTIFICATE)?.join('\n'); // without any private key beside them
+  const text = sources.map(asText).join('\n').match(variables.CERTIFICATE)?.join('\n'); // without any private key beside them
   return { text, digests: text ? [createHash('sha256').update(text).digest('hex')] : [] };
 }
 
@@ -44,8 +42,8 @@ function defaultCas() {
   if (defaults && defaults.current === current) return defaults;
   const { SSL_CERT_FILE: file = '/etc/ssl/cert.pem', SSL_CERT_DIR: directories = '/etc/ssl/certs' } = process.env;
   const files = usesOpenSslStore() ? [file, ...directories.split(':')].filter(existsSync).map((each) => resolve(each)) : undefined;
-  const extra = () => (EXTRA_FILE && existsSync(EXTRA_FILE) ? [readFileSync(EXTRA_FILE)] : []);
-  return (defaults = { current, files, ...describeCas(current ?? [...(files ? [] : tls.rootCertificates), ...extra()]) });
+  const sources = current ?? [...(files ? [] : tls.rootCertificates), variables.addedCas()];
+  return (defaults = { current, files, ...describeCas(sources) });
 }
 
 /** Returns the `tls` member of DHP-Connect as `settings`, and the `text` of the CAs that it names by their digest. */

@@ -126,22 +126,6 @@ def test_a_python_client_with_a_certificate_connects_itself(agent_of, proxy, pri
     assert agent("a1", code)
 
 
-def test_a_node_client_with_a_private_ca_connects_itself(agent_of, proxy, private):
-    agent = agent_of("node", DHP_PROXY_HOSTS=private.at)
-    code = """
-        const https = require('https'), ca = require('fs').readFileSync('ca.pem');
-        for (const options of [{ca}, {agent: new https.Agent({ca})}])
-          await new Promise((done, fail) => https.get(URL, options, (r) => done(r.resume())).on('error', fail));
-        await fetch('data:,');
-        const Agent = globalThis[Symbol.for('undici.globalDispatcher.1')].constructor;
-        await fetch(URL, {dispatcher: new Agent({connect: {ca}})});
-    """
-    agent("a1", f"const URL = {private.url!r};{code}")
-
-    assert ([each.run for each in private.seen], proxy.seen) == ([None] * 3, [])
-    assert agent.log().count("calls to 127.0.0.1 are not protected") == 1
-
-
 def test_in_a_test_no_python_client_connects_itself(agent_of, proxy, private):
     agent = agent_of("python", DHP_PROXY_HOSTS="*", DHP_PROXY_OFFLINE="1")
     agent("a1", f"import aiohttp, httpx, requests, ssl, urllib.request\nURL = {private.url!r}")
@@ -157,15 +141,16 @@ def test_in_a_test_no_python_client_connects_itself(agent_of, proxy, private):
     assert (private.seen, proxy.seen) == ([], [])
 
 
-def test_in_a_test_no_node_client_connects_itself(agent_of, proxy, private):
+def test_in_a_test_no_node_client_connects_itself(agent_of, proxy, private, serve):
     agent = agent_of("node", DHP_PROXY_HOSTS="*", DHP_PROXY_OFFLINE="1")
     start = f"const url = new URL({private.url!r}), ca = require('fs').readFileSync('ca.pem');"
+    start += "const cert = require('fs').readFileSync('own.pem'), key = cert;"
     start += (
         "await fetch('data:,'); const Agent = globalThis[Symbol.for('undici.globalDispatcher.1')].constructor;"
     )
-    start += "const connect = () => require('tls').connect({host: url.hostname, port: url.port, ca});"
+    start += "const connect = () => require('tls').connect({host: url.hostname, port: url.port, ca, cert, key});"
     for client in (
-        "await fetch(url, {dispatcher: new Agent({connect: {ca}})})",
+        "await fetch(url, {dispatcher: new Agent({connect: {ca, cert, key}})})",
         "require('http2').connect(url, {ca})",
         "await new Promise((done, fail) => connect().on('data', done).on('error', fail).write(HEAD))",
         "await new Promise((done, fail) => connect().on('data', done).on('error', fail).end(HEAD))",
@@ -176,7 +161,14 @@ def test_in_a_test_no_node_client_connects_itself(agent_of, proxy, private):
         assert "no call leaves" in agent("a1", code), client
     assert (private.seen, proxy.seen) == ([], [])
     agent("a1", "await (await fetch('https://shop.test/pay')).text()")
-    assert proxy.runs() == {"pay": "a1"}
+    tunnel = f'''
+        const options = {{port: {serve().port}, host: '127.0.0.1', method: 'CONNECT', path: 'shop.test:443'}};
+        const [, socket] = await require('events').once(require('http').request(options).end(), 'connect');
+        const createConnection = () => require('tls').connect({{socket, servername: 'shop.test'}});
+        await new Promise((done) => require('https').get('https://shop.test/tunnel', {{createConnection}}, done));
+    '''
+    agent("a1", tunnel)
+    assert proxy.runs() == {"pay": "a1", "tunnel": "a1"}
 
 
 def test_a_unix_socket_is_left_alone(python, node, proxy):

@@ -42,7 +42,7 @@ const CLIENTS = {
   'node-fetch': () => nodeFetch(url, { ...post, agent }).then(read),
 };
 
-const describe = (error) => error && [error.constructor.name, error.code, error.syscall, error.message, describe(error.cause)];
+const describe = (error) => error && [error.constructor.name, error.code, error.syscall, error.message?.replace(/\w+:error:/, ''), describe(error.cause)];
 
 (async () => {
   const results = {};

@@ -109,7 +109,7 @@ def project(tmp_path_factory):
     shutil.copy(HERE / "clients.mjs", directory)
     bundle(directory, "clients.mjs", "bundle.cjs")
     authority = Authority.create("private")
-    pair = authority.issue("server", ["127.0.0.1"])
+    pair = authority.issue("server", ["127.0.0.1", "shop.test"])
     (directory / "ca.pem").write_bytes(authority.pair.cert)
     (directory / "other.pem").write_bytes(Authority.create("other").pair.cert)
     (directory / "own.pem").write_bytes(pair.cert + pair.key)
@@ -133,7 +133,7 @@ def net(project):
         proxy.ports = {first: plain.server_port, second: secure.server_port}
         yield SimpleNamespace(
             http=plain.url, https=secure.url, proxy=proxy.url.replace("//", "//ada:secret@"),
-            hidden={"http": f"http://127.0.0.1:{first}", "https": f"https://127.0.0.1:{second}"},
+            hidden={"http": f"http://127.0.0.1:{first}", "https": f"https://shop.test:{second}"},
         )  # fmt: skip
         assert not [name for each in plain.seen + secure.seen for name in each if name.startswith(("dhp", "proxy"))]
 

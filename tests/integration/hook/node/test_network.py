@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from sidecar.testing.processes import free_port, wait_for
+from sidecar.testing.processes import free_port
 
 TRUSTING = {"tls": {"ca": "ca.pem"}}
 
@@ -33,7 +33,8 @@ def test_minified_clients_are_recorded(post, net):
     assert post(net.https, TRUSTING) == ALL
 
 
-def test_a_refused_connection_raises_the_clients_own_error(post):
+def test_a_failed_connection_raises_the_clients_own_error(post, net):
+    assert post(net.http.replace("http", "https")) == NONE
     assert post(f"https://127.0.0.1:{free_port()}") == NONE
 
 
@@ -86,13 +87,13 @@ def test_nodes_own_support_for_proxies_uses_the_users(post, net):
     assert post(net.https, few, **env) == (3, 0, 3)
 
 
-async def test_a_client_with_a_certificate_connects_itself_and_the_log_says_so(post, net, tools):
+def test_a_client_with_a_certificate_connects_itself_and_the_log_says_so(post, net, tools):
     settings = {"tls": {"ca": "ca.pem", "cert": "own.pem", "key": "own.pem"}, "only": ["fetch", "request"]}
     assert post(net.https, settings) == (2, 0, 0)
-    await wait_for(lambda: "because the client has its own TLS settings" in tools.protected.log())
+    assert "because the client has its own TLS settings" in tools.protected.log()
 
 
-async def test_a_call_that_no_known_client_makes_is_named_in_the_log(compare, script, net, tools):
+def test_a_call_that_no_known_client_makes_is_named_in_the_log(compare, script, net, tools):
     code = """
         import net from 'node:net';
         const socket = net.connect(new URL(process.argv[2]).port, '127.0.0.1');
@@ -100,7 +101,7 @@ async def test_a_call_that_no_known_client_makes_is_named_in_the_log(compare, sc
         console.log(JSON.stringify(`${await socket.toArray()}`.slice(-5)));
     """
     assert compare(script(code), net.http) == ("order", [])
-    await wait_for(lambda: "because the hook does not know their client" in tools.protected.log())
+    assert "because the hook does not know their client" in tools.protected.log()
 
 
 def test_large_bodies_timeouts_and_reused_connections_work_as_alone(compare, script, net):
@@ -149,15 +150,17 @@ def test_children_without_the_hook_are_recorded(compare, script, net):
         import { execFileSync, exec } from 'node:child_process';
         import { promisify } from 'node:util';
         import pty from '@lydell/node-pty';
-        const [direct, hidden, proxy] = process.argv.slice(2);
+        const [direct, hidden, proxy, secure] = process.argv.slice(2);
         const curl = (url) => ['-s', '-d', 'order', url];
         const results = [`${execFileSync('curl', curl(direct))}`, (await promisify(exec)(`curl ${curl(direct).join(' ')}`)).stdout];
         const terminal = pty.spawn('sh', ['-c', `curl ${curl(direct).join(' ')}; read _`]);
         results.push(await new Promise((resolve) => terminal.onData(resolve)));
         terminal.kill();
-        process.env.http_proxy = proxy;
+        process.env.CURL_CA_BUNDLE = 'ca.pem';
+        results.push(`${execFileSync('curl', curl(secure))}`);
+        process.env.HTTPS_PROXY = proxy;
         results.push(`${execFileSync('curl', curl(hidden))}`);
         console.log(JSON.stringify(results));
     """
-    results, calls = compare(script(code), net.http, net.hidden["http"], net.proxy)
-    assert (results, len(calls)) == (["order"] * 4, 4)
+    results, calls = compare(script(code), net.http, net.hidden["https"], net.proxy, net.https)
+    assert (results, len(calls)) == (["order"] * 5, 5)
