@@ -18,6 +18,7 @@ from tests.container import engine
 from tests.frameworks import environments
 from tests.integration.support import old_sdk, typescript
 from tests.overlay import ROOT, overlay
+from tests.published import gemini, node_suites
 
 INTEGRATION = ROOT / "tests" / "integration"
 STEPS = {
@@ -27,6 +28,9 @@ STEPS = {
     "agent in Node": environments.node_modules,
     **{f"Node {major}": partial(runtimes.node, major) for major in runtimes.NODE_MAJORS},
     **{f"Python {version}": partial(runtimes.python, version) for version in runtimes.PYTHON_VERSIONS},
+    "Node libraries": partial(environments.node_modules, INTEGRATION / "hook" / "node" / "node_libraries"),
+    "Node suites": partial(environments.node_modules, node_suites.PINS),
+    "Gemini CLI": partial(environments.node_modules, gemini.PINS),
     "SDK before 1.0": old_sdk.packages,
     "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
     **{pins.stem: partial(environments.python_of, pins.stem) for pins in sorted(environments.PINS.glob("*.in"))},

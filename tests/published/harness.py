@@ -98,7 +98,9 @@ class Served:
     def calls(self, task_id):
         """Returns the labels of the calls in a task's journal, such as ``POST 127.0.0.1:8000/pay``."""
         with open_journals(self._store) as reader:
-            bodies = [json.loads(entry.body) for entry in reader.entries(task_id) if b'"phase"' in (entry.body or b"")]
+            bodies = [
+                json.loads(entry.body) for entry in reader.entries(task_id) if b'"phase"' in (entry.body or b"")
+            ]
         return [each["label"] for each in bodies if each.get("phase") == "intent"]
 
 

@@ -161,12 +161,12 @@ def test_in_a_test_no_node_client_connects_itself(agent_of, proxy, private, serv
         assert "no call leaves" in agent("a1", code), client
     assert (private.seen, proxy.seen) == ([], [])
     agent("a1", "await (await fetch('https://shop.test/pay')).text()")
-    tunnel = f'''
+    tunnel = f"""
         const options = {{port: {serve().port}, host: '127.0.0.1', method: 'CONNECT', path: 'shop.test:443'}};
         const [, socket] = await require('events').once(require('http').request(options).end(), 'connect');
         const createConnection = () => require('tls').connect({{socket, servername: 'shop.test'}});
         await new Promise((done) => require('https').get('https://shop.test/tunnel', {{createConnection}}, done));
-    '''
+    """
     agent("a1", tunnel)
     assert proxy.runs() == {"pay": "a1", "tunnel": "a1"}
 

@@ -135,7 +135,9 @@ def net(project):
             http=plain.url, https=secure.url, proxy=proxy.url.replace("//", "//ada:secret@"),
             hidden={"http": f"http://127.0.0.1:{first}", "https": f"https://shop.test:{second}"},
         )  # fmt: skip
-        assert not [name for each in plain.seen + secure.seen for name in each if name.startswith(("dhp", "proxy"))]
+        assert not [
+            name for each in plain.seen + secure.seen for name in each if name.startswith(("dhp", "proxy"))
+        ]
 
 
 @pytest.fixture(scope="session")

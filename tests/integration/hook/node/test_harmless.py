@@ -116,7 +116,9 @@ def test_a_program_prints_what_it_prints_alone(compare, script, project, net, ho
     assert len(calls) == PROGRAMS[name].count("URL_")
 
     (project / "agent.mjs").write_text(AS_AGENT)
-    env = {each: value for each, value in hooked(SHOP=net.http).items() if "HTTP" not in each and "NO_" not in each}
+    env = {
+        each: value for each, value in hooked(SHOP=net.http).items() if "HTTP" not in each and "NO_" not in each
+    }
     command = [runtimes.node(major), "--no-warnings", *flags, "agent.mjs", f"./{file}"]
     done = subprocess.run(command, cwd=project, env=env, capture_output=True, text=True, check=False, timeout=120)
     assert (done.stderr, json.loads(done.stdout)) == ("", alone)

@@ -14,7 +14,9 @@ def post(compare):
     """Returns a function that posts with each client. It returns the number of successes, of failures, and of calls."""
 
     def post(url, settings=None, *, flags=(), program="bundle.cjs", **env):
-        results, calls = compare(*flags, program, f"{url}/pay" if url[-1].isdigit() else url, json.dumps(settings or {}), **env)
+        results, calls = compare(
+            *flags, program, f"{url}/pay" if url[-1].isdigit() else url, json.dumps(settings or {}), **env
+        )
         passed = sum(each in ("order", "200 order") for each in results.values())
         return passed, len(results) - passed, len(calls)
 
@@ -45,9 +47,15 @@ def test_a_dropped_connection_raises_the_clients_own_error(post, net):
 def test_a_server_is_trusted_no_more_than_alone(post, net):
     assert post(net.https, {"tls": {"ca": "other.pem"}}, NODE_EXTRA_CA_CERTS="ca.pem") == NONE
     assert post(net.https.replace("127.0.0.1", "localhost"), TRUSTING) == NONE
-    assert post(net.https, {"tls": {"ca": "ca.pem", "minVersion": "TLSv1.3"}, "only": ["fetch", "request"]}) == (0, 2, 0)
+    assert post(net.https, {"tls": {"ca": "ca.pem", "minVersion": "TLSv1.3"}, "only": ["fetch", "request"]}) == (
+        0,
+        2,
+        0,
+    )
     # Node reads this variable only when it starts, and ignores the other one.
-    assert post(net.https, {"before": "process.env.NODE_EXTRA_CA_CERTS = 'ca.pem'"}, SSL_CERT_FILE="ca.pem") == NONE
+    assert (
+        post(net.https, {"before": "process.env.NODE_EXTRA_CA_CERTS = 'ca.pem'"}, SSL_CERT_FILE="ca.pem") == NONE
+    )
 
 
 def test_a_server_is_trusted_no_less_than_alone(post, net):
