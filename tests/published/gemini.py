@@ -22,8 +22,10 @@ from tests.published.harness import Served
 PINS = Path(__file__).parent / "pins" / "gemini"
 STATISTICS = b"usageStatisticsEnabled ?? true"
 VARYING = re.compile(
-    r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{4}-\d\d-\d\dT[\d:.]+Z|-\d{13}-[0-9a-f]+|PGID: \d+|\"pid\": \d+"
+    r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{4}-\d\d-\d\dT[\d:._-]+Z|-\d{13}-[0-9a-f]+|PGID: \d+"
+    r'|(?<="pid": )\d+|(?<="contentLength": )\d+'
 )
+"""Ids, times, the shell's process id, and the length of a result that quotes it."""
 ANSWER = "I have fixed the greeting and filed an issue."
 
 
@@ -90,6 +92,7 @@ def do_task(command, directory, model, *, sidecar):
     ripgrep.touch()  # otherwise it is downloaded
     url, model.requests = f"http://127.0.0.1:{model.server_port}", []
     env = {"CODER_AGENT_PORT": "{port}", "GEMINI_API_KEY": "key", "GOOGLE_GEMINI_BASE_URL": url}
+    env |= {"EMAIL": "ada@example.com", "GIT_AUTHOR_NAME": "Ada", "GIT_COMMITTER_NAME": "Ada"}
     with Served(command, directory, sidecar=sidecar, env=env, cwd=workspace) as agent:
         task, turns, approved = converse(agent.ready())
         seen = {
@@ -100,11 +103,7 @@ def do_task(command, directory, model, *, sidecar):
         }
         calls, log = agent.calls(task) if sidecar else [], agent.log()
     shutil.rmtree(directory)  # both runs have the same paths
-    return {"seen": json.loads(VARYING.sub(_blank, json.dumps(seen))), "calls": calls, "log": log}
-
-
-def _blank(found):
-    return '"pid": 0' if found[0].startswith('"') else ""
+    return {"seen": json.loads(VARYING.sub("0", json.dumps(seen))), "calls": calls, "log": log}
 
 
 def main(node, modules, directory, isolated=""):

@@ -123,7 +123,7 @@ def bundle(directory, source, target):
 
 @pytest.fixture
 def net(project):
-    """Servers: ``http`` and ``https``, and the user's ``proxy``, which alone reaches them at ``hidden[SCHEME]``."""
+    """The servers ``http`` and ``https``, and the user's ``proxy``. Only that reaches them at ``hidden``."""
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(project / "own.pem")
     tls.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -153,7 +153,7 @@ def major(request):
 
 @pytest.fixture
 def compare(tools, project, major):
-    """Returns a function that runs Node alone and inside a task, and returns the equal output and the task's calls."""
+    """Returns a function that runs Node alone and in a task, and returns the equal output and the calls."""
 
     def compare(*arguments, **env):
         alone, inside = tools.both([runtimes.node(major), "--no-warnings", *arguments], cwd=project, env=env)

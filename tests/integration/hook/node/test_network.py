@@ -11,7 +11,7 @@ TRUSTING = {"tls": {"ca": "ca.pem"}}
 
 @pytest.fixture
 def post(compare):
-    """Returns a function that posts with each client. It returns the number of successes, of failures, and of calls."""
+    """Returns a function that posts with each client. It counts the successes, failures and recorded calls."""
 
     def post(url, settings=None, *, flags=(), program="bundle.cjs", **env):
         results, calls = compare(
@@ -123,7 +123,8 @@ def test_large_bodies_timeouts_and_reused_connections_work_as_alone(compare, scr
           const request = http.request(url, { method: 'POST', agent }).end(body);
           const [answer] = await once(request, 'response');
           const { remotePort, remoteAddress } = answer.socket;
-          results.push(request.reusedSocket, remotePort, remoteAddress, (await answer.toArray()).join('') === body);
+          const text = (await answer.toArray()).join('');
+          results.push(request.reusedSocket, remotePort, remoteAddress, text === body);
         }
         const stalled = http.request(url, { method: 'POST', timeout: 20, headers: { 'Content-Length': 9 } });
         stalled.on('timeout', () => stalled.destroy()).flushHeaders();
@@ -147,7 +148,8 @@ def test_calls_between_the_processes_of_one_command_go_direct(compare, script):
         const url = `http://127.0.0.1:${server.address().port}`;
         const call = `fetch('${url}', { method: 'POST' }).then((answer) => answer.text())`;
         const child = await promisify(execFile)(process.execPath, ['-e', `${call}.then(console.log)`]);
-        console.log(JSON.stringify([await eval(call), child.stdout, `${await once(new WebSocket(url), 'message')}`]));
+        const [greeting] = await once(new WebSocket(url), 'message');
+        console.log(JSON.stringify([await eval(call), child.stdout, `${greeting}`]));
         process.exit();
     """
     assert compare(script(code))[1] == []
@@ -160,7 +162,8 @@ def test_children_without_the_hook_are_recorded(compare, script, net):
         import pty from '@lydell/node-pty';
         const [direct, hidden, proxy, secure] = process.argv.slice(2);
         const curl = (url) => ['-s', '-d', 'order', url];
-        const results = [`${execFileSync('curl', curl(direct))}`, (await promisify(exec)(`curl ${curl(direct).join(' ')}`)).stdout];
+        const results = [`${execFileSync('curl', curl(direct))}`];
+        results.push((await promisify(exec)(`curl ${curl(direct).join(' ')}`)).stdout);
         const terminal = pty.spawn('sh', ['-c', `curl ${curl(direct).join(' ')}; read _`]);
         results.push(await new Promise((resolve) => terminal.onData(resolve)));
         terminal.kill();
