@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -22,10 +23,11 @@ PINS = Path(__file__).parent / "pins"
 CACHE = Path(sys.prefix) / "frameworks"
 
 
-def python_of(name):
+def python_of(name, directory=PINS, interpreter=sys.executable):
     """The interpreter of an environment, built if need be. Skips the test if the package index is out of reach."""
-    pins = PINS / f"{name}.txt"
-    return cached(pins.stem, pins.read_bytes(), lambda target: _install_with_uv(pins, target)) / "bin" / "python"
+    pins = directory / f"{name}.txt"
+    label = name if interpreter == sys.executable else f"{name}.{Path(interpreter).resolve().name}"
+    return cached(label, pins.read_bytes(), lambda target: _install(pins, target, interpreter)) / "bin" / "python"
 
 
 def node_modules(pins=PINS / "node"):
@@ -52,9 +54,9 @@ def _uv():
     )
 
 
-def _install_with_uv(pins, target):
+def _install(pins, target, interpreter):
     uv = _uv()
-    install(uv, "venv", "--quiet", "--python", sys.executable, target)
+    install(uv, "venv", "--quiet", "--python", interpreter, target)
     install(uv, "pip", "install", "--quiet", "--python", target, "--no-deps", "-r", pins)
 
 
@@ -84,8 +86,11 @@ def install(*command, cwd=None):
 
 def resolve(names):
     """Write the full pins of these environments, or of all, from their ``.in`` files."""
-    for source in [PINS / f"{name}.in" for name in names] or sorted(PINS.glob("*.in")):
-        options = ["--quiet", "--universal", "--python-version", "3.11", "--no-annotate"]
+    for source in sorted(PINS.parent.parent.glob("*/pins/*.in")):
+        if names and source.stem not in names:
+            continue
+        oldest = re.search(r"^# Python (3\.\d+) or newer", source.read_text(), re.MULTILINE)
+        options = ["--quiet", "--universal", "--python-version", oldest[1] if oldest else "3.11", "--no-annotate"]
         options += ["--override", PINS / "overrides.txt"]
         header = ["--custom-compile-command", "python -m tests.frameworks.environments"]
         subprocess.run(

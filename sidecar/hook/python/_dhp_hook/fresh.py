@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from . import proxy
+from .patching import load
 from .runs import BY_SITE
 
 TYPE_CHECKING = False
@@ -19,12 +20,14 @@ _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 
 def header(run: Run, url: str, body: bytes, headers: str = "") -> str:
     """Returns the header's value for a call, or "" if the call has no fresh value."""
-    if not (run.ids or run.texts or run.seconds):
+    if not (run.ids or run.unnamed or run.texts or run.seconds):
         return ""
     import json
 
-    ids, texts, seconds = [*run.ids.copy().items()], _texts_of(run), [*run.seconds.copy().items()]
     text = _decoded(url, body)
+    if run.unnamed and _ids_in(text + headers, [(each[0], each[0]) for each in run.unnamed]):
+        load("ids").name_pending(run)
+    ids, texts, seconds = [*run.ids.copy().items()], _texts_of(run), [*run.seconds.copy().items()]
     found = _ids_in(text, ids)
     varying, rest = _texts_in(text, texts)
     varying += _numbers_in(rest, seconds)

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from .patching import Function
 
 FRAMES_MAX = 4
+UNNAMED_MAX = 50_000
+_PLAIN = frozenset((str, int, float, bool, list, tuple, dict))
 _urandom = os.urandom
 _SERVERS = ("a2a.server.", "fasta2a.task_manager", "fasta2a.storage", "langgraph_api.", "langgraph_runtime")
 """The modules that name an A2A server's own tasks and contexts. A second task must not get the same id."""
@@ -57,9 +59,9 @@ def _arguments(frame: Any, directory: str = "") -> list[object]:
     return [part for name in code.co_varnames[:count] if (part := stable(values.get(name), directory))]
 
 
-def _callers() -> Iterator[Any]:
+def _callers(frame: Any) -> Iterator[Any]:
     """Yields the frames that make a key. A helper without arguments is told apart by its callers."""
-    frame, in_agent = caller(), False
+    in_agent = False
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
         in_library = "-packages/" in frame.f_code.co_filename
@@ -88,17 +90,71 @@ def _sites(frames: list[Any], directory: str) -> list[object]:
     return found[:FRAMES_MAX]
 
 
+class _Snapshot:
+    """A frame with its plain variables as they were, and with its nearest callers."""
+
+    def __init__(self, frame: Any, depth: int = 2 * FRAMES_MAX) -> None:
+        self.f_code, self.f_lasti, self.f_lineno = frame.f_code, frame.f_lasti, frame.f_lineno
+        self.f_globals, variables = frame.f_globals, frame.f_locals
+        self.f_locals = {name: _copy(each) for name, each in variables.items() if type(each) in _PLAIN}
+        # No caller of a function with a flag or a word among its arguments is part of a key.
+        arguments = map(self.f_locals.get, self.f_code.co_varnames[: self.f_code.co_argcount])
+        is_last = any(type(each) is bool or (type(each) is str and each.isalpha()) for each in arguments)
+        back = frame.f_back
+        leaves_agent = (
+            back and "-packages/" in back.f_code.co_filename and "-packages/" not in self.f_code.co_filename
+        )
+        self.f_back = _Snapshot(back, depth - 1) if back and depth > 1 and not (is_last or leaves_agent) else None
+
+
+def _copy(value: Any, depth: int = 2) -> object:
+    """Returns a copy of as much of a value as ``stable`` reads."""
+    if type(value) not in (list, tuple, dict):
+        return value if type(value) in _PLAIN else None
+    if not depth or len(value) > 16:
+        return None
+    return [_copy(each, depth - 1) for each in (value.values() if type(value) is dict else value)]
+
+
+def _directory() -> str:
+    try:
+        return os.getcwd().rstrip("/")
+    except OSError:
+        return ""
+
+
+def name_pending(run: runs.Run) -> None:
+    """Gives their keys to the ids that have none yet."""
+    with runs.lock:
+        pending, run.unnamed = run.unnamed, []
+        for new, frame, directory in pending:
+            for key in reversed(_keys(run, frame, directory)):
+                run.remember(run.ids, key, new)
+
+
 def next_keys(run: runs.Run) -> list[str]:
-    """Returns the keys of the calling code: where it is, with which values, and how often it has been there.
+    """Returns the keys of the calling code; see ``_keys``."""
+    return _keys(run, caller(), _directory())
+
+
+def next_scope(run: runs.Run) -> str:
+    """Returns the scope of a child process. In a tool command, finding it must not cost a reading of the source."""
+    if not runs.IS_COMMAND:
+        return "_".join(next_keys(run))
+    frames = [(each.f_code.co_name, _arguments(each)) for each in islice(_callers(caller()), FRAMES_MAX)]
+    with runs.lock:
+        place = digest(frames)
+        count = run.counters[place] = run.counters.get(place, -1) + 1
+    return "_".join(f"{digest([each, place])}-{count}" for each in (run.scope or "__").split("_"))
+
+
+def _keys(run: runs.Run, frame: Any, directory: str) -> list[str]:
+    """Returns the keys of some code: where it is, with which values, and how often it has been there.
 
     The first key has the values as they are, and the second has them without the working directory: a path may
     come from a replayed answer or from today's checkout. The third, by line numbers, is that of older hooks.
     """
-    frames = [*islice(_callers(), 2 * FRAMES_MAX)]
-    try:
-        directory = os.getcwd().rstrip("/")
-    except OSError:
-        directory = ""
+    frames = [*islice(_callers(frame), 2 * FRAMES_MAX)]
     lines = [
         (each.f_code.co_filename.rpartition("/")[2], each.f_code.co_name, each.f_lineno, _arguments(each))
         for each in frames[:FRAMES_MAX]
@@ -120,6 +176,14 @@ def _replayed(run: runs.Run, new: str) -> str:
     if module.startswith(_SERVERS) or (module.startswith("a2a.") and function.startswith("new_task")):
         for text in (new, new.replace("-", "")):
             run.remember(run.texts, text, "")
+        return new
+    if runs.IS_COMMAND and not run.rerun and frame is not None:
+        # Keys are costly, and a test suite sends its ids to no recorded server. They are made at the first call.
+        entry = new, _Snapshot(frame), _directory()
+        with runs.lock:
+            run.unnamed.append(entry)
+        if len(run.unnamed) >= UNNAMED_MAX:
+            name_pending(run)
         return new
     keys = next_keys(run)
     if run.rerun and run.recorded is None:  # in a child process

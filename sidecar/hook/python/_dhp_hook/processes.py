@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+from functools import partial
 
 from . import runs, variables
 from .patching import Harmless, caller, load, wrap
@@ -22,13 +23,15 @@ if TYPE_CHECKING:
 
 _DIRECTORY = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _PIPE = -1
+_BEFORE_EXEC, _ENV = 2, 6
+"""Positions among the arguments of ``Popen._execute_child``."""
 _harmless = Harmless("a child process may not be protected")
 
 
 def _describe(run: runs.Run, arguments: object, *, waits: bool = True) -> str:
     trust = "doubtful" if runs.is_in_doubt() else "own" if waits else "background"
     values = load("fresh").header(run, "", repr(_simple(arguments)).encode(errors="replace"))
-    return f"{run.token}.{int(run.rerun)}.{trust}.{'_'.join(load('ids').next_keys(run))}.{values}"
+    return f"{run.token}.{int(run.rerun)}.{trust}.{load('ids').next_scope(run)}.{values}"
 
 
 def _simple(value: Any, depth: int = 2) -> object:
@@ -56,9 +59,9 @@ def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[st
 def _environment(original: Any, arguments: object, *, serves: bool, waits: bool = False) -> Any:
     """Returns a child's environment, or None if it can inherit this process's."""
     with _harmless:
-        env = os.environ if original is None else original
-        if original is None and runs.current() is None and not _hook_first(env):
+        if original is None and runs.current() is None and not _hook_first(os.environ):
             return None
+        env = variables.inherited() if original is None else original
         if added := _added(env, arguments, serves=serves, waits=waits):
             return {**env, **added}
     return original
@@ -75,17 +78,27 @@ def _hook_first(env: Any) -> dict[str, str]:
 def patch_subprocess(module: Any) -> None:
     """Covers ``subprocess``."""
 
-    @wrap(module.Popen, "__init__")
-    def start(original: Function, process: Any, /, *args: Any, **kwargs: Any) -> None:
+    @wrap(module.Popen, "_execute_child")
+    def start(original: Function, process: Any, /, *args: Any) -> None:
         with _harmless:
-            if len(args) <= 3:  # stdin and env are not among them
-                arguments, frame = args[0] if args else kwargs.get("args"), caller()
-                serves = kwargs.get("stdin") == _PIPE
-                waits = frame.f_globals is vars(module) and frame.f_code.co_name in ("run", "call")
-                if serves and waits:
-                    arguments, serves = (arguments, frame.f_locals.get("input")), False
-                kwargs["env"] = _environment(kwargs.get("env"), arguments, serves=serves, waits=waits)
-        original(process, *args, **kwargs)
+            arguments, before_exec, given = args[0], args[_BEFORE_EXEC], args[_ENV]
+            frame = caller().f_back  # that of the code which has called `Popen`
+            serves = process.stdin is not None
+            waits = frame.f_globals is vars(module) and frame.f_code.co_name in ("run", "call")
+            if serves and waits:
+                arguments, serves = (arguments, frame.f_locals.get("input")), False
+            env = _environment(given, arguments, serves=serves, waits=waits)
+            if given is None and env is not None and before_exec:  # that function may change the environment
+                env, before_exec = None, partial(_put_then, env, before_exec)
+            args = (*args[:_BEFORE_EXEC], before_exec, *args[_BEFORE_EXEC + 1 : _ENV], env, *args[_ENV + 1 :])
+        original(process, *args)
+
+
+def _put_then(env: dict[str, str], function: Function) -> None:
+    for name in (runs.VARIABLE, runs.COMMAND, "PYTHONPATH"):
+        if name in env:
+            os.putenv(name, env[name])
+    function()
 
 
 def patch_asyncio(module: Any) -> None:

@@ -39,6 +39,7 @@ class Run:
         recorded: the ids of earlier runs, by key. None until they are fetched.
         given: those that this run has got again.
         ids: the run's ids by key, oldest first.
+        unnamed: newer ids that have no keys yet, each with its caller and its working directory.
         texts: renderings of the clock, and ids that are not replayed, each with its longest run of digits, or
             None until that is needed.
         sent: the ids and texts that have occurred in a call. They are never forgotten.
@@ -52,6 +53,7 @@ class Run:
         self.recorded: dict[str, str] | None = None
         self.given: set[str] = set()
         self.ids: dict[str, str] = {}
+        self.unnamed: list[tuple[str, Any, str]] = []
         self.texts: dict[str, str | None] = {}
         self.sent: set[str] = set()
         self.dates: dict[int, object] = {}

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 
+from . import variables
 from .patching import Harmless, load, wrap
 
 TYPE_CHECKING = False
@@ -44,7 +46,13 @@ def patch_ssl(module: Any) -> None:
 
     @wrap(kind, "set_default_verify_paths")
     def set_default_verify_paths(original: Function, context: Any, /) -> None:
-        original(context)
+        if "SSL_CERT_FILE" in variables.native:  # OpenSSL would read the sidecar's file
+            paths = module.get_default_verify_paths()
+            for each in (paths.cafile, None), (None, paths.capath):
+                with suppress(OSError, TypeError):
+                    module._SSLContext.load_verify_locations(context, *each)
+        else:
+            original(context)
         note(context, _default_sources)
 
     @wrap(kind, "load_verify_locations")

@@ -28,7 +28,8 @@ at_start: "dict[str, list[Any]]" = {}
 """The value of ``HIDDEN`` when this process started."""
 native: "dict[str, str]" = {}
 """The sidecar's values in this process's real environment."""
-_set: "dict[str, str | None]" = {}
+_put: "dict[str, str | None]" = {}
+"""The values that the program has put into the real environment, through ``os.environ`` or past it."""
 _WATCHED = ("DHP_PROXY", "ALL_PROXY", "all_proxy")
 
 
@@ -65,15 +66,20 @@ def show_users_values() -> None:
             env._data.pop(key) if own is None else env._data.update({key: os.fsencode(own)})
 
 
+def inherited() -> "dict[str, str]":
+    """Returns the program's own view of the variables that a child process would inherit."""
+    return {name: value for name, value in {**os.environ, **_put}.items() if value is not None}
+
+
 def patch_os(module: "Any") -> None:
     """Covers the functions of ``os`` that change the environment or start a program."""
     putenv, unsetenv = module.putenv, module.unsetenv
 
     def changed(name: "Any", value: "Any") -> None:
-        if (name := os.fsdecode(name)) in at_start or (at_start and name in _WATCHED):
-            _set[name] = None if value is None else os.fsdecode(value)
+        _put[name := os.fsdecode(name)] = None if value is None else os.fsdecode(value)
+        if name in at_start or (at_start and name in _WATCHED):
             with Harmless("programs without the hook may not be protected"):
-                own = {each: _set.get(each, os.environ.get(each)) for each in (*at_start, *_WATCHED)}
+                own = {each: _put.get(each, os.environ.get(each)) for each in (*at_start, *_WATCHED)}
                 env: Mapping[str, str] = {each: text for each, text in own.items() if text is not None}
                 native.clear()
                 if own["DHP_PROXY"] == HOOK["DHP_PROXY"]:
