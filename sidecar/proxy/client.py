@@ -6,13 +6,16 @@ credentials, and from the program's arguments and variables.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
 
 from sidecar.config.options import is_loopback
 from sidecar.proxy.credentials import SERVER_USER, ProxyCredentials
 from sidecar.proxy.dialer import Dialer, UserProxy
-from sidecar.proxy.environment import ADDED_CAS, ca_files
+from sidecar.proxy.environment import ADDED_CAS, HIDDEN, ca_files
 from sidecar.proxy.handshake import ChangedSettings, decode
 from sidecar.proxy.messages import FUNCTION_TOKEN
 from sidecar.proxy.processes import AgentProcesses, Listener, Program
@@ -72,7 +75,20 @@ class Client:
             self.own_cas = changed.own_cas
             if changed.proxy is not None:
                 proxy = UserProxy.parse(changed.proxy) if changed.proxy else None
-                self.dialer = self.dialer.through(proxy, exceptions=True)
+                self.dialer = self.dialer.through(proxy, exceptions=True, loopback=False)
+
+    async def dialer_for(self, origin: Origin) -> Dialer:
+        """Returns the way for a request that a program has sent to the proxy in place of the user's.
+
+        curl ignores ``HTTP_PROXY`` in upper case, so only the other spelling leads loopback through that proxy.
+        """
+        proxy = self.dialer.proxies.get("http")
+        if self._processes and proxy and origin.scheme == "http" and is_loopback(origin.host):
+            with suppress(AttributeError, LookupError, TypeError, ValueError):
+                program: Any = await self._processes.client(self._port)
+                if json.loads(program.env[HIDDEN])["http_proxy"][1]:
+                    return self.dialer.through(proxy, exceptions=True)
+        return self.dialer
 
     async def inspect(self) -> None:
         """Takes the settings for HTTPS from the client's process."""

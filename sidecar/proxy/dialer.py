@@ -92,7 +92,7 @@ class Dialer:
             for scheme in ("http", "https")
             if (url := found.get(scheme) or found.get("all")) and not points_at(url, own_port)
         }
-        self._own_port, self._has_exceptions, self._is_clients = own_port, True, False
+        self._own_port, self._has_exceptions, self._proxies_loopback = own_port, True, False
         self.permits: Callable[[Origin], Awaitable[bool]] | None = None
         self.trust = self._usual_trust = Trust.usual(ca_files)
         self._context = lru_cache(CONTEXTS_MAX)(Trust.new_context)
@@ -105,26 +105,25 @@ class Dialer:
         dialer.trust = trust
         return dialer
 
-    def through(self, proxy: UserProxy | None, *, exceptions: bool = False) -> Dialer:
+    def through(self, proxy: UserProxy | None, *, exceptions: bool = False, loopback: bool = True) -> Dialer:
         """Returns a dialer that uses one client's proxy, or none.
 
         Args:
             proxy: ignored if it is the recording proxy itself, or in a test.
             exceptions: the sidecar's ``NO_PROXY`` applies, because the client has not seen it.
+            loopback: servers on this machine are reached through it too.
         """
         if self.permits is not None or (proxy is not None and points_at(proxy.url.geturl(), self._own_port)):
             return self
         dialer = copy.copy(self)
         dialer.proxies = dict.fromkeys(("http", "https"), proxy) if proxy else {}
-        dialer._has_exceptions, dialer._is_clients = exceptions, True  # noqa: SLF001
+        dialer._has_exceptions, dialer._proxies_loopback = exceptions, loopback  # noqa: SLF001
         return dialer
 
     def proxy_for(self, origin: Origin) -> UserProxy | None:
         """Returns the user's proxy for a server, or None if it is reached directly."""
         proxy = self.proxies.get(origin.scheme)
-        # Without the hook's word, a plain call to loopback goes direct: curl ignores HTTP_PROXY in upper case.
-        proxies_loopback = self._is_clients and (origin.scheme == "https" or not self._has_exceptions)
-        if proxy is None or (is_loopback(origin.host) and not proxies_loopback):
+        if proxy is None or (is_loopback(origin.host) and not self._proxies_loopback):
             return None
         is_excepted = self._has_exceptions and (
             urllib.request.proxy_bypass(origin.address)

@@ -61,6 +61,8 @@ TRUST_VARIABLES = (
 )  # fmt: skip
 
 ADDED_CAS = "NODE_EXTRA_CA_CERTS"
+HIDDEN = "DHP_PROXY_HIDDEN"
+"""JSON: by variable, the sidecar's value, the user's, and the user's at the sidecar's start."""
 _WITH_OWN_ROOTS = ("REQUESTS_CA_BUNDLE", "AWS_CA_BUNDLE", "HTTPLIB2_CA_CERTS")
 """The programs that read these bring Mozilla's CAs, and ignore the system's."""
 _VERTEX, _GEMINI = "GOOGLE_VERTEX_BASE_URL", "GOOGLE_GEMINI_BASE_URL"
@@ -246,7 +248,7 @@ def proxy_variables(
     if offline:  # a library that the hook does not know must not get past the proxy
         return found
     hidden = {name: [value, env.get(name), env.get(name)] for name, value in found.items()}
-    return found | {"DHP_PROXY_HIDDEN": json.dumps(hidden, separators=(",", ":"))}
+    return found | {HIDDEN: json.dumps(hidden, separators=(",", ":"))}
 
 
 def ca_files(variable: str, env: Mapping[str, str]) -> tuple[str, ...]:

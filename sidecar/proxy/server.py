@@ -254,7 +254,8 @@ class _Session:
         else:
             destination = self._proxied(self._tunnel or named, path, envelope)
         trust = Trust.of_header(headers.get(TRUST_HEADER, "")) if self._client.admitted else None
-        await self._call(method, destination, envelope, self._client.dialer.trusting(trust))
+        dialer = self._client.dialer if destination.local_root else await self._client.dialer_for(named)
+        await self._call(method, destination, envelope, dialer.trusting(trust))
 
     async def _answer_hooked(self, server: Origin, method: str, target: str, envelope: Envelope) -> None:
         named, path, dialer = server, target, self._client.dialer

@@ -4,6 +4,23 @@ import os
 import sys
 
 
+def _report(text):  # type: ignore[no-untyped-def]
+    """Has the sidecar log a line. The program's own output may be a tool's result."""
+    try:
+        import base64
+        import http.client
+        import urllib.parse
+
+        user, _, address = os.environ["DHP_PROXY"].partition("://")[2].rpartition("@")
+        connection = http.client.HTTPConnection(address, timeout=10)
+        headers = {"Proxy-Authorization": "Basic " + base64.b64encode(user.encode()).decode()}
+        connection.request("GET", "/.dhp/note?text=" + urllib.parse.quote(text), headers=headers)
+        connection.getresponse().close()
+        connection.close()
+    except Exception:
+        sys.stderr.write("dhp-sidecar: " + text + "\n")
+
+
 def _start():  # type: ignore[no-untyped-def]  # any Python, however old, must be able to parse this file
     here = os.path.dirname(os.path.abspath(__file__))
     installed = os.environ.pop("DHP_HOOK_VARIABLES", "")  # from ``exec --install``; children inherit its content
@@ -14,8 +31,7 @@ def _start():  # type: ignore[no-untyped-def]  # any Python, however old, must b
                     os.environ.update(__import__("json").load(file), DHP_RELAY_PYTHON=sys.executable)
             __import__("_dhp_hook").install()
         except Exception as error:
-            if "DHP_HOOK_COMMAND" not in os.environ:  # a tool's output must stay as it is
-                sys.stderr.write("dhp-sidecar: the hook could not be loaded: " + repr(error) + "\n")
+            _report("the hook could not be loaded into " + sys.executable + ": " + repr(error))  # type: ignore[no-untyped-call]
     sys.path[:] = [each for each in sys.path if os.path.abspath(each) != here]
     own = sys.modules.pop("sitecustomize")
     try:

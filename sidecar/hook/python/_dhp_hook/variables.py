@@ -34,23 +34,16 @@ _WATCHED = ("DHP_PROXY", "ALL_PROXY", "all_proxy")
 
 
 class _JsonOptions:
-    strict, object_hook, object_pairs_hook, parse_float, parse_int, parse_constant = (
-        True,
-        None,
-        None,
-        float,
-        int,
-        str,
-    )
+    strict, parse_float, parse_int, parse_constant = True, float, int, str
+    object_hook = object_pairs_hook = array_hook = None
 
 
 def parse(text: str) -> "Any":
-    """Parses JSON without the ``json`` package, which takes as long to import as Python to start."""
+    """Parses JSON. It avoids the ``json`` package, which takes as long to import as Python to start."""
     try:
-        from _json import make_scanner
-    except ImportError:
+        return __import__("_json").make_scanner(_JsonOptions)(text, 0)[0]
+    except Exception:  # that module is private, and may change
         return __import__("json").loads(text)
-    return make_scanner(_JsonOptions)(text, 0)[0]  # type: ignore[arg-type]
 
 
 def show_users_values() -> None:
@@ -76,7 +69,8 @@ def patch_os(module: "Any") -> None:
     putenv, unsetenv = module.putenv, module.unsetenv
 
     def changed(name: "Any", value: "Any") -> None:
-        _put[name := os.fsdecode(name)] = None if value is None else os.fsdecode(value)
+        name = os.fsdecode(name)
+        _put[name] = None if value is None else os.fsdecode(value)
         if name in at_start or (at_start and name in _WATCHED):
             with Harmless("programs without the hook may not be protected"):
                 own = {each: _put.get(each, os.environ.get(each)) for each in (*at_start, *_WATCHED)}

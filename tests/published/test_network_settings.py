@@ -1,0 +1,197 @@
+"""Python's clients, pip and curl reach their servers, or fail, inside a task as they do alone."""
+
+import datetime
+import json
+import shutil
+import socket
+import ssl
+from contextlib import ExitStack
+from types import SimpleNamespace
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from sidecar.net.certs import Authority
+from sidecar.testing.processes import free_port
+from tests import runtimes
+from tests.published.harness import Tools
+from tests.published.pythons import PROGRAMS, with_libraries
+from tests.published.servers import Server, Shop, UsersProxy
+
+CLIENTS = 7
+
+
+def intermediate_of(root):
+    """Returns an authority that another has signed."""
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
+    name, day = x509.Name.from_rfc4514_string("CN=intermediate"), datetime.timedelta(1)
+    builder = x509.CertificateBuilder(root.certificate.subject, name, key.public_key(), 2, now - day, now + day)
+    signer = serialization.load_pem_private_key(root.pair.key, None)
+    for extension in (
+        x509.BasicConstraints(ca=True, path_length=0),
+        x509.KeyUsage(*[False] * 5, *[True] * 2, *[False] * 2),
+        x509.SubjectKeyIdentifier.from_public_key(key.public_key()),
+        x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()),
+    ):
+        builder = builder.add_extension(extension, critical=isinstance(extension, x509.BasicConstraints))
+    return Authority(builder.sign(signer, hashes.SHA256()), key)
+
+
+@pytest.fixture(scope="module")
+def net(tmp_path_factory):
+    """Servers, the files of their CAs, and a proxy that alone reaches the servers at the ``hidden`` URLs."""
+    directory, root = tmp_path_factory.mktemp("net"), Authority.create("private")
+    authorities = {"ca": root, "other": Authority.create("other"), "intermediate": intermediate_of(root)}
+    with ExitStack() as stack:
+        servers = {"http": stack.enter_context(Server(Shop))}
+        for name, authority in authorities.items():
+            pair, tls = authority.issue("server", ["127.0.0.1"]), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            (directory / f"{name}.pem").write_bytes(authority.pair.cert)
+            (directory / "own.pem").write_bytes(pair.cert + pair.key)
+            tls.load_cert_chain(directory / "own.pem")
+            servers[name] = stack.enter_context(Server(Shop, tls))
+        proxy, hidden = stack.enter_context(Server(UsersProxy)), {"http": free_port(), "https": free_port()}
+        proxy.ports = {hidden["http"]: servers["http"].server_port, hidden["https"]: servers["ca"].server_port}
+        # A listener whose queue is full drops further connections, as a firewall does.
+        full = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
+        stack.enter_context(socket.create_connection(full.getsockname()))
+        yield SimpleNamespace(
+            directory=directory, urls={name: each.url for name, each in servers.items()},
+            proxy=proxy.url.replace("//", "//ada:secret@"), silent=f"http://127.0.0.1:{full.getsockname()[1]}",
+            hidden={scheme: f"{scheme}://127.0.0.1:{port}" for scheme, port in hidden.items()},
+        )  # fmt: skip
+        names = [name for each in servers.values() for headers in each.seen for name in headers]
+        assert not [each for each in names if each.startswith("dhp")]
+
+
+@pytest.fixture(scope="module")
+def tools(tmp_path_factory):
+    with Tools(tmp_path_factory.mktemp("tools")) as started:
+        yield started
+
+
+def compare(tools, net, version, cases):
+    """Returns each case's outcomes, which are equal alone and inside a task, and the task's calls."""
+    command = [with_libraries(version), "-W", "ignore", PROGRAMS / "clients.py", json.dumps(cases)]
+    alone, inside = tools.both(command, cwd=net.directory)
+    assert (alone.status, alone.stderr, inside.stderr) == (0, "", "")
+    assert inside.stdout.splitlines() == alone.stdout.splitlines()
+    return {name: [*each.values()] for name, each in json.loads(alone.stdout).items()}, inside.calls
+
+
+@pytest.mark.parametrize("version", runtimes.PYTHON_VERSIONS)
+def test_the_users_proxy_and_cas_are_used_and_the_calls_recorded(tools, net, version):
+    variables = f"HTTP_PROXY={net.proxy}\nHTTPS_PROXY={net.proxy}\nSSL_CERT_FILE=ca.pem\nREQUESTS_CA_BUNDLE=ca.pem"
+    cases = {
+        "plain": {"url": net.urls["http"]},
+        "CA in code": {"url": net.urls["ca"], "verify": "ca.pem"},
+        "unverified": {"url": net.urls["ca"], "verify": False},
+        "CA in .env": {"url": net.urls["ca"], "dotenv": variables.split("\n", 2)[2]},
+        **{
+            f"{name} proxy": {"url": url, "proxy": net.proxy, "verify": "ca.pem"}
+            for name, url in net.hidden.items()
+        },
+        **{f"{name} proxy in .env": {"url": url, "dotenv": variables} for name, url in net.hidden.items()},
+    }
+    outcomes, calls = compare(tools, net, version, cases)
+
+    assert outcomes == dict.fromkeys(cases, ["a"] * CLIENTS)
+    assert len(calls) == len(cases) * CLIENTS
+
+
+@pytest.mark.parametrize("version", runtimes.PYTHON_VERSIONS)
+def test_a_failure_is_the_clients_own(tools, net, version):
+    closed, wrong = f"127.0.0.1:{free_port()}", net.proxy.replace("secret", "wrong")
+    cases = {
+        "refused": {"url": f"http://{closed}"},
+        "refused TLS": {"url": f"https://{closed}"},
+        "silent": {"url": net.silent, "timeout": 0.1},
+        "unknown CA": {"url": net.urls["ca"]},
+        "another CA": {"url": net.urls["ca"], "verify": "other.pem"},
+        "another name": {"url": net.urls["ca"].replace("127.0.0.1", "localhost"), "verify": "ca.pem"},
+        "proxy down": {"url": net.urls["ca"], "verify": "ca.pem", "proxy": f"http://{closed}"},
+        "proxy refuses": {"url": net.hidden["https"], "verify": "ca.pem", "proxy": wrong},
+        "unknown CA behind the proxy": {"url": net.hidden["https"], "proxy": net.proxy},
+    }
+    outcomes, calls = compare(tools, net, version, cases)
+
+    assert not [
+        each for found in outcomes.values() for each in found if "Error" not in each and "imeout" not in each
+    ]
+    assert not calls
+
+
+@pytest.mark.parametrize(("version", "is_enough"), [*zip(runtimes.PYTHON_VERSIONS, (False, True), strict=True)])
+def test_an_intermediate_ca_is_trusted_where_the_client_trusts_it(tools, net, version, is_enough):
+    cases = {"intermediate": {"url": net.urls["intermediate"], "verify": "intermediate.pem"}}
+    outcomes, calls = compare(tools, net, version, cases)
+
+    assert (outcomes["intermediate"][0] == "a") is is_enough
+    assert len(calls) == outcomes["intermediate"].count("a")
+
+
+def test_pip_takes_its_cert_option(tools, net):
+    command = [with_libraries(), "-m", "pip", "--isolated", "index", "versions", "shop", "--retries", "0", "-vv"]
+    command += ["--disable-pip-version-check", "--no-cache-dir", "-i", net.urls["ca"], "--cert", "ca.pem"]
+    alone, inside = tools.both(command, cwd=net.directory)
+
+    assert '"GET /shop/ HTTP/1.1" 200' in alone.stdout
+    assert (inside.status, inside.stdout, inside.stderr) == (alone.status, alone.stdout, alone.stderr)
+    assert len(inside.calls) == 1
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_curl_keeps_the_users_settings_and_trusts_no_more(tmp_path, net):
+    """The sidecar starts with a CA for curl, and with another for Python."""
+    env = {"CURL_CA_BUNDLE": net.directory / "intermediate.pem", "REQUESTS_CA_BUNDLE": net.directory / "other.pem"}
+    ca, hidden = str(net.directory / "ca.pem"), net.hidden["https"]
+    with Tools(tmp_path, env=env) as tools:
+        for script, changed, status, recorded in (
+            (f"curl -d a {net.urls['intermediate']}", {}, 0, 1),
+            (f"curl -d a {net.urls['other']}", {}, 60, 0),
+            (f"curl -k -d a {net.urls['other']}", {}, 0, 1),
+            (f"curl --cacert intermediate.pem -d a {net.urls['intermediate']}", {}, 0, 0),
+            (f"curl -d a {hidden}", {"HTTPS_PROXY": net.proxy, "CURL_CA_BUNDLE": ca}, 0, 1),
+            (f"curl -d a {net.hidden['http']}", {"http_proxy": net.proxy}, 0, 1),
+            (f"HTTPS_PROXY={net.proxy} curl -k -d a {hidden}", {}, 0, 1),
+        ):
+            alone, inside = tools.both(["sh", "-c", script], cwd=net.directory, env=changed)
+            assert (alone.status, inside.status, inside.stdout) == (status, status, alone.stdout), script
+            assert len(inside.calls) == recorded, script
+
+
+SERVER_GOES = """
+import httpx, requests, sys
+url = sys.argv[1]
+for client in (httpx.Client(), requests.Session()):
+    print(client.post(url + "/start").status_code)
+    print(client.post(sys.argv[2]).status_code)
+    print(client.post(url + "/stop").status_code)
+    try:
+        client.post(sys.argv[2])
+    except Exception as error:
+        print(type(error).__name__, "refused" in str(error))
+"""
+
+
+def test_a_server_that_stops_between_two_calls_refuses_the_second(tools):
+    port, running = free_port(), []
+
+    class Once(Shop):
+        def end_headers(self):
+            self.send_header("Connection", "close")
+            super().end_headers()
+
+    class Switch(Shop):
+        def do_POST(self):
+            running.append(Server(Once, port=port)) if self.path == "/start" else running.pop().__exit__()
+            self.answer(200)
+
+    with Server(Switch) as switch:
+        alone, inside = tools.both([with_libraries(), "-c", SERVER_GOES, switch.url, f"http://127.0.0.1:{port}"])
+
+    assert (
+        inside.stdout == alone.stdout == "200\n200\n200\nConnectError True\n200\n200\n200\nConnectionError True\n"
+    )
