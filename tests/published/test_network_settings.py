@@ -1,11 +1,11 @@
 """Python's clients, pip and curl reach their servers, or fail, inside a task as they do alone."""
 
-import datetime
 import json
 import shutil
 import socket
 import ssl
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
 import pytest
@@ -25,8 +25,8 @@ CLIENTS = 7
 
 def intermediate_of(root):
     """Returns an authority that another has signed."""
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
-    name, day = x509.Name.from_rfc4514_string("CN=intermediate"), datetime.timedelta(1)
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    name, day = x509.Name.from_rfc4514_string("CN=intermediate"), timedelta(1)
     builder = x509.CertificateBuilder(root.certificate.subject, name, key.public_key(), 2, now - day, now + day)
     signer = serialization.load_pem_private_key(root.pair.key, None)
     for extension in (

@@ -70,8 +70,9 @@ def inspects_functions():
     found = []
     for each in (
         time.time, datetime.datetime.now, datetime.date.isoformat, uuid.uuid4, os.execv, threading.Thread.start,
-        queue.Queue.put, asyncio.Queue.get, asyncio.BaseEventLoop.create_task, http.client.HTTPConnection.endheaders,
-        concurrent.futures.ThreadPoolExecutor.submit, asyncio.create_subprocess_exec,
+        queue.Queue.put, asyncio.Queue.get, asyncio.BaseEventLoop.create_task,
+        http.client.HTTPConnection.endheaders, concurrent.futures.ThreadPoolExecutor.submit,
+        asyncio.create_subprocess_exec,
     ):  # fmt: skip
         try:
             arguments = inspect.getfullargspec(each)[:3]

@@ -64,7 +64,7 @@ def _callers(frame: Any) -> Iterator[Any]:
     in_agent = False
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
-        in_library = "-packages/" in frame.f_code.co_filename
+        in_library = _is_library(frame)
         if module.startswith(_SCHEDULERS) or (in_agent and in_library):  # a framework's arguments may vary
             return
         if frame.f_globals.get("__package__") != __package__ and module != "subprocess":
@@ -101,10 +101,12 @@ class _Snapshot:
         arguments = map(self.f_locals.get, self.f_code.co_varnames[: self.f_code.co_argcount])
         is_last = any(type(each) is bool or (type(each) is str and each.isalpha()) for each in arguments)
         back = frame.f_back
-        leaves_agent = (
-            back and "-packages/" in back.f_code.co_filename and "-packages/" not in self.f_code.co_filename
-        )
-        self.f_back = _Snapshot(back, depth - 1) if back and depth > 1 and not (is_last or leaves_agent) else None
+        is_last |= bool(back and _is_library(back) and not _is_library(frame))
+        self.f_back = _Snapshot(back, depth - 1) if back and depth > 1 and not is_last else None
+
+
+def _is_library(frame: Any) -> bool:
+    return "-packages/" in frame.f_code.co_filename
 
 
 def _copy(value: Any, depth: int = 2) -> object:

@@ -1,0 +1,71 @@
+"""The test suites of CPython and of Python libraries, and the parts of them that call only their own servers."""
+
+import importlib.util
+import re
+import shutil
+import sys
+
+import pytest
+
+from tests.frameworks.environments import cached, install, python_of
+from tests.published.pythons import PINS
+
+CPYTHON = {
+    "clocks and ids": ["test_datetime", "test_time", "test_uuid"],
+    "HTTP": ["test_httplib", "test_httpservers", "test_urllib2_localnet"],
+    "work": ["test_queue", "test_asyncio.test_queues", "test_concurrent_futures.test_init"],
+    "os": ["test_os", "test_posix"],
+}
+CPYTHON_SLOW = {
+    "TLS": ["test_ssl"],
+    "subprocess": ["test_subprocess", "test_asyncio.test_subprocess"],
+    "threads": ["test_threading", "test_asyncio.test_base_events"],
+    "pools": ["test_concurrent_futures"],
+    "multiprocessing": ["test_multiprocessing_fork"],
+}
+"""These take minutes, and run in ``make test-all``."""
+LIBRARIES = {
+    "freezegun": ["tests"],
+    "python-dotenv": ["tests/test_main.py", "tests/test_zip_imports.py", "tests/test_variables.py"],
+    "requests": ["tests/test_lowlevel.py", "tests/test_utils.py", "-k", "not chunked and not digestauth"],
+    "responses": [
+        "responses/tests/test_responses.py",
+        "responses/tests/test_multithreading.py",
+        "-k",
+        "not passthr",
+    ],
+    "vcrpy": ["tests/unit", "-m", "not online"],
+}
+
+
+def cpython_command(name):
+    """Returns the command that runs a part of the suite which comes with this Python."""
+    if importlib.util.find_spec("test.test_httplib") is None:
+        pytest.skip("this Python comes without its tests")
+    return [sys.executable, "-m", "test", "-v", *(CPYTHON | CPYTHON_SLOW)[name]]
+
+
+def library_command(name):
+    """Returns the command that runs a library's suite, and its directory."""
+    python = python_of("python_suites", PINS)
+    return [python, "-m", "pytest", "-v", "--tb=no", "-p", "no:cacheprovider", *LIBRARIES[name]], source_of(name)
+
+
+def source_of(name):
+    """Returns the directory of a library's source distribution, at the version that is pinned."""
+    pin = re.search(rf"^{name}==\S+", (PINS / "python_suites.txt").read_text(), re.MULTILINE)[0]
+
+    def download(target):
+        install(sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", name, "-d", target, pin)
+        shutil.unpack_archive(next(target.glob("*.tar.gz")), target, filter="data")
+
+    return next(each for each in cached(f"source.{name}", pin.encode(), download).iterdir() if each.is_dir())
+
+
+def results_of(outcome):
+    """Returns a run's status, and each test's name with its result."""
+    verdicts = (
+        r"^(?:\S+::.* [A-Z]{5,7}\b|.* \.\.\. (?:ok|FAIL|ERROR|skipped)\b|test\w* \(\S+\)|(?:FAIL|ERROR): .*)"
+    )
+    text = re.sub(r"0x[0-9a-f]+", "", outcome.stdout + outcome.stderr)
+    return outcome.status, re.findall(verdicts, text, re.MULTILINE)

@@ -1,0 +1,42 @@
+"""The test suites of CPython and of Python libraries give the same results inside a task as alone."""
+
+import pytest
+
+from tests.published.harness import Tools
+from tests.published.python_suites import (
+    CPYTHON,
+    CPYTHON_SLOW,
+    LIBRARIES,
+    cpython_command,
+    library_command,
+    results_of,
+)
+
+
+@pytest.fixture(scope="module")
+def tools(tmp_path_factory):
+    with Tools(tmp_path_factory.mktemp("tools")) as started:
+        yield started
+
+
+def check(tools, command, directory=None):
+    alone, inside = map(results_of, tools.both(command, cwd=directory))
+    assert sum(each.endswith(("PASSED", "ok")) for each in alone[1]) > 20, alone
+    assert inside == alone
+    assert "the hook has met" not in tools.protected.log()
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *CPYTHON,
+        *(pytest.param(each, marks=[pytest.mark.matrix, pytest.mark.timeout(900)]) for each in CPYTHON_SLOW),
+    ],
+)
+def test_cpythons_suite_has_the_same_results(tools, name):
+    check(tools, cpython_command(name))
+
+
+@pytest.mark.parametrize("name", LIBRARIES)
+def test_a_librarys_suite_has_the_same_results(tools, name):
+    check(tools, *library_command(name))
