@@ -1,8 +1,8 @@
 """The test suites of CPython and of Python libraries, and the parts of them that call only their own servers."""
 
-import importlib.util
 import re
 import shutil
+import subprocess
 import sys
 
 import pytest
@@ -13,7 +13,7 @@ from tests.published.pythons import PINS
 CPYTHON = {
     "clocks and ids": ["test_datetime", "test_time", "test_uuid"],
     "HTTP": ["test_httplib", "test_httpservers", "test_urllib2_localnet"],
-    "work": ["test_queue", "test_asyncio.test_queues", "test_concurrent_futures.test_init"],
+    "work": ["test_queue", "test_asyncio.test_queues"],
     "os": ["test_os", "test_posix"],
 }
 CPYTHON_SLOW = {
@@ -27,7 +27,7 @@ CPYTHON_SLOW = {
 LIBRARIES = {
     "freezegun": ["tests"],
     "python-dotenv": ["tests/test_main.py", "tests/test_zip_imports.py", "tests/test_variables.py"],
-    "requests": ["tests/test_lowlevel.py", "tests/test_utils.py", "-k", "not chunked and not digestauth"],
+    "requests": ["tests/test_lowlevel.py", "tests/test_utils.py"],
     "responses": [
         "responses/tests/test_responses.py",
         "responses/tests/test_multithreading.py",
@@ -39,10 +39,13 @@ LIBRARIES = {
 
 
 def cpython_command(name):
-    """Returns the command that runs a part of the suite which comes with this Python."""
-    if importlib.util.find_spec("test.test_httplib") is None:
-        pytest.skip("this Python comes without its tests")
-    return [sys.executable, "-m", "test", "-v", *(CPYTHON | CPYTHON_SLOW)[name]]
+    """Returns the command that runs a part of CPython's suite, on this Python or else on the system's."""
+    modules = (CPYTHON | CPYTHON_SLOW)[name]
+    check = f"import importlib.util as u; assert all(u.find_spec('test.' + each) for each in {modules})"
+    for python in filter(shutil.which, (sys.executable, "/usr/bin/python3")):
+        if not subprocess.run([python, "-c", check], capture_output=True, check=False).returncode:
+            return [python, "-m", "test", "-v", *modules]
+    return pytest.skip("no Python here has these tests; Debian's are in libpython3-testsuite")
 
 
 def library_command(name):

@@ -1,7 +1,10 @@
 """The hook changes nothing that a Python program can see, and a test reaches its own server as it does alone."""
 
+import os
 import shutil
+import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -59,10 +62,31 @@ def test_the_processes_of_one_command_call_each_other_unrecorded(tools):
     assert (inside.stdout, inside.stderr, inside.calls) == (alone.stdout, "", [])
 
 
-def test_a_call_to_another_commands_server_is_journalled(tools):
-    """That server may be a tunnel to a real effect."""
-    env = variables("1")
-    tools.run(["sh", "-c", START], inside=True, env=env)
-    called = tools.run([sys.executable, "-c", CLIENT, env["PORT"]], inside=True)
+KILL_ONCE = "[ -e killed ] || { touch killed; kill -9 $PPID; }"
+"""Ends a tool command by killing the agent, in the first run."""
 
-    assert (called.status, called.calls) == (0, [f"POST 127.0.0.1:{env['PORT']}/"])
+
+def test_a_re_run_gets_its_answers_from_a_server_that_has_gone(tmp_path):
+    env = variables("1")
+    with (
+        Tools(tmp_path) as tools,
+        subprocess.Popen(["sh", "-c", f"{START}; wait"], cwd=tmp_path, env=os.environ | env),
+    ):
+        script = f'until [ -e ready ]; do sleep 0.01; done; "$PYTHON" -c "$CLIENT" $PORT; {KILL_ONCE}'
+        again = tools.run(["sh", "-c", script], inside=True, env=env)
+
+    assert (tmp_path / "killed").exists()
+    assert ("User-Agent" in again.stdout, again.stderr, len(again.calls)) == (True, "", 1)
+
+
+def test_an_effect_on_another_commands_server_is_neither_repeated_nor_replayed(tmp_path):
+    """That server may be a tunnel to a real effect, or one whose state the re-run needs."""
+    env = variables("9")
+    with ThreadPoolExecutor(1) as pool, Tools(tmp_path) as tools:
+        tools.run(["sh", "-c", START], inside=True, env=env)
+        script = f'"$PYTHON" -c "$CLIENT" $PORT >> answers; {KILL_ONCE}'
+        task = pool.submit(tools.run, ["sh", "-c", script], inside=True, env=env)
+        while "review" not in tools.protected.log():
+            assert not wait([task], 0.05).done, tools.protected.log()
+
+    assert (tmp_path / "answers").read_text().count("User-Agent") == 1

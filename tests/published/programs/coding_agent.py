@@ -1,0 +1,59 @@
+"""The Claude Agent SDK or deepagents behind an a2a-sdk executor: ``coding_agent.py claude|deepagents PORT``."""
+
+import sys
+from pathlib import Path
+
+import uvicorn
+from a2a.helpers import new_task_from_user_message
+from a2a.server.agent_execution import AgentExecutor
+from a2a.server.request_handlers import DefaultRequestHandler
+from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes
+from a2a.server.tasks import InMemoryTaskStore, TaskUpdater
+from a2a.types import AgentCapabilities, AgentCard, AgentInterface, Part
+from starlette.applications import Starlette
+
+
+async def claude(prompt):
+    from claude_agent_sdk import ClaudeAgentOptions, query
+
+    options = ClaudeAgentOptions(
+        cwd=Path.cwd(),
+        setting_sources=[],
+        allowed_tools=["Bash", "Read", "Edit"],
+        system_prompt={"type": "preset", "preset": "claude_code"},
+    )
+    return [each async for each in query(prompt=prompt, options=options)][-1].result
+
+
+async def deepagents(prompt):
+    from deepagents import create_deep_agent
+    from deepagents.backends import LocalShellBackend
+    from langchain_openai import ChatOpenAI
+
+    backend = LocalShellBackend(root_dir=Path.cwd(), virtual_mode=False)
+    agent = create_deep_agent(ChatOpenAI(model="gpt-4o"), backend=backend)
+    return (await agent.ainvoke({"messages": [("user", prompt)]}))["messages"][-1].content
+
+
+class Executor(AgentExecutor):
+    async def execute(self, context, event_queue):
+        task = new_task_from_user_message(context.message)
+        await event_queue.enqueue_event(task)
+        updater = TaskUpdater(event_queue, task.id, task.context_id)
+        answer = await globals()[sys.argv[1]](context.get_user_input())
+        await updater.add_artifact([Part(text=answer)], name="result")
+        await updater.complete()
+
+    async def cancel(self, context, event_queue):
+        await TaskUpdater(event_queue, context.task_id, context.context_id).cancel()
+
+
+port = int(sys.argv[2])
+interface = AgentInterface(url=f"http://127.0.0.1:{port}/rpc", protocol_binding="JSONRPC", protocol_version="1.0")
+card = AgentCard(
+    name="coder", description="Edits code.", version="1", default_input_modes=["text"],
+    default_output_modes=["text"], capabilities=AgentCapabilities(streaming=True), supported_interfaces=[interface],
+)  # fmt: skip
+handler = DefaultRequestHandler(agent_executor=Executor(), task_store=InMemoryTaskStore(), agent_card=card)
+app = Starlette(routes=[*create_agent_card_routes(card), *create_jsonrpc_routes(handler, "/rpc")])
+uvicorn.run(app, host="127.0.0.1", port=port)

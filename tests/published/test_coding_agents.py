@@ -1,0 +1,21 @@
+"""The Claude Agent SDK and deepagents work under ``run --`` as they do alone."""
+
+import json
+
+import pytest
+
+from tests.frameworks.environments import python_of
+from tests.published import coding_agents, isolation
+from tests.published.pythons import PINS
+
+
+@pytest.mark.parametrize("kind", ["claude", "deepagents"])
+def test_a_task_goes_as_it_does_alone_and_its_model_calls_are_recorded(tmp_path, kind):
+    alone, inside = isolation.output_of(coding_agents.__name__, kind, python_of("coding_agents", PINS), tmp_path)
+
+    assert (alone["seen"]["state"], alone["seen"]["file"]) == ("TASK_STATE_COMPLETED", "hello\n"), alone["log"]
+    assert alone["seen"]["answer"] == [[{"text": coding_agents.ANSWER}]]
+    assert "issue 7" in json.dumps(alone["seen"]["requests"][-1][1]["messages"][-1])
+    assert inside["seen"] == alone["seen"]
+    assert sum("/v1/" in each for each in inside["calls"]) == len(alone["seen"]["requests"]) == 4
+    assert "not protected" not in inside["log"]
