@@ -1,4 +1,4 @@
-"""Runs a module in a network namespace that has only loopback, so that a published agent reaches only our fakes."""
+"""Runs a module in a network namespace with only loopback, so that a published agent reaches only our fakes."""
 
 import fcntl
 import json

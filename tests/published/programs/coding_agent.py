@@ -52,7 +52,8 @@ port = int(sys.argv[2])
 interface = AgentInterface(url=f"http://127.0.0.1:{port}/rpc", protocol_binding="JSONRPC", protocol_version="1.0")
 card = AgentCard(
     name="coder", description="Edits code.", version="1", default_input_modes=["text"],
-    default_output_modes=["text"], capabilities=AgentCapabilities(streaming=True), supported_interfaces=[interface],
+    default_output_modes=["text"], capabilities=AgentCapabilities(streaming=True),
+    supported_interfaces=[interface],
 )  # fmt: skip
 handler = DefaultRequestHandler(agent_executor=Executor(), task_store=InMemoryTaskStore(), agent_card=card)
 app = Starlette(routes=[*create_agent_card_routes(card), *create_jsonrpc_routes(handler, "/rpc")])

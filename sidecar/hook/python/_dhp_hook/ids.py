@@ -140,7 +140,7 @@ def next_keys(run: runs.Run) -> list[str]:
 
 
 def next_scope(run: runs.Run) -> str:
-    """Returns the scope of a child process. In a tool command, finding it must not cost a reading of the source."""
+    """Returns the scope of a child process. A tool command finds it without reading its source, which is slow."""
     if not runs.IS_COMMAND:
         return "_".join(next_keys(run))
     frames = [(each.f_code.co_name, _arguments(each)) for each in islice(_callers(caller()), FRAMES_MAX)]
