@@ -89,7 +89,8 @@ def patch_subprocess(module: Any) -> None:
                 arguments, serves = (arguments, frame.f_locals.get("input")), False
             env = _environment(given, arguments, serves=serves, waits=waits)
             if given is None and env is not None and before_exec:  # that function may change the environment
-                env, before_exec = None, partial(_put_then, env, before_exec)
+                before_exec = partial(_put_then, env, before_exec)
+                env = None
             args = (*args[:_BEFORE_EXEC], before_exec, *args[_BEFORE_EXEC + 1 : _ENV], env, *args[_ENV + 1 :])
         original(process, *args)
 
