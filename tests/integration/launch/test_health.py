@@ -80,8 +80,7 @@ async def test_a_task_runs_again_if_its_agent_is_back_between_two_polls(stage, l
     sidecar = launch([*agent, "--polled", *flags], before=options(poll_interval_ms=1000))
     await stage.ready()
     seen = stage.stream(sidecar, "SendStreamingMessage", message("hold"))
-    await wait_for(lambda: seen.state)
-    os.kill((await sidecar.noted("run"))["pid"], signal.SIGKILL)
+    os.kill((await sidecar.noted("poll", 7))["pid"], signal.SIGKILL)  # by now polls are far apart
     await wait_for(lambda: seen.done or len(sidecar.notes("run")) == 2)
     stage.go()
     await seen.ended()
