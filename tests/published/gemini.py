@@ -11,12 +11,17 @@ import re
 import shutil
 import socket
 import struct
+import subprocess
 import sys
 import threading
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import psutil
+
+from tests.frameworks.environments import node_modules
+from tests.overlay import ROOT
 from tests.published.harness import Served
 
 PINS = Path(__file__).parent / "pins" / "gemini"
@@ -94,7 +99,9 @@ def do_task(command, directory, model, *, sidecar):
     env = {"CODER_AGENT_PORT": "{port}", "GEMINI_API_KEY": "key", "GOOGLE_GEMINI_BASE_URL": url}
     env |= {"EMAIL": "ada@example.com", "GIT_AUTHOR_NAME": "Ada", "GIT_COMMITTER_NAME": "Ada"}
     with Served(command, directory, sidecar=sidecar, env=env, cwd=workspace) as agent:
-        task, turns, approved = converse(agent.ready())
+        start_s = _cpu_s(agent.ready(), command)
+        task, turns, approved = converse(agent)
+        cpu_s = {"start": start_s, "task": _cpu_s(agent, command) - start_s}
         seen = {
             "turns": [[*filter(None, map(shown, events))] for events in turns],
             "requests": model.requests,
@@ -103,7 +110,28 @@ def do_task(command, directory, model, *, sidecar):
         }
         calls, log = agent.calls(task) if sidecar else [], agent.log()
     shutil.rmtree(directory)  # both runs have the same paths
-    return {"seen": json.loads(VARYING.sub("0", json.dumps(seen))), "calls": calls, "log": log}
+    return {"seen": json.loads(VARYING.sub("0", json.dumps(seen))), "calls": calls, "log": log, "cpu_s": cpu_s}
+
+
+def _cpu_s(agent, command):
+    """Returns the CPU time of the agent and its ended children, without the sidecar's."""
+    first = psutil.Process(agent.process.pid)
+    server = next(each for each in (first, *first.children(recursive=True)) if each.cmdline()[:1] == command[:1])
+    return sum(server.cpu_times()[:4])
+
+
+def compare(node, directory):
+    """Returns the outcomes of this program: alone, and under a sidecar. Where permitted, it has no network."""
+    command = [sys.executable, "-m", __name__, node, node_modules(PINS), directory]
+    unshare = ["unshare", "--map-root-user", "--net"]
+    if (
+        shutil.which("unshare")
+        and not subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode
+    ):
+        command = [*unshare, *command, "isolated"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
 
 
 def main(node, modules, directory, isolated=""):

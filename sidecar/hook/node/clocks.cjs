@@ -16,7 +16,7 @@ const readings = new WeakMap();
 
 function noteReading(run, milliseconds) {
   if (run.milliseconds.get(milliseconds) === false) return;
-  const file = guarded('the clock', () => stack(8).find((frame) => !frame.isAsync())?.getFileName());
+  const file = guarded('the clock', () => stack(4, noteReading).find((frame) => !frame.isAsync())?.getFileName());
   run.remember(run.milliseconds, milliseconds, !file || file.includes('/node_modules/'));
 }
 

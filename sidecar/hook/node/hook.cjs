@@ -1,6 +1,7 @@
 // The hook inside a Node agent, loaded by --require. It needs Node 18 and uses only built-in modules.
 //
 // All its files are loaded here, before the program can mock `fs` or install a compiler for `require`.
+// This file has no syntax that an older Node would refuse.
 'use strict';
 
 const INSTALLED = Symbol.for('dhp-sidecar.hook');
@@ -19,18 +20,17 @@ if (process.env.DHP_HOOK_VARIABLES) {
     }
 }
 
-if (process.env.DHP_PROXY?.startsWith('http://') && !process[INSTALLED] && parseInt(process.versions.node, 10) >= 18) {
-    Object.defineProperty(process, INSTALLED, { value: true });
+function install() {
     const { guarded } = require('./patching.cjs');
     const runs = require('./runs.cjs');
-    const load = (part) => guarded(part, () => [part, require(`./${part}.cjs`)]) ?? [];
-    const install = (parts) => {
-        for (const [part, exports] of parts) if (exports) guarded(part, exports.install);
+    const load = (names) => names.map((name) => [name, guarded(name, () => require(`./${name}.cjs`))]);
+    const installAll = (parts) => {
+        for (const [name, part] of parts) if (part) guarded(name, part.install);
         require('node:module').syncBuiltinESMExports();
     };
 
     const isTool = process.env.DHP_HOOK_COMMAND || process.env.DHP_HOOK_RUN;
-    const always = [
+    const always = load([
         'variables',
         'servers',
         'sockets',
@@ -40,9 +40,33 @@ if (process.env.DHP_PROXY?.startsWith('http://') && !process[INSTALLED] && parse
         'stdio',
         'ids',
         'clocks',
-    ].map(load);
+    ]);
     // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
-    const forAgents = ['queues', 'changes'].map(load);
-    install(isTool ? always : [...always, ...forAgents]);
-    if (isTool) runs.beforeFirstMessage(() => install(forAgents));
+    const forAgents = load(['queues', 'changes']);
+    installAll(isTool ? always : [...always, ...forAgents]);
+    if (isTool) runs.beforeFirstMessage(() => installAll(forAgents));
+}
+
+/** Tells the sidecar without the hook's other files, which Node's permission model may not let it read. */
+function reportFailure(error) {
+    const text = `the calls of a Node program are not protected, because the hook cannot be loaded: ${error.code || error}`;
+    const { hostname, port, username, password } = new URL(process.env.DHP_PROXY);
+    const secret = Buffer.from(`${username}:${password}`).toString('base64');
+    const head = `GET /.dhp/note?text=${encodeURIComponent(text)} HTTP/1.0\r\nHost: ${hostname}:${port}`;
+    const socket = require('node:net').connect(port, hostname);
+    socket.on('error', () => {}).resume();
+    socket.write(`${head}\r\nProxy-Authorization: Basic ${secret}\r\n\r\n`);
+}
+
+if (
+    /^http:\/\/\S+:\d+$/.test(process.env.DHP_PROXY) &&
+    !process[INSTALLED] &&
+    parseInt(process.versions.node, 10) >= 18
+) {
+    Object.defineProperty(process, INSTALLED, { value: true });
+    try {
+        install();
+    } catch (error) {
+        reportFailure(error);
+    }
 }

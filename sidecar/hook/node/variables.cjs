@@ -40,7 +40,7 @@ function loadEnvFiles(names) {
         const found = /^--env-file(?:-if-exists)?(?:=(.*))?$/s.exec(each);
         return found ? [found[1] ?? all[at + 1]] : [];
     });
-    for (const file of files.filter(existsSync).reverse()) {
+    for (const file of files.filter((each) => names.length && existsSync(each)).reverse()) {
         const values = require('node:util').parseEnv(readFileSync(file, 'utf8'));
         for (const name of names) if (name in values) process.env[name] ??= values[name];
     }
