@@ -29,10 +29,9 @@ SUITES = {
 
 
 def command_of(name, node="node"):
-    """Returns the command that runs a suite, with a process for each file, and its directory."""
-    return [node, "--test", "--test-concurrency=1", "--test-reporter=tap", *SUITES[name]], node_modules(
-        PINS
-    ) / name
+    """Returns the command that runs a suite, and its directory. Node's runner has a process for each file."""
+    runner = ["../tape/bin/tape"] if name == "qs" else ["--test", "--test-concurrency=1", "--test-reporter=tap"]
+    return [node, *runner, *SUITES[name]], node_modules(PINS) / name
 
 
 def results_of(outcome):

@@ -3,7 +3,6 @@
 // Every copy of undici, also Node's fetch and one in a bundle, reports to the same diagnostics channels.
 'use strict';
 
-const { AsyncResource } = require('node:async_hooks');
 const diagnostics = require('node:diagnostics_channel');
 const EventEmitter = require('node:events');
 const background = require('./background.cjs');
@@ -18,9 +17,9 @@ const origins = new WeakMap();
 /** By socket: the request that undici is writing. */
 const writing = new WeakMap();
 
-/** Returns the origin of a request that is being made now: its run, DHP-Run or a promise of that, and its context. */
+/** Returns the origin of a request that is being made now: its run, and DHP-Run or a promise of that. */
 function originNow(run = runs.current(), token = run && background.tokenWhenKnown(run)) {
-    return { run, token, isKnown: true, context: new AsyncResource('DHP_REQUEST') };
+  return { run, token };
 }
 
 const requestOn = (socket) => writing.get(socket) ?? socket._httpMessage;
@@ -28,10 +27,8 @@ const isInUseOn = (socket) => Boolean(requestOn(socket));
 
 /** Returns the origin of the request that begins on a socket. A mock that lets a request pass writes the bytes itself. */
 function originOn(socket) {
-    const run = runs.current();
-    return (
-        origins.get(requestOn(socket)) ?? { ...originNow(run, run && background.tokenOfUnseen(run)), isKnown: false }
-    );
+  const run = runs.current();
+  return origins.get(requestOn(socket)) ?? originNow(run, run && background.tokenOfUnseen(run));
 }
 
 /** Whether undici's latest request opens a tunnel or switches protocols, and the connection that it is about to open. */
@@ -39,10 +36,10 @@ let [isSwitching, opening] = [false, undefined];
 
 /** Returns what an HTTP client opens a socket for, 'requests' or 'switching', or undefined if no such client opens it. */
 function purposeOf(options, { host, port }) {
-    if (opening?.host === host && opening.port === port) return isSwitching ? 'switching' : 'requests';
-    if (!('_agentKey' in options)) return undefined; // http.Agent sets it
-    const upgrades = Object.keys(options.headers ?? {}).some((name) => name.toLowerCase() === 'upgrade');
-    return upgrades || /^connect$/i.test(options.method) ? 'switching' : 'requests';
+  if (opening?.host === host && opening.port === port) return isSwitching ? 'switching' : 'requests';
+  if (!('_agentKey' in options)) return undefined; // http.Agent sets it
+  const upgrades = Object.keys(options.headers ?? {}).some((name) => name.toLowerCase() === 'upgrade');
+  return upgrades || /^connect$/i.test(options.method) ? 'switching' : 'requests';
 }
 
 // A pool of undici's with no free connection queues a request, and makes it later in the context of another one.
@@ -53,68 +50,68 @@ const dispatched = new WeakMap();
 let dispatching;
 
 function dispatch(original, args) {
-    const [[options, handler], outer] = [args, dispatching];
-    guarded('undici', () => {
-        const queued = dispatched.get(handler);
-        dispatching = queued?.options === options ? queued.origin : (outer ?? originNow());
-        if (Object(handler) === handler) dispatched.set(handler, { options, origin: dispatching });
-    });
-    try {
-        return original.apply(this, args);
-    } finally {
-        dispatching = outer;
-    }
+  const [[options, handler], outer] = [args, dispatching];
+  guarded('undici', () => {
+    const queued = dispatched.get(handler);
+    dispatching = queued?.options === options ? queued.origin : (outer ?? originNow());
+    if (Object(handler) === handler) dispatched.set(handler, { options, origin: dispatching });
+  });
+  try {
+    return original.apply(this, args);
+  } finally {
+    dispatching = outer;
+  }
 }
 
 /** Patches the base class of the agents, pools and clients in one copy of undici. */
 function cover(dispatcher) {
-    for (let each = dispatcher; Object(each) === each && !covered.has(each); each = Object.getPrototypeOf(each)) {
-        covered.add(each);
-        if (Object.hasOwn(each, 'dispatch') && Object.getOwnPropertyDescriptor(each, 'destroyed')?.get)
-            wrap(each, 'dispatch', dispatch);
-    }
+  for (let each = dispatcher; Object(each) === each && !covered.has(each); each = Object.getPrototypeOf(each)) {
+    covered.add(each);
+    if (Object.hasOwn(each, 'dispatch') && Object.getOwnPropertyDescriptor(each, 'destroyed')?.get)
+      wrap(each, 'dispatch', dispatch);
+  }
 }
 
 function onRequest({ request }) {
-    for (const version of [1, 2]) cover(globalThis[Symbol.for(`undici.globalDispatcher.${version}`)]);
-    isSwitching = Boolean(request.upgrade) || request.method === 'CONNECT';
-    // In a copy that is not covered, a queued request is made by a listener for 'drain'. Its run is not known.
-    const wasQueued = () => runs.hasServed() && allFrames(10).some((frame) => frame.getFileName() === 'node:events');
-    origins.set(request, dispatching ?? (wasQueued() ? originNow(null) : originNow()));
+  for (const version of [1, 2]) cover(globalThis[Symbol.for(`undici.globalDispatcher.${version}`)]);
+  isSwitching = Boolean(request.upgrade) || request.method === 'CONNECT';
+  // In a copy that is not covered, a queued request is made by a listener for 'drain'. Its run is not known.
+  const wasQueued = () => runs.hasServed() && allFrames(10).some((frame) => frame.getFileName() === 'node:events');
+  origins.set(request, dispatching ?? (wasQueued() ? originNow(null) : originNow()));
 }
 
 function onConnecting({ connectParams: { hostname, port, protocol } }) {
-    opening = { host: proxy.bare(hostname), port: Number(port || (protocol === 'https:' ? 443 : 80)) };
-    nextTick(() => (opening = undefined));
+  opening = { host: proxy.bare(hostname), port: Number(port || (protocol === 'https:' ? 443 : 80)) };
+  nextTick(() => (opening = undefined));
 }
 
 /** Node drops a channel that nobody refers to. */
 const channels = [];
 
 function install() {
-    const onSending = ({ request, socket }) => writing.set(socket, request);
-    const listeners = {
-        'request:create': onRequest,
-        'client:beforeConnect': onConnecting,
-        'client:sendHeaders': onSending,
-    };
-    for (const [name, listener] of Object.entries(listeners)) {
-        channels.push(diagnostics.channel(`undici:${name}`));
-        channels.at(-1).subscribe((message) => guarded('undici', () => listener(message)));
-    }
-    onLoad('undici', 'index.js', (undici) => cover(undici.Agent?.prototype));
-    if (globalThis.fetch) {
-        wrap(globalThis, 'fetch', function (original, args) {
-            guarded('fetch', () => cover(args[1]?.dispatcher));
-            return background.withCurrentDoubt(() => original.apply(this, args));
-        });
-    }
-
-    // A ClientRequest is an emitter. Seeing it made here needs no patch of `http`, which many programs never load.
-    wrap(EventEmitter, 'init', function (original, args) {
-        if (this?._deferToConnect) guarded('http.request', () => origins.set(this, originNow()));
-        return original.apply(this, args);
+  const onSending = ({ request, socket }) => writing.set(socket, request);
+  const listeners = {
+    'request:create': onRequest,
+    'client:beforeConnect': onConnecting,
+    'client:sendHeaders': onSending,
+  };
+  for (const [name, listener] of Object.entries(listeners)) {
+    channels.push(diagnostics.channel(`undici:${name}`));
+    channels.at(-1).subscribe((message) => guarded('undici', () => listener(message)));
+  }
+  onLoad('undici', 'index.js', (undici) => cover(undici.Agent?.prototype));
+  if (globalThis.fetch) {
+    wrap(globalThis, 'fetch', function (original, args) {
+      guarded('fetch', () => cover(args[1]?.dispatcher));
+      return background.withCurrentDoubt(() => original.apply(this, args));
     });
+  }
+
+  // A ClientRequest is an emitter. Seeing it made here needs no patch of `http`, which many programs never load.
+  wrap(EventEmitter, 'init', function (original, args) {
+    if (this?._deferToConnect) guarded('http.request', () => origins.set(this, originNow()));
+    return original.apply(this, args);
+  });
 }
 
 module.exports = { install, purposeOf, originOn, isInUseOn };

@@ -8,65 +8,65 @@ const INSTALLED = Symbol.for('dhp-sidecar.hook');
 
 // From `exec --install`. Children inherit the file's content.
 if (process.env.DHP_HOOK_VARIABLES) {
-    try {
-        const variables = JSON.parse(require('node:fs').readFileSync(process.env.DHP_HOOK_VARIABLES, 'utf8'));
-        Object.assign(process.env, variables, { DHP_RELAY_PYTHON: 'python3' });
-        delete process.env.DHP_HOOK_VARIABLES;
-    } catch (error) {
-        // Only the agent itself has this variable, and it does not know the sidecar's address yet.
-        process.stderr.write(
-            `dhp-sidecar: calls are not protected, because the hook cannot read its variables: ${error}\n`,
-        );
-    }
+  try {
+    const variables = JSON.parse(require('node:fs').readFileSync(process.env.DHP_HOOK_VARIABLES, 'utf8'));
+    Object.assign(process.env, variables, { DHP_RELAY_PYTHON: 'python3' });
+    delete process.env.DHP_HOOK_VARIABLES;
+  } catch (error) {
+    // Only the agent itself has this variable, and it does not know the sidecar's address yet.
+    process.stderr.write(
+      `dhp-sidecar: calls are not protected, because the hook cannot read its variables: ${error}\n`,
+    );
+  }
 }
 
 function install() {
-    const { guarded } = require('./patching.cjs');
-    const runs = require('./runs.cjs');
-    const load = (names) => names.map((name) => [name, guarded(name, () => require(`./${name}.cjs`))]);
-    const installAll = (parts) => {
-        for (const [name, part] of parts) if (part) guarded(name, part.install);
-        require('node:module').syncBuiltinESMExports();
-    };
+  const { guarded } = require('./patching.cjs');
+  const runs = require('./runs.cjs');
+  const load = (names) => names.map((name) => [name, guarded(name, () => require(`./${name}.cjs`))]);
+  const installAll = (parts) => {
+    for (const [name, part] of parts) if (part) guarded(name, part.install);
+    require('node:module').syncBuiltinESMExports();
+  };
 
-    const isTool = process.env.DHP_HOOK_COMMAND || process.env.DHP_HOOK_RUN;
-    const always = load([
-        'variables',
-        'servers',
-        'sockets',
-        'clients',
-        'background',
-        'processes',
-        'stdio',
-        'ids',
-        'clocks',
-    ]);
-    // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
-    const forAgents = load(['queues', 'changes']);
-    installAll(isTool ? always : [...always, ...forAgents]);
-    if (isTool) runs.beforeFirstMessage(() => installAll(forAgents));
+  const isTool = process.env.DHP_HOOK_COMMAND || process.env.DHP_HOOK_RUN;
+  const always = load([
+    'variables',
+    'servers',
+    'sockets',
+    'clients',
+    'background',
+    'processes',
+    'stdio',
+    'ids',
+    'clocks',
+  ]);
+  // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
+  const forAgents = load(['queues', 'changes']);
+  installAll(isTool ? always : [...always, ...forAgents]);
+  if (isTool) runs.beforeFirstMessage(() => installAll(forAgents));
 }
 
 /** Tells the sidecar without the hook's other files, which Node's permission model may not let it read. */
 function reportFailure(error) {
-    const text = `the calls of a Node program are not protected, because the hook cannot be loaded: ${error.code || error}`;
-    const { hostname, port, username, password } = new URL(process.env.DHP_PROXY);
-    const secret = Buffer.from(`${username}:${password}`).toString('base64');
-    const head = `GET /.dhp/note?text=${encodeURIComponent(text)} HTTP/1.0\r\nHost: ${hostname}:${port}`;
-    const socket = require('node:net').connect(port, hostname);
-    socket.on('error', () => {}).resume();
-    socket.write(`${head}\r\nProxy-Authorization: Basic ${secret}\r\n\r\n`);
+  const text = `the calls of a Node program are not protected, because the hook cannot be loaded: ${error.code || error}`;
+  const { hostname, port, username, password } = new URL(process.env.DHP_PROXY);
+  const secret = Buffer.from(`${username}:${password}`).toString('base64');
+  const head = `GET /.dhp/note?text=${encodeURIComponent(text)} HTTP/1.0\r\nHost: ${hostname}:${port}`;
+  const socket = require('node:net').connect(port, hostname);
+  socket.on('error', () => {}).resume();
+  socket.write(`${head}\r\nProxy-Authorization: Basic ${secret}\r\n\r\n`);
 }
 
 if (
-    /^http:\/\/\S+:\d+$/.test(process.env.DHP_PROXY) &&
-    !process[INSTALLED] &&
-    parseInt(process.versions.node, 10) >= 18
+  /^http:\/\/\S+:\d+$/.test(process.env.DHP_PROXY) &&
+  !process[INSTALLED] &&
+  parseInt(process.versions.node, 10) >= 18
 ) {
-    Object.defineProperty(process, INSTALLED, { value: true });
-    try {
-        install();
-    } catch (error) {
-        reportFailure(error);
-    }
+  Object.defineProperty(process, INSTALLED, { value: true });
+  try {
+    install();
+  } catch (error) {
+    reportFailure(error);
+  }
 }

@@ -17,30 +17,29 @@ const COMMAND = process.env.DHP_HOOK_COMMAND;
 const NOTES_MAX = 100;
 
 const bare = (host) =>
-    String(host)
-        .toLowerCase()
-        .replace(/^\[|\]$|\.$/g, '');
+  String(host)
+    .toLowerCase()
+    .replace(/^\[|\]$|\.$/g, '');
 const authorityOf = ({ host, port }) => `${host.includes(':') ? `[${host}]` : host}:${port}`;
 
 /** Returns the host and the port, if any, of HOST[:PORT]. */
 function splitAuthority(text) {
-    const found = /^(\[.*\]|[^:]*):(\d+)$/.exec(text);
-    return found ? { host: bare(found[1]), port: Number(found[2]) } : { host: bare(text) };
+  const found = /^(\[.*\]|[^:]*):(\d+)$/.exec(text);
+  return found ? { host: bare(found[1]), port: Number(found[2]) } : { host: bare(text) };
 }
 
 const listed = (name) =>
-    (process.env[name] || '')
-        .split(/\s*,\s*/)
-        .filter(Boolean)
-        .map(splitAuthority);
+  (process.env[name] || '')
+    .split(/\s*,\s*/)
+    .filter(Boolean)
+    .map(splitAuthority);
 const [RECORDED, EXCEPTED] = [listed('DHP_PROXY_HOSTS'), listed('DHP_PROXY_EXCEPT')];
 
 const covers = (items, { host, port }) =>
-    items.some(
-        (each) =>
-            (each.host[0] === '*' ? host.endsWith(each.host.slice(1)) : host === each.host) &&
-            (each.port ?? port) === port,
-    );
+  items.some(
+    (each) =>
+      (each.host[0] === '*' ? host.endsWith(each.host.slice(1)) : host === each.host) && (each.port ?? port) === port,
+  );
 
 /** Whether a server is the proxy itself. */
 const isAt = ({ host, port }) => port === PORT && (host === HOST || host === 'localhost');
@@ -50,63 +49,63 @@ const records = (server) => covers(RECORDED, server) && !covers(EXCEPTED, server
 
 /** Sends a request on a new connection, and returns that. */
 function send(line, headers, body = '') {
-    const all = Object.entries({ Host: `${HOST}:${PORT}`, ...headers, 'Proxy-Authorization': AUTHORIZATION });
-    const socket = connect.call(new Socket({ allowHalfOpen: true, noDelay: true }), { host: HOST, port: PORT });
-    socket.write([line, ...all.map(([name, value]) => `${name}: ${value}`), '', body].join('\r\n'));
-    return socket;
+  const all = Object.entries({ Host: `${HOST}:${PORT}`, ...headers, 'Proxy-Authorization': AUTHORIZATION });
+  const socket = connect.call(new Socket({ allowHalfOpen: true, noDelay: true }), { host: HOST, port: PORT });
+  socket.write([line, ...all.map(([name, value]) => `${name}: ${value}`), '', body].join('\r\n'));
+  return socket;
 }
 
 /** Returns the body of the proxy's answer to a request for one of its own paths. */
 function ask(path, token, body) {
-    return new Promise((resolve, reject) => {
-        const headers = {
-            ...(token && { 'DHP-Run': token }),
-            ...(body && { 'Content-Length': Buffer.byteLength(body) }),
-        };
-        const socket = send(`${body ? 'POST' : 'GET'} ${path} HTTP/1.0`, headers, body);
-        let answer = '';
-        socket.setEncoding('utf8').setTimeout(30_000, () => socket.destroy(new Error('timeout')));
-        socket.on('error', reject).on('data', (chunk) => (answer += chunk));
-        socket.on('end', () => {
-            socket.destroy();
-            if (/^\S+ 2/.test(answer)) resolve(answer.slice(answer.indexOf('\r\n\r\n') + 4));
-            else reject(new Error(`the proxy answered '${answer.slice(9, 12)}'`));
-        });
+  return new Promise((resolve, reject) => {
+    const headers = {
+      ...(token && { 'DHP-Run': token }),
+      ...(body && { 'Content-Length': Buffer.byteLength(body) }),
+    };
+    const socket = send(`${body ? 'POST' : 'GET'} ${path} HTTP/1.0`, headers, body);
+    let answer = '';
+    socket.setEncoding('utf8').setTimeout(30_000, () => socket.destroy(new Error('timeout')));
+    socket.on('error', reject).on('data', (chunk) => (answer += chunk));
+    socket.on('end', () => {
+      socket.destroy();
+      if (/^\S+ 2/.test(answer)) resolve(answer.slice(answer.indexOf('\r\n\r\n') + 4));
+      else reject(new Error(`the proxy answered '${answer.slice(9, 12)}'`));
     });
+  });
 }
 
 /** Like `ask`, for code that cannot wait for a promise: another process asks. Returns undefined if that fails. */
 function askNow(path, token) {
-    const script = `require(${JSON.stringify(__filename)}).ask(...process.argv.slice(1)).then(console.log)`;
-    const options = { env: { DHP_PROXY: URL_TEXT }, maxBuffer: 64 << 20, encoding: 'utf8' };
-    const { status, stdout } = spawnSync(process.execPath, ['-e', script, path, token], options);
-    return status === 0 ? stdout : undefined;
+  const script = `require(${JSON.stringify(__filename)}).ask(...process.argv.slice(1)).then(console.log)`;
+  const options = { env: { DHP_PROXY: URL_TEXT }, maxBuffer: 64 << 20, encoding: 'utf8' };
+  const { status, stdout } = spawnSync(process.execPath, ['-e', script, path, token], options);
+  return status === 0 ? stdout : undefined;
 }
 
 const noted = new Set();
 
 /** Has the sidecar log a line. The program's own output may be a tool's result, so the hook never writes there. */
 function note(text) {
-    if (noted.has(text) || noted.size >= NOTES_MAX) return;
-    noted.add(text);
-    ask(`/.dhp/note?text=${encodeURIComponent(Buffer.from(text.slice(0, 500)).toString())}`).catch(() => {});
+  if (noted.has(text) || noted.size >= NOTES_MAX) return;
+  noted.add(text);
+  ask(`/.dhp/note?text=${encodeURIComponent(Buffer.from(text.slice(0, 500)).toString())}`).catch(() => {});
 }
 
 /** Returns the head of an answer, and leaves the rest in the socket. */
 function headOn(socket) {
-    return new Promise((resolve, reject) => {
-        let head = '';
-        const ended = () => reject(Object.assign(new Error('it closed the connection'), { code: 'ECONNRESET' }));
-        const read = () => {
-            for (let chunk; (chunk = socket.read());) head += chunk.toString('latin1');
-            const end = head.indexOf('\r\n\r\n') + 4;
-            if (end < 4) return;
-            socket.off('readable', read).off('end', ended).off('close', ended);
-            if (end < head.length) socket.unshift(Buffer.from(head.slice(end), 'latin1'));
-            resolve(head.slice(0, end));
-        };
-        socket.on('error', reject).on('readable', read).on('end', ended).on('close', ended);
-    });
+  return new Promise((resolve, reject) => {
+    let head = '';
+    const ended = () => reject(Object.assign(new Error('it closed the connection'), { code: 'ECONNRESET' }));
+    const read = () => {
+      for (let chunk; (chunk = socket.read());) head += chunk.toString('latin1');
+      const end = head.indexOf('\r\n\r\n') + 4;
+      if (end < 4) return;
+      socket.off('readable', read).off('end', ended).off('close', ended);
+      if (end < head.length) socket.unshift(Buffer.from(head.slice(end), 'latin1'));
+      resolve(head.slice(0, end));
+    };
+    socket.on('error', reject).on('readable', read).on('end', ended).on('close', ended);
+  });
 }
 
 /**
@@ -114,40 +113,40 @@ function headOn(socket) {
  * connection. `trust` is from trust.cjs, `server.via` is the user's proxy, and `onSocket` gets each connection that is opened.
  */
 async function open(server, trust, run, onSocket) {
-    const settings = { tls: trust?.settings, proxy: server.via, run: run?.token };
-    const headers = {
-        Host: authorityOf(server),
-        'DHP-Connect': Buffer.from(JSON.stringify(settings)).toString('base64url'),
-    };
-    try {
-        for (let cas = trust?.text; ; cas = undefined) {
-            const socket = send(`CONNECT ${headers.Host} HTTP/1.1`, headers);
-            onSocket(socket);
-            const head = await headOn(socket);
-            const status = Number(head.slice(9, 12));
-            if (status === 200 && /^dhp-connected: 1\r$/im.test(head)) return { status, socket };
-            socket.destroy();
-            if (status === 421 || status === 502) return { status };
-            if (status !== 428 || !cas) throw new Error(`it answered ${status}`);
-            await ask('/.dhp/cas', undefined, cas);
-        }
-    } catch (error) {
-        const text = `cannot connect to ${headers.Host} through dhp-sidecar's proxy: ${error.message}`;
-        throw Object.assign(new Error(text), { code: error.code ?? 'ECONNREFUSED' });
+  const settings = { tls: trust?.settings, proxy: server.via, run: run?.token };
+  const headers = {
+    Host: authorityOf(server),
+    'DHP-Connect': Buffer.from(JSON.stringify(settings)).toString('base64url'),
+  };
+  try {
+    for (let cas = trust?.text; ; cas = undefined) {
+      const socket = send(`CONNECT ${headers.Host} HTTP/1.1`, headers);
+      onSocket(socket);
+      const head = await headOn(socket);
+      const status = Number(head.slice(9, 12));
+      if (status === 200 && /^dhp-connected: 1\r$/im.test(head)) return { status, socket };
+      socket.destroy();
+      if (status === 421 || status === 502) return { status };
+      if (status !== 428 || !cas) throw new Error(`it answered ${status}`);
+      await ask('/.dhp/cas', undefined, cas);
     }
+  } catch (error) {
+    const text = `cannot connect to ${headers.Host} through dhp-sidecar's proxy: ${error.message}`;
+    throw Object.assign(new Error(text), { code: error.code ?? 'ECONNREFUSED' });
+  }
 }
 
 module.exports = {
-    URL_TEXT,
-    OFFLINE,
-    COMMAND,
-    bare,
-    authorityOf,
-    splitAuthority,
-    isAt,
-    records,
-    ask,
-    askNow,
-    note,
-    open,
+  URL_TEXT,
+  OFFLINE,
+  COMMAND,
+  bare,
+  authorityOf,
+  splitAuthority,
+  isAt,
+  records,
+  ask,
+  askNow,
+  note,
+  open,
 };

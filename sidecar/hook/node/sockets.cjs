@@ -6,12 +6,13 @@
 
 const { Socket } = require('node:net');
 const clients = require('./clients.cjs');
-const { Link, refusal, unprotected } = require('./links.cjs');
+const { Link, namedIn, refusal, unprotected } = require('./links.cjs');
 const { guarded, hiddenIn, wrap } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const { listensAt } = require('./servers.cjs');
 
-const REQUEST_LINE = /^([A-Z-]+) (\S+)(?: HTTP\/1\.[01]\r\n|$)/;
+const REQUEST_LINE = /^([A-Z-]+) (\S+)( HTTP\/1\.[01]\r\n|$)/;
+const START_BYTES = 2048;
 const { nextTick } = process; // fake timers may replace it
 
 /** By socket: its link, or null if the hook leaves it alone. */
@@ -19,121 +20,125 @@ const links = new WeakMap();
 
 /** Returns the options and the callback in the arguments of connect(). net.connect() passes them as a pair. */
 function connectArguments(args) {
-    const given = Array.isArray(args[0]) ? args[0] : args;
-    const callback = typeof given.at(-1) === 'function' ? given.at(-1) : undefined;
-    return [
-        Object(given[0]) === given[0] ? given[0] : { port: given[0], host: typeof given[1] === 'string' && given[1] },
-        callback,
-    ];
+  const given = Array.isArray(args[0]) ? args[0] : args;
+  const callback = typeof given.at(-1) === 'function' ? given.at(-1) : undefined;
+  return [
+    Object(given[0]) === given[0] ? given[0] : { port: given[0], host: typeof given[1] === 'string' && given[1] },
+    callback,
+  ];
 }
 
 function askFirst(socket, link, connect, onConnect) {
-    nextTick(() => socket.destroyed || link.askFirst(connect, onConnect).catch((error) => socket.destroy(error)));
+  nextTick(() => socket.destroyed || link.askFirst(connect, onConnect).catch((error) => socket.destroy(error)));
+}
+
+/** Tells the sidecar of a socket that stays direct, or ends it in a test. */
+function leaveAlone(socket, server, reason) {
+  links.set(socket, null);
+  try {
+    unprotected(server, reason);
+  } catch (error) {
+    socket.destroy(error);
+  }
 }
 
 /** HTTP/2 takes a socket's handle, so none of its writes is seen. */
-function watchForHttp2(socket, route) {
-    socket.once(socket.encrypted ? 'secureConnect' : 'connect', () => {
-        const session = hiddenIn(socket, 'boundSession') ?? hiddenIn(socket, 'session');
-        if (socket.alpnProtocol !== 'h2' && typeof session?.request !== 'function') return;
-        try {
-            unprotected(route, 'they use HTTP/2');
-        } catch (error) {
-            socket.destroy(error);
-        }
-    });
+function watchForHttp2(socket, server) {
+  socket.once(socket.encrypted ? 'secureConnect' : 'connect', () => {
+    const session = hiddenIn(socket, 'boundSession') ?? hiddenIn(socket, 'session');
+    if (socket.alpnProtocol === 'h2' || session?.request) leaveAlone(socket, server, 'they use HTTP/2');
+  });
 }
 
 /** Makes a socket's link. Returns whether that has taken over the connecting. */
 function takeOver(socket, original, args) {
-    const [options, callback] = connectArguments(args);
-    const server = { host: proxy.bare(options.host || 'localhost'), port: Number(options.port) };
-    links.set(socket, null);
-    if (options.path || !Number.isInteger(server.port) || server.port < 1 || server.port > 65535) return false;
-    const purpose = clients.purposeOf(options, server);
-    const link = new Link(socket, server, options, Boolean(purpose));
-    links.set(socket, link);
-    if (purpose !== 'requests' || !link.canAskFirst) {
-        if (proxy.OFFLINE || proxy.records(server)) watchForHttp2(socket, server);
-        return false;
-    }
-    socket.connecting = true;
-    // The callback of a TLS socket begins its handshake.
-    if (socket.encrypted) askFirst(socket, link, () => (watchForHttp2(socket, server), original.apply(socket, args)));
-    else askFirst(socket, link, () => original.call(socket, options), callback);
-    return true;
+  const [options, callback] = connectArguments(args);
+  const server = { host: proxy.bare(options.host || 'localhost'), port: Number(options.port) };
+  links.set(socket, null);
+  if (options.path || !Number.isInteger(server.port) || server.port < 1 || server.port > 65535) return false;
+  const purpose = clients.purposeOf(options, server);
+  const link = new Link(socket, server, options, Boolean(purpose));
+  links.set(socket, link);
+  if (purpose !== 'requests' || !link.canAskFirst) {
+    if (proxy.OFFLINE || proxy.records(server)) watchForHttp2(socket, server);
+    return false;
+  }
+  socket.connecting = true;
+  // The callback of a TLS socket begins its handshake.
+  if (socket.encrypted) askFirst(socket, link, () => (watchForHttp2(socket, server), original.apply(socket, args)));
+  else askFirst(socket, link, () => original.call(socket, options), callback);
+  return true;
 }
 
 /** Returns the link of a TLS socket that was made from another socket, as in a tunnel. */
 function linkOver(socket) {
-    const [below, options] = [links.get(socket._parent), hiddenIn(socket, 'connect-options')];
-    let link = null;
-    if (below && options) {
-        link = new Link(socket, below.route, options, below.isForClient);
-        Object.assign(link, { isForeign: below.isForeign, isFeigned: below.isFeigned });
-    }
-    links.set(socket, link);
-    return link;
+  const [below, options] = [links.get(socket._parent), hiddenIn(socket, 'connect-options')];
+  let link = null;
+  if (below && options) {
+    link = new Link(socket, below.route, options, below.isForClient);
+    Object.assign(link, { isForeign: below.isForeign, isFeigned: below.isFeigned });
+  }
+  links.set(socket, link);
+  return link;
 }
 
-let isFeigning = false;
+let watchesTunnels = false;
 
-/** In a test, a tunnel leads nowhere. So the proxy is asked in place of a TLS handshake in it. */
-function feignHandshakes() {
-    if (isFeigning) return;
-    isFeigning = true;
-    wrap(require('node:tls').TLSSocket.prototype, '_start', function (original, args) {
-        if (!links.get(this._parent)?.isFeigned) return original.apply(this, args);
-        const link = linkOver(this);
-        const refuse = () => this.destroy(refusal(link.route.host));
-        return link.canAskFirst ? askFirst(this, link, refuse) : refuse();
-    });
+/** Watches the TLS handshakes in tunnels. In a test, a tunnel leads nowhere, so the proxy is asked instead. */
+function watchTunnels() {
+  if (watchesTunnels) return;
+  watchesTunnels = true;
+  wrap(require('node:tls').TLSSocket.prototype, '_start', function (original, args) {
+    const link = !links.has(this) && guarded('a tunnel', () => linkOver(this));
+    if (link) watchForHttp2(this, link.route);
+    if (!link?.isFeigned) return original.apply(this, args);
+    const refuse = () => this.destroy(refusal(link.route.host));
+    return link.canAskFirst ? askFirst(this, link, refuse) : refuse();
+  });
 }
 
 const asBuffer = ({ chunk, encoding }) => (typeof chunk === 'string' ? Buffer.from(chunk, encoding) : chunk);
 
 /** Returns the bytes of a write if the socket's link is to send them. */
 function bytesForLink(socket, [isSeveral, data, encoding]) {
-    const link = links.has(socket) || !socket.encrypted ? links.get(socket) : linkOver(socket);
-    if (!link || (link.isForeign && !link.isHttp && !clients.isInUseOn(socket))) return undefined;
-    const bytes = Buffer.concat((isSeveral ? data : [{ chunk: data, encoding }]).map(asBuffer)); // a copy
-    if (link.isHttp || (link.isFeigned && !bytes.length)) return bytes;
-    const [, method, target] =
-        bytes.length > 2048 || bytes.includes('\n') ? (REQUEST_LINE.exec(bytes.toString('latin1', 0, 2048)) ?? []) : [];
-    link.isForeign ||= !method && bytes.length > 0;
-    if (!method) return undefined;
-    const { route } = link;
-    const isPlain = /^[/*]/.test(target) && !link.isForeign && !link.isFeigned && !proxy.isAt(route);
-    if (isPlain && (link.isReleased || listensAt(route) || !(proxy.records(route) || proxy.OFFLINE)))
-        return void links.set(socket, null);
-    if (method === 'CONNECT' && proxy.OFFLINE) feignHandshakes();
-    return bytes;
+  const link = links.has(socket) || !socket.encrypted ? links.get(socket) : linkOver(socket);
+  if (!link || (link.isForeign && !link.isHttp && !clients.isInUseOn(socket))) return undefined;
+  const bytes = Buffer.concat((isSeveral ? data : [{ chunk: data, encoding }]).map(asBuffer)); // a copy
+  if (link.isHttp || (link.isFeigned && !bytes.length)) return bytes;
+  const [, method, target, version] = REQUEST_LINE.exec(bytes.toString('latin1', 0, START_BYTES)) ?? [];
+  if (!(version || (method && bytes.length > START_BYTES))) {
+    link.isForeign ||= bytes.length > 0;
+    return undefined;
+  }
+  if (method === 'CONNECT') watchTunnels();
+  const [{ route }, named] = [link, namedIn(target)];
+  if (method === 'CONNECT' || link.isForeign || proxy.isAt(route)) return bytes;
+  const isDirect = link.isReleased || listensAt(route) || !(proxy.records(route) || proxy.OFFLINE);
+  if (isDirect && !named) links.set(socket, null);
+  else if (link.isForClient || clients.isInUseOn(socket)) return bytes;
+  else leaveAlone(socket, named ?? route, 'the hook does not know their client');
+  return undefined;
 }
 
 function install() {
-    wrap(Socket.prototype, 'connect', function (original, args) {
-        return guarded('a connection', () => takeOver(this, original, args)) ? this : original.apply(this, args);
-    });
-    wrap(Socket.prototype, '_writeGeneric', function (original, args) {
-        // While a socket connects, Node keeps the write and makes it again.
-        const bytes = !this.connecting && guarded('a write', () => bytesForLink(this, args));
-        if (!bytes) return original.apply(this, args);
-        [this._pendingData, this._pendingEncoding] = [null, ''];
-        links
-            .get(this)
-            .write(bytes)
-            .then(
-                () => nextTick(args[3]),
-                (error) => nextTick(args[3], error),
-            );
-        return undefined;
-    });
-    if (!proxy.OFFLINE) return;
-    wrap(require('node:http2'), 'connect', function (original, args) {
-        const { hostname, port } = new URL(args[0].href ?? args[0]);
-        if (!listensAt({ host: proxy.bare(hostname), port: Number(port) })) throw refusal(hostname);
-        return original.apply(this, args);
-    });
+  wrap(Socket.prototype, 'connect', function (original, args) {
+    return guarded('a connection', () => takeOver(this, original, args)) ? this : original.apply(this, args);
+  });
+  wrap(Socket.prototype, '_writeGeneric', function (original, args) {
+    // While a socket connects, Node keeps the write and makes it again.
+    const bytes = !this.connecting && guarded('a write', () => bytesForLink(this, args));
+    if (!bytes) return original.apply(this, args);
+    [this._pendingData, this._pendingEncoding] = [null, ''];
+    const done = (error) => (error ? nextTick(args[3], error) : nextTick(args[3]));
+    links.get(this).write(bytes).then(done, done);
+    return undefined;
+  });
+  if (!proxy.OFFLINE) return;
+  wrap(require('node:http2'), 'connect', function (original, args) {
+    const { hostname, port } = new URL(args[0].href ?? args[0]);
+    if (!listensAt({ host: proxy.bare(hostname), port: Number(port) })) throw refusal(hostname);
+    return original.apply(this, args);
+  });
 }
 
 module.exports = { install };

@@ -3,136 +3,150 @@
 // The client keeps the object that Node made for it, so until a carrier is attached it can still connect by itself.
 'use strict';
 
+const { AsyncResource } = require('node:async_hooks');
 const { Socket } = require('node:net');
 const { replace, wrap } = require('./patching.cjs');
+const runs = require('./runs.cjs');
 
 const { _final: shutDown, _writeGeneric: writeOwn } = Socket.prototype; // before it is patched
 
 class Transport {
-    carrier;
-    /** Whether the socket's own connection has been closed. */
-    isRetired = false;
-    /** The asynchronous context of the latest request, in which the carrier's events are delivered. */
-    context;
-    #socket;
-    #isReferenced = true;
-    /** The connection to the proxy on which an answer is awaited. */
-    #asking;
-    #isWatching = false;
+  carrier;
+  /** Whether the socket's own connection has been closed. */
+  isRetired = false;
+  /** The asynchronous context of the latest request, in which the carrier's events are delivered. */
+  #context;
+  #socket;
+  #isReferenced = true;
+  /** The connection to the proxy on which an answer is awaited. */
+  #asking;
+  #isWatching = false;
 
-    constructor(socket) {
-        this.#socket = socket;
+  constructor(socket) {
+    this.#socket = socket;
+  }
+
+  /** Ties a connection's life to the socket's: it is closed with it, and keeps the process alive only if that does. */
+  watch(connection) {
+    this.#asking = connection;
+    if (this.#socket.destroyed) connection.destroy();
+    if (!this.#isReferenced) connection.unref();
+    if (this.#isWatching) return;
+    this.#isWatching = true;
+    const socket = this.#socket;
+    const both = (name) => [this.#asking, this.carrier].forEach((each) => each?.[name]());
+    socket.once('close', () => {
+      both('destroy');
+      this.#context?.emitDestroy();
+      this.#context = undefined;
+    });
+    for (const name of ['ref', 'unref']) {
+      replace(socket, name, () => {
+        this.#isReferenced = name === 'ref';
+        both(name);
+        return this.carrier ? socket : Object.getPrototypeOf(socket)[name].call(socket);
+      });
     }
+  }
 
-    /** Ties a connection's life to the socket's: it is closed with it, and keeps the process alive only if that does. */
-    watch(connection) {
-        this.#asking = connection;
-        if (this.#socket.destroyed) connection.destroy();
-        if (!this.#isReferenced) connection.unref();
-        if (this.#isWatching) return;
-        this.#isWatching = true;
-        const socket = this.#socket;
-        const both = (name) => [this.#asking, this.carrier].forEach((each) => each?.[name]());
-        socket.once('close', () => both('destroy'));
-        for (const name of ['ref', 'unref']) {
-            replace(socket, name, () => {
-                this.#isReferenced = name === 'ref';
-                both(name);
-                return this.carrier ? socket : Object.getPrototypeOf(socket)[name].call(socket);
-            });
-        }
-    }
+  /** Begins a request of a run. Runs share connections, and one's error handler must not work for another. */
+  begin(run) {
+    const make = () => new AsyncResource('DHP_REQUEST');
+    this.#context?.emitDestroy();
+    this.#context = run === runs.current() ? make() : runs.using(run, make);
+  }
 
-    /** Closes the socket's own connection, without the client noticing. */
-    retire() {
-        const socket = this.#socket;
-        if (this.isRetired) return;
-        this.isRetired = true;
-        this.stopReading();
-        shutDown.call(socket, () => {});
-    }
+  /** Closes the socket's own connection, without the client noticing. */
+  retire() {
+    const socket = this.#socket;
+    if (this.isRetired) return;
+    this.isRetired = true;
+    this.stopReading();
+    shutDown.call(socket, () => {});
+  }
 
-    /** From now on, only the carrier is read. */
-    stopReading() {
-        if (this.#socket._handle?.reading) this.#socket._handle.readStop();
-        replace(this.#socket, '_read', () => this.carrier?.resume());
-    }
+  /** From now on, only the carrier is read. */
+  stopReading() {
+    if (this.#socket._handle?.reading) this.#socket._handle.readStop();
+    replace(this.#socket, '_read', () => this.carrier?.resume());
+  }
 
-    attach(carrier) {
-        const socket = this.#socket;
-        this.carrier = carrier;
-        this.stopReading();
-        const deliver = (event, action) =>
-            carrier.on(event, (value) => {
-                if (this.carrier !== carrier) return;
-                socket._unrefTimer(); // restarts the socket's idle timeout
-                if (this.context) this.context.runInAsyncScope(action, null, value);
-                else action(value);
-            });
-        deliver('data', (chunk) => socket.push(chunk) || carrier.pause());
-        deliver('end', () => (socket.push(null), socket.read(0)));
-        deliver('error', (error) => socket.destroy(error));
-        carrier.resume();
-    }
+  attach(carrier) {
+    const socket = this.#socket;
+    this.carrier = carrier;
+    this.stopReading();
+    const deliver = (event, action) =>
+      carrier.on(event, (value) => {
+        if (this.carrier !== carrier) return;
+        socket._unrefTimer(); // restarts the socket's idle timeout
+        if (this.#context) this.#context.runInAsyncScope(action, null, value);
+        else action(value);
+      });
+    deliver('data', (chunk) => socket.push(chunk) || carrier.pause());
+    deliver('end', () => (socket.push(null), socket.read(0)));
+    deliver('error', (error) => socket.destroy(error));
+    carrier.resume();
+  }
 
-    /** Gives a socket that has never connected its own reading back. */
-    detach() {
-        this.carrier?.destroy();
-        this.carrier = undefined;
-        delete this.#socket._read;
-    }
+  /** Gives a socket that has never connected its own reading back. */
+  detach() {
+    this.carrier?.destroy();
+    this.carrier = undefined;
+    delete this.#socket._read;
+  }
 
-    /** Waits for the socket's own handshake, in place of a write. Node reports its failure as that of such a write. */
-    async awaitHandshake() {
-        const socket = this.#socket;
-        wrap(socket, 'destroy', (destroy, [error, ...rest]) => {
-            const asWrite = () =>
-                Object.assign(new Error(`write EPROTO ${error.message}`), {
-                    errno: -require('node:os').constants.errno.EPROTO,
-                    code: 'EPROTO',
-                    syscall: 'write',
-                });
-            return destroy.call(socket, error?.library === 'SSL routines' ? asWrite() : error, ...rest);
+  /** Waits for the socket's own handshake, in place of a write. Node reports its failure as that of such a write. */
+  async awaitHandshake() {
+    const socket = this.#socket;
+    wrap(socket, 'destroy', (destroy, [error, ...rest]) => {
+      const asWrite = () =>
+        Object.assign(new Error(`write EPROTO ${error.message}`), {
+          errno: -require('node:os').constants.errno.EPROTO,
+          code: 'EPROTO',
+          syscall: 'write',
         });
-        await new Promise((resolve) => socket.once('secureConnect', resolve));
-        delete socket.destroy;
-    }
+      return destroy.call(socket, error?.library === 'SSL routines' ? asWrite() : error, ...rest);
+    });
+    await new Promise((resolve) => socket.once('secureConnect', resolve));
+    delete socket.destroy;
+  }
 
-    write(bytes) {
-        return new Promise((resolve, reject) => {
-            const done = (error) => (error ? reject(error) : resolve());
-            this.#socket._unrefTimer();
-            if (this.carrier) this.carrier.write(bytes, done);
-            else writeOwn.call(this.#socket, false, bytes, 'buffer', done);
-        });
-    }
+  write(bytes) {
+    return new Promise((resolve, reject) => {
+      const done = (error) => (error ? reject(error) : resolve());
+      this.#socket._unrefTimer();
+      if (this.carrier) this.carrier.write(bytes, done);
+      else writeOwn.call(this.#socket, false, bytes, 'buffer', done);
+    });
+  }
 
-    end(done) {
-        if (this.carrier) this.carrier.end(() => done());
-        else if (this.isRetired) done();
-        else shutDown.call(this.#socket, done);
-    }
+  end(done) {
+    if (this.carrier) this.carrier.end(() => done());
+    else if (this.isRetired) done();
+    else shutDown.call(this.#socket, done);
+  }
 
-    /** Tells the client that its socket has connected, in the steps that Node would take. */
-    announce(options) {
-        const socket = this.#socket;
-        const { remoteAddress: address, remoteFamily: family } = this.carrier;
-        socket._peername ??= { address, family, port: Number(options.port) };
-        socket._sockname ??= this.carrier.address();
-        if (socket.connecting) {
-            socket.connecting = false;
-            socket.emit('connect');
-            socket.emit('ready');
-        }
-        if (!socket.encrypted || socket.destroyed) return;
-        // This listener of Node's reports an end before the handshake.
-        for (const each of socket.listeners('end')) if (each.name === 'onConnectEnd') socket.off('end', each);
-        const alpnProtocol =
-            Array.isArray(options.ALPNProtocols) && options.ALPNProtocols.includes('http/1.1') && 'http/1.1';
-        const authorized = options.rejectUnauthorized !== false;
-        Object.assign(socket, { secureConnecting: false, _secureEstablished: true, authorized, alpnProtocol });
-        socket.emit('secureConnect');
+  /** Tells the client that its socket has connected, in the steps that Node would take. */
+  announce(options) {
+    const socket = this.#socket;
+    const { remoteAddress: address, remoteFamily: family } = this.carrier;
+    replace(socket, 'pending', false);
+    socket._peername ??= { address, family, port: Number(options.port) };
+    socket._sockname ??= this.carrier.address();
+    if (socket.connecting) {
+      socket.connecting = false;
+      socket.emit('connect');
+      socket.emit('ready');
     }
+    if (!socket.encrypted || socket.destroyed) return;
+    // This listener of Node's reports an end before the handshake.
+    for (const each of socket.listeners('end')) if (each.name === 'onConnectEnd') socket.off('end', each);
+    const alpnProtocol =
+      Array.isArray(options.ALPNProtocols) && options.ALPNProtocols.includes('http/1.1') && 'http/1.1';
+    const authorized = options.rejectUnauthorized !== false;
+    Object.assign(socket, { secureConnecting: false, _secureEstablished: true, authorized, alpnProtocol });
+    socket.emit('secureConnect');
+  }
 }
 
 module.exports = { Transport };

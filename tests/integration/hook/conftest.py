@@ -87,6 +87,9 @@ class Handler(BaseHTTPRequestHandler):
         if self.headers.get("Transfer-Encoding"):
             self.rfile.readline()
         headers = {name.lower(): ", ".join(self.headers.get_all(name)) for name in self.headers}
+        if self.path == "/broken":
+            self.close_connection = True
+            return
         answer = b"{}"
         if self.path == "/.dhp/ids":
             ids = {key: each for seen in self.server.seen for key, each in seen.fresh["ids"].items()}

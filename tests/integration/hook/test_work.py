@@ -202,6 +202,23 @@ def test_a_worker_in_node_never_keeps_another_run(node, proxy, starter, expected
     assert [each.run for each in proxy.seen] == expected
 
 
+def test_the_error_handler_of_a_request_on_a_reused_connection_keeps_its_run(node, proxy):
+    code = """
+        const request = require('https').get('https://shop.test/first');
+        await new Promise((done) => request.on('response', (answer) => answer.resume().on('end', done)));
+    """
+    node("a1", code)
+    code = """
+        const request = require('https').request('https://shop.test/broken');
+        const retried = new Promise((done) => request.on('error', () => done(post('retry'))));
+        request.end();
+        await retried;
+        return request.reusedSocket;
+    """
+    assert node("b2", code)
+    assert proxy.runs()["retry"].rstrip("?") == "b2"
+
+
 def test_a_lock_or_a_pool_in_node_does_not_change_the_run(node, proxy):
     node("a1", "Object.assign(globalThis, {waiters: [], keys: ['key'], pool: [{}]}); waiters.shift()")
     for run in ("a1", "b2", "c3"):

@@ -23,37 +23,37 @@ const dispatcher = proxy ? new undici.ProxyAgent(proxy) : tls && new undici.Agen
 const post = { method: 'POST', body: 'order' };
 
 function request(send, options) {
-    return new Promise((resolve, reject) => {
-        const onAnswer = async (answer) => resolve(`${answer.statusCode} ${await answer.toArray()}`);
-        send(module.request(url, { method: 'POST', agent, ...options }, onAnswer).on('error', reject));
-    });
+  return new Promise((resolve, reject) => {
+    const onAnswer = async (answer) => resolve(`${answer.statusCode} ${await answer.toArray()}`);
+    send(module.request(url, { method: 'POST', agent, ...options }, onAnswer).on('error', reject));
+  });
 }
 
 const read = async (answer) => `${answer.status} ${await answer.text()}`;
 const CLIENTS = {
-    fetch: () => fetch(url, { ...post, dispatcher }).then(read),
-    'undici.fetch': () => undici.fetch(url, { ...post, dispatcher }).then(read),
-    'undici.request': () => undici.request(url, { ...post, dispatcher }).then(({ body }) => body.text()),
-    request: () => request((each) => each.end('order')),
-    chunks: () => request((each) => each.write('or', () => each.end('der'))),
-    expect: () =>
-        request((each) => each.on('continue', () => each.end('order')), { headers: { Expect: '100-continue' } }),
-    axios: () => axios.post(url, 'order', { httpAgent: agent, httpsAgent: agent }).then(({ data }) => data),
-    got: () => got.post(url, { body: 'order', agent: { http: agent, https: agent }, retry: { limit: 0 } }).text(),
-    'node-fetch': () => nodeFetch(url, { ...post, agent }).then(read),
+  fetch: () => fetch(url, { ...post, dispatcher }).then(read),
+  'undici.fetch': () => undici.fetch(url, { ...post, dispatcher }).then(read),
+  'undici.request': () => undici.request(url, { ...post, dispatcher }).then(({ body }) => body.text()),
+  request: () => request((each) => each.end('order')),
+  chunks: () => request((each) => each.write('or', () => each.end('der'))),
+  expect: () =>
+    request((each) => each.on('continue', () => each.end('order')), { headers: { Expect: '100-continue' } }),
+  axios: () => axios.post(url, 'order', { httpAgent: agent, httpsAgent: agent }).then(({ data }) => data),
+  got: () => got.post(url, { body: 'order', agent: { http: agent, https: agent }, retry: { limit: 0 } }).text(),
+  'node-fetch': () => nodeFetch(url, { ...post, agent }).then(read),
 };
 
 const describe = (error) =>
-    error && [
-        error.constructor.name,
-        error.code,
-        error.syscall,
-        error.message?.replace(/\w+:error:/, ''),
-        describe(error.cause),
-    ];
+  error && [
+    error.constructor.name,
+    error.code,
+    error.syscall,
+    error.message?.replace(/\w+:error:/, ''),
+    describe(error.cause),
+  ];
 
 (async () => {
-    const results = {};
-    for (const name of only ?? Object.keys(CLIENTS)) results[name] = await CLIENTS[name]().catch(describe);
-    console.log(JSON.stringify(results));
+  const results = {};
+  for (const name of only ?? Object.keys(CLIENTS)) results[name] = await CLIENTS[name]().catch(describe);
+  console.log(JSON.stringify(results));
 })();

@@ -49,3 +49,9 @@ def test_a_script_that_fails_prints_the_same_stack(tools, project, script, major
     alone, inside = tools.both([runtimes.node(major), script("require('immer').produce()", ".cjs")], cwd=project)
 
     assert (inside.status, inside.stderr) == (1, alone.stderr)
+
+
+@pytest.mark.parametrize("major", [24])
+def test_a_program_that_may_not_read_the_hook_runs_and_the_log_says_so(compare, script, tools):
+    assert compare("--permission", script("console.log(1)", ".cjs")) == (1, [])
+    assert "the hook cannot be loaded" in tools.protected.log()

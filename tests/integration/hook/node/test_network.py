@@ -5,8 +5,18 @@ import json
 import pytest
 
 from sidecar.testing.processes import free_port
+from tests.integration.hook.node.conftest import Server, Shop
 
 TRUSTING = {"tls": {"ca": "ca.pem"}}
+
+
+class Socks(Shop):
+    """Accepts a connection by SOCKS 4, and answers in the server's place."""
+
+    def handle(self):
+        self.rfile.read(9)
+        self.wfile.write(b"\0\x5a" + bytes(6))
+        super().handle()
 
 
 @pytest.fixture
@@ -110,6 +120,25 @@ def test_a_call_that_no_known_client_makes_is_named_in_the_log(compare, script, 
     """
     assert compare(script(code), net.http) == ("order", [])
     assert "because the hook does not know their client" in tools.protected.log()
+
+
+def test_http2_and_socks_stay_direct_and_the_log_says_so(compare, script, net, tools):
+    code = """
+        import { once } from 'node:events';
+        import http from 'node:http';
+        import http2 from 'node:http2';
+        import { SocksProxyAgent } from 'socks-proxy-agent';
+        const [url, socks] = process.argv.slice(2);
+        const [answer] = await once(http.get(url, { agent: new SocksProxyAgent(socks) }), 'response');
+        const session = http2.connect(url).on('error', () => {});
+        await once(session, 'connect');
+        session.destroy();
+        console.log(answer.resume().statusCode);
+    """
+    with Server(Socks) as socks:
+        assert compare(script(code), net.http, socks.url.replace("http", "socks4")) == (200, [])
+    assert "because the client has its own proxy" in tools.protected.log()
+    assert "because they use HTTP/2" in tools.protected.log()
 
 
 def test_large_bodies_timeouts_and_reused_connections_work_as_alone(compare, script, net):

@@ -5,7 +5,7 @@ const traps = [];
 const watched = new Proxy([1], new Proxy({}, { get: (_, name) => void traps.push(name) }));
 (watched.shift(), watched.push(watched), watched.shift());
 print(
-    produce({ list }, (draft) => void draft.list.push(draft.list.shift())),
-    Reflect.ownKeys(list),
-    traps,
+  produce({ list }, (draft) => void draft.list.push(draft.list.shift())),
+  Reflect.ownKeys(list),
+  traps,
 );
