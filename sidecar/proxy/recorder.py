@@ -134,8 +134,8 @@ class JournalRecorder:
         """Returns whether a call may need no connection to its target; see ``Recorder.may_replay``."""
         try:
             for run in self._attribution.runs_of(self.functions.get(token, token).removesuffix("?")):
-                playback = await CallJournal(run, self._store, self._sealer).playback()
-                if run.recorded_only or playback.has_recording_for(target):
+                journal = CallJournal(run, self._store, self._sealer)
+                if run.recorded_only or (journal.ledger and (await journal.playback()).has_recording_for(target)):
                     return True
         except (CallRefused, StoreError):  # the call itself will meet this
             return True

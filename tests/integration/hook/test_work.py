@@ -262,6 +262,19 @@ def test_child_processes(python, proxy, tmp_path):
     assert proxy.runs() == own | {"second": "b2", "served": None}
 
 
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_a_child_with_a_copy_of_the_environment_gets_the_proxy(python, proxy, loop):
+    code = f"""
+        import anyio, asyncio, os, {loop}
+        child = anyio.run_process(["printenv", "HTTPS_PROXY", "DHP_HOOK_RUN"], env=dict(os.environ), stdin=-3)
+        result = [os.environ.get("HTTPS_PROXY"), (await asyncio.to_thread({loop}.run, child)).stdout.decode()]
+    """
+    own, childs = python("a1", code)
+
+    assert own is None
+    assert childs.startswith(f"http://agent:secret@127.0.0.1:{proxy.port}\na1.")
+
+
 def test_child_processes_of_node(node, proxy, tmp_path):
     (tmp_path / "child.py").write_text(CHILD)
     code = """

@@ -252,6 +252,7 @@ for url in (os.environ["OPENAI_BASE_URL"], *sys.argv[1:]):
 
 def test_an_agent_under_exec_is_recorded_and_still_reaches_other_hosts(proxy):
     env = {"PATH": os.environ["PATH"], "NO_PROXY": "localhost", **proxy.trusted}
+    env["REQUESTS_CA_BUNDLE"] = env["SSL_CERT_FILE"]  # as without the sidecar, requests ignores the latter
     with origin(Tool) as other:
         urls = [each.url for each in (proxy.plain, proxy.secure, proxy.unlisted, other)]
         command = [*EXEC, "--record-port", str(proxy.port), "--", sys.executable, "-c", AGENT, *urls]

@@ -42,6 +42,7 @@ PROCESSES = {
     "multiprocessing.process": "processes.patch_multiprocessing",
     "os": "variables.patch_os",
     "subprocess": "processes.patch_subprocess",
+    "uvloop": "processes.patch_uvloop",
 }
 VALUES = {
     "datetime": "clocks.patch_datetime",
@@ -67,10 +68,8 @@ def install() -> None:
     left alone, and without a run its clocks and ids too, unless it is a server and receives a run's request.
     """
     variables.show_users_values()
-    patches, later = {**CALLS, **SERVERS, **PROCESSES}, {**VALUES, **WORK}
     if description := os.environ.pop(runs.VARIABLE, ""):
         runs.enter_process(description)
-        patches |= {name: later.pop(name) for name in VALUES}
-    if runs.IS_COMMAND:
-        runs.at_first_message.append(lambda: patching.on_import(later))
-    patching.on_import(patches if runs.IS_COMMAND else patches | later)
+    later = [] if not runs.IS_COMMAND else [WORK] if description else [VALUES, WORK]
+    runs.at_first_message.append(lambda: patching.on_import(*later))
+    patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))

@@ -171,18 +171,20 @@ def caller() -> "Any":
     return frame
 
 
-def on_import(patches: "dict[str, str]") -> None:
+def on_import(*tables: "dict[str, str]") -> None:
     """Applies each patch to the module of its name, now or as soon as that has been imported.
 
     Args:
-        patches: each is named ``MODULE.FUNCTION``.
+        tables: each patch in them is named ``MODULE.FUNCTION``.
     """
-    loaded = [name for name in patches if sys.modules.get(name) is not None]
-    _finder.patches.update(patches)
+    patches = [each for table in tables for each in table.items()]
+    loaded = [(patch, module) for name, patch in patches if (module := sys.modules.get(name)) is not None]
+    for name, patch in patches:
+        _finder.patches[name] = (*_finder.patches.get(name, ()), patch)
     if _finder not in sys.meta_path:
         sys.meta_path.insert(0, _finder)
-    for name in loaded:
-        _apply(patches[name], sys.modules[name])
+    for patch, module in loaded:
+        _apply(patch, module)
 
 
 def _apply(patch: str, module: "Any") -> None:
@@ -196,7 +198,7 @@ def _apply(patch: str, module: "Any") -> None:
 
 class _Finder:
     def __init__(self) -> None:
-        self.patches = {"inspect": "patching.sign"}
+        self.patches: dict[str, tuple[str, ...]] = {"inspect": ("patching.sign",)}
         self._searching: set[tuple[int, str]] = set()
 
     def find_spec(self, name: str, path: "Any" = None, target: "Any" = None) -> "Any":
@@ -216,8 +218,8 @@ class _Finder:
 
 
 class _Loader:
-    def __init__(self, spec: "Any", patch: str) -> None:
-        self._spec, self._loader, self._patch = spec, spec.loader, patch
+    def __init__(self, spec: "Any", patches: "tuple[str, ...]") -> None:
+        self._spec, self._loader, self._patches = spec, spec.loader, patches
 
     def __getattr__(self, name: str) -> "Any":
         return getattr(object.__getattribute__(self, "_loader"), name)
@@ -230,7 +232,8 @@ class _Loader:
         except BaseException as error:
             without_own_frames(error)
             raise
-        _apply(self._patch, module)
+        for patch in self._patches:
+            _apply(patch, module)
 
 
 _finder = _Finder()

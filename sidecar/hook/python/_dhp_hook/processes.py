@@ -103,18 +103,34 @@ def _put_then(env: dict[str, str], function: Function) -> None:
 
 
 def patch_asyncio(module: Any) -> None:
-    """Covers asyncio's subprocesses, which uvloop starts without ``subprocess``."""
+    """Covers asyncio's functions, where the code that starts a process is still on the stack."""
 
     async def start(original: Function, /, *args: Any, **kwargs: Any) -> Any:
-        with _harmless:
-            load("changes").note_program(args[0] if args and original.__name__.endswith("exec") else "sh")
-        if (env := _environment(kwargs.get("env"), args, serves=kwargs.get("stdin") == _PIPE)) is not None:
-            kwargs["env"] = env
+        kwargs = _options(original, args, kwargs, serves=kwargs.get("stdin") == _PIPE)
         with runs.using(None):
             return await original(*args, **kwargs)
 
     wrap(module, "create_subprocess_exec")(start)
     wrap(module, "create_subprocess_shell")(start)
+
+
+def patch_uvloop(module: Any) -> None:
+    """Covers uvloop, which starts processes without ``subprocess``."""
+
+    async def start(original: Function, /, *args: Any, **kwargs: Any) -> Any:
+        kwargs = _options(original, args[2:], kwargs, serves=kwargs.get("stdin", _PIPE) == _PIPE)
+        return await original(*args, **kwargs)
+
+    wrap(module.Loop, "subprocess_exec")(start)
+    wrap(module.Loop, "subprocess_shell")(start)
+
+
+def _options(function: Function, command: Any, options: dict[str, Any], *, serves: bool) -> dict[str, Any]:
+    """Reports that an event loop starts a program, and returns the options with the child's environment."""
+    with _harmless:
+        load("changes").note_program(command[0] if command and function.__name__.endswith("exec") else "sh")
+    env = _environment(options.get("env"), command, serves=serves)
+    return options if env is None else {**options, "env": env}
 
 
 # Each of these returns the function of ``os`` to call in place of one that starts a program, and its arguments.

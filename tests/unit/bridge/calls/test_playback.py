@@ -74,6 +74,21 @@ def test_each_recording_answers_once_exact_before_masked_before_unanswered(histo
     assert playback.take(ask("a", "m")) is None
 
 
+def test_a_run_needs_no_server_only_for_the_targets_of_its_recordings(history):
+    history.made(ask("a"))
+    history.begin(pay("unknown"))
+    history.add("failed", history.begin(pay("refused", target="bank")))
+    playback = history.playback(2)
+    assert [playback.has_recording_for(each) for each in ("llm", "shop", "bank", "new")] == [
+        True,
+        True,
+        False,
+        False,
+    ]
+    playback.take(ask("a"))
+    assert not playback.has_recording_for("llm")
+
+
 def test_a_run_that_is_loaded_again_keeps_only_what_it_has_not_received(history):
     replayed, left = history.made(ask("a")), history.made(ask("a"))
     history.add("replayed", replayed, run=2)
