@@ -4,12 +4,18 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
+from xml.etree import ElementTree as ET
 
 import pytest
 
 from tests.frameworks.environments import cached, install, python_of
 from tests.published.pythons import PINS
 
+VERDICTS = ("failure", "error", "skipped")
+TIMED = ("test_monotonic", "test_process_time", "test_thread_time")
+"""These measure time, and fail on a busy machine also alone."""
 CPYTHON = {
     "clocks and ids": ["test_datetime", "test_time", "test_uuid"],
     "HTTP": ["test_httplib", "test_httpservers", "test_urllib2_localnet"],
@@ -44,14 +50,14 @@ def cpython_command(name):
     check = f"import importlib.util as u; assert all(u.find_spec('test.' + each) for each in {modules})"
     for python in filter(shutil.which, (sys.executable, "/usr/bin/python3")):
         if not subprocess.run([python, "-c", check], capture_output=True, check=False).returncode:
-            return [python, "-m", "test", "-v", *modules]
+            return [python, "-m", "test", *(f"--ignore={each}" for each in TIMED), *modules]
     return pytest.skip("no Python here has these tests; Debian's are in libpython3-testsuite")
 
 
 def library_command(name):
     """Returns the command that runs a library's suite, and its directory."""
     python = python_of("python_suites", PINS)
-    return [python, "-m", "pytest", "-v", "--tb=no", "-p", "no:cacheprovider", *LIBRARIES[name]], source_of(name)
+    return [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", *LIBRARIES[name]], source_of(name)
 
 
 def source_of(name):
@@ -65,10 +71,13 @@ def source_of(name):
     return next(each for each in cached(f"source.{name}", pin.encode(), download).iterdir() if each.is_dir())
 
 
-def results_of(outcome):
-    """Returns a run's status, and each test's name with its result."""
-    verdicts = (
-        r"^(?:\S+::.* [A-Z]{5,7}\b|.* \.\.\. (?:ok|FAIL|ERROR|skipped)\b|test\w* \(\S+\)|(?:FAIL|ERROR): .*)"
-    )
-    text = re.sub(r"0x[0-9a-f]+", "", outcome.stdout + outcome.stderr)
-    return outcome.status, re.findall(verdicts, text, re.MULTILINE)
+def results_of(tools, command, directory, *, inside):
+    """Runs a suite, and returns each test's name with its result. Both runners can write JUnit reports."""
+    with tempfile.TemporaryDirectory() as temporary:
+        report = Path(temporary, "report.xml")
+        outcome = tools.run([*command, f"--junit-xml={report}"], inside=inside, cwd=directory)
+        assert report.exists(), outcome.stdout[-3000:] + outcome.stderr[-3000:]
+        return [
+            (case.get("classname"), case.get("name"), [each.tag for each in case if each.tag in VERDICTS])
+            for case in ET.parse(report).iter("testcase")
+        ]

@@ -20,8 +20,8 @@ def tools(tmp_path_factory):
 
 
 def check(tools, command, directory=None):
-    alone, inside = map(results_of, tools.both(command, cwd=directory))
-    assert sum(each.endswith(("PASSED", "ok")) for each in alone[1]) > 20, alone
+    alone, inside = (results_of(tools, command, directory, inside=each) for each in (False, True))
+    assert sum(not verdicts for _, _, verdicts in alone) > 20, alone
     assert inside == alone
     assert "the hook has met" not in tools.protected.log()
 
